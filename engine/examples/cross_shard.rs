@@ -79,7 +79,7 @@ fn main() -> Fallible<()> {
         files,
         cpu: Some(usize::from(topology.shard_id.0)),
     };
-    let members = ShardTopology::all(2).zip(files).map(shard).collect();
+    let shards = ShardTopology::all(2).zip(files).map(shard).collect();
     let stop = Stop::new()?;
     let handle = stop.handle();
     let started = Instant::now();
@@ -88,7 +88,7 @@ fn main() -> Fallible<()> {
         handle.stop();
     });
     let listener = Listener::bind("127.0.0.1:0".parse()?)?;
-    let exit = node::run(ReactorConfig::default(), listener, members, stop, |_| {})?;
+    let exit = node::run(ReactorConfig::default(), listener, shards, stop, |_| {})?;
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     let cpu = usage.user_time() + usage.system_time();
     let cpu = cpu.tv_sec() as f64 * 1e6 + cpu.tv_usec() as f64;

@@ -138,19 +138,19 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     for (level, line) in &report.lines {
         log(*level, line);
     }
-    for finding in &report.events {
-        tracing::debug!("recovery event: {finding}");
+    for event in &report.events {
+        tracing::debug!("recovery event: {event}");
     }
     let recovery = started.elapsed();
     let files = files.split(shards.len()).map_err(|error| BrokerError::Directory(directory, error))?;
     // Pin shards only if they use every allowed core. Otherwise leave placement to the scheduler.
     let pinned_cpus = if shards.len() < allowed.len() { Vec::new() } else { allowed };
-    let member = |(index, (machine, files))| ShardSpec {
+    let shard_spec = |(index, (machine, files))| ShardSpec {
         machine,
         files,
         cpu: pinned_cpus.get(index % pinned_cpus.len().max(1)).copied(),
     };
-    let members = shards.into_iter().zip(files).enumerate().map(member).collect();
+    let shard_specs = shards.into_iter().zip(files).enumerate().map(shard_spec).collect();
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
     let config = ReactorConfig {
         features,
@@ -158,7 +158,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         metrics: collector.clone(),
         ..reactor_config(&options.config, cores)
     };
-    node::run(config, listener, members, stop, |address| {
+    node::run(config, listener, shard_specs, stop, |address| {
         if let Some(collector) = collector {
             collector.enter(Phase::Serving);
         }
@@ -192,8 +192,8 @@ fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, Broke
     if let Some(reason) = fallback {
         report_fallback(&reason);
     }
-    let wanted = Features { backend, ..Features::NEWEST };
-    Ring::with_fallback(wanted, 1, choice)
+    let requested = Features { backend, ..Features::NEWEST };
+    Ring::with_fallback(requested, 1, choice)
         .map(|ring| ring.features())
         .map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
 }
@@ -211,24 +211,26 @@ fn start_metrics(
 }
 
 /// Chooses the number of shards, and warns if memory limits it or it exceeds the allowed cores.
-fn cores(config: &BrokerConfig, wanted: Option<u32>, allowed: usize) -> Result<u32, ConfigError> {
+fn cores(config: &BrokerConfig, requested: Option<u32>, allowed: usize) -> Result<u32, ConfigError> {
     let allowed = (allowed as u32).clamp(1, SHARDS_MAX);
-    let Some(wanted) = wanted else {
+    let Some(requested) = requested else {
         let memory_limit = u32::try_from(config.memory.total / MEMORY_BYTES_MIN).unwrap_or(u32::MAX).max(1);
         if memory_limit < allowed {
-            let (each, budget) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
+            let (per_shard, budget) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
             tracing::warn!(
-                "using {memory_limit} of {allowed} cores: each needs {each} MiB of memory and the budget is \
+                "using {memory_limit} of {allowed} cores: each needs {per_shard} MiB of memory and the budget is \
                  {budget} MiB; raise --memory, or pass --cores {memory_limit} to silence this warning"
             );
         }
         return Ok(allowed.min(memory_limit));
     };
-    config.check_shards(wanted)?;
-    if wanted > allowed {
-        tracing::warn!("running {wanted} shards on {allowed} cores: more shards than cores do not improve performance");
+    config.check_shards(requested)?;
+    if requested > allowed {
+        tracing::warn!(
+            "running {requested} shards on {allowed} cores: more shards than cores do not improve performance"
+        );
     }
-    Ok(wanted)
+    Ok(requested)
 }
 
 /// Recovers the data directory, retrying while a journal is locked.
@@ -271,9 +273,9 @@ fn recover(
 /// Whether all partition directories are on the data directory's file system. They may be mounts or symlinks.
 fn is_single_file_system(directory: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let (topics, here) = (directory.join(TOPICS), device(directory));
+    let (topics, root_device) = (directory.join(TOPICS), device(directory));
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|id| Some(id) == here))
+    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|id| Some(id) == root_device))
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {
@@ -313,14 +315,14 @@ fn advertised(config: &BrokerConfig, address: SocketAddr) -> (String, u16) {
 
 /// Derives the configuration of one reactor out of `cores`.
 fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
-    let each = config.clone().for_shard(cores).memory;
+    let per_shard = config.clone().for_shard(cores).memory;
     let quota = ConnectionQuota::default();
     quota.set(&config.connections);
     ReactorConfig {
         request_bytes_max: config.request_bytes_max,
         frame_memory_bytes: config.memory.frames as usize,
         connections: ConnectionLimits {
-            unsent_pressure_bytes: (each.reads / 2) as usize,
+            unsent_pressure_bytes: (per_shard.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
             ..ConnectionLimits::default()
         },
@@ -332,12 +334,12 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
 }
 
 /// Falls back to direct segment reads if `splice` is unavailable.
-fn segment_reads(wanted: SegmentReads, features: Features) -> SegmentReads {
-    if wanted == SegmentReads::Splice && !features.splice {
+fn segment_reads(requested: SegmentReads, features: Features) -> SegmentReads {
+    if requested == SegmentReads::Splice && !features.splice {
         tracing::warn!("splice is unavailable: falling back to direct segment reads");
         return SegmentReads::Direct;
     }
-    wanted
+    requested
 }
 
 /// Returns the CPUs in the affinity mask, or none if it cannot be read.
@@ -375,16 +377,16 @@ impl StateMachine for Shard {
         Shard::measures_time(self)
     }
 
-    fn record_elapsed(&mut self, now: Now, took_us: u64) {
-        Shard::record_elapsed(self, now, corelog_shard::types::Micros(took_us));
+    fn record_elapsed(&mut self, now: Now, elapsed_us: u64) {
+        Shard::record_elapsed(self, now, corelog_shard::types::Micros(elapsed_us));
     }
 
     fn snapshot(&self) -> MetricsSnapshot {
         Shard::metrics(self)
     }
 
-    fn snapshot_partitions(&self, from: usize, partitions_max: usize, figures: &mut MetricsSnapshot) -> Option<usize> {
-        Shard::collect_partition_stats(self, from, partitions_max, figures)
+    fn snapshot_partitions(&self, from: usize, partitions_max: usize, snapshot: &mut MetricsSnapshot) -> Option<usize> {
+        Shard::collect_partition_stats(self, from, partitions_max, snapshot)
     }
 }
 
@@ -396,10 +398,10 @@ mod tests {
     fn core_count_is_limited_by_memory() {
         let mut config = BrokerConfig::default();
         config.set("corelog.memory.bytes", &(256 << 20).to_string()).unwrap();
-        for (wanted, allowed, expected) in
+        for (requested, allowed, expected) in
             [(None, 2, 2), (None, 4, 4), (None, 64, 4), (None, 0, 1), (Some(1), 64, 1), (Some(4), 2, 4)]
         {
-            assert_eq!(cores(&config, wanted, allowed).unwrap(), expected, "{wanted:?} of {allowed}");
+            assert_eq!(cores(&config, requested, allowed).unwrap(), expected, "{requested:?} of {allowed}");
         }
         let error = cores(&config, Some(5), 64).unwrap_err().to_string();
         assert!(error.contains("320 MiB") && error.contains("--cores"), "{error}");
@@ -440,13 +442,13 @@ mod tests {
     #[test]
     fn splice_falls_back_to_direct_reads() {
         use SegmentReads::{Direct, Splice};
-        for (wanted, features, expected) in [
+        for (requested, features, expected) in [
             (Direct, Features::NEWEST, Direct),
             (Direct, Features::OLDEST, Direct),
             (Splice, Features::NEWEST, Splice),
             (Splice, Features::OLDEST, Direct),
         ] {
-            assert_eq!(segment_reads(wanted, features), expected);
+            assert_eq!(segment_reads(requested, features), expected);
         }
         assert!(Features::NEWEST.supported().unwrap().splice);
         let oldest = Features::OLDEST.supported().unwrap();

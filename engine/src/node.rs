@@ -49,16 +49,16 @@ pub struct ShardSpec<D> {
 pub fn run<D: StateMachine + Send + 'static>(
     config: ReactorConfig,
     listener: Listener,
-    mut members: Vec<ShardSpec<D>>,
+    mut shards: Vec<ShardSpec<D>>,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<Exit, ReactorError> {
-    if members.len() == 1
-        && let Some(ShardSpec { machine, files, cpu }) = members.pop()
+    if shards.len() == 1
+        && let Some(ShardSpec { machine, files, cpu }) = shards.pop()
     {
         return reactor::run(ReactorConfig { cpu, ..config }, listener, files, machine, stop, ready);
     }
-    Node::start(config, listener, members, stop)?.run(ready)
+    Node::start(config, listener, shards, stop)?.run(ready)
 }
 
 /// Status report of a reactor thread.
@@ -112,12 +112,12 @@ impl Node {
     fn start<D: StateMachine + Send + 'static>(
         config: ReactorConfig,
         listener: Listener,
-        members: Vec<ShardSpec<D>>,
+        shards: Vec<ShardSpec<D>>,
         stop: Stop,
     ) -> Result<Self, ReactorError> {
         let failed = |error: io::Error| ReactorError::new("cannot set up cross-shard communication", error);
         let notifiers =
-            members.iter().map(|_| Notifier::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+            shards.iter().map(|_| Notifier::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let pool_notifiers = notifiers.iter().cloned().map(Some).collect();
         let memories = FrameMemory::shared(config.frame_memory_bytes, config.request_bytes_max, pool_notifiers);
         reactor::warn_if_requests_capped(&config, &memories[0]);
@@ -132,7 +132,7 @@ impl Node {
             &inboxes,
             reactor::limiter(&config),
         );
-        let count = members.len();
+        let count = shards.len();
         let mut node = Self {
             address,
             distributor,
@@ -149,16 +149,15 @@ impl Node {
         };
         let endpoints = MeshEndpoint::<D::Message>::all(&notifiers);
         let resources = ShardTopology::all(count as u32).zip(endpoints).zip(memories);
-        for (member, ((topology, mesh), memory)) in members.into_iter().zip(resources) {
-            let config = ReactorConfig { cpu: member.cpu, ..config.clone() };
+        for (spec, ((topology, mesh), memory)) in shards.into_iter().zip(resources) {
+            let config = ReactorConfig { cpu: spec.cpu, ..config.clone() };
             let inbox = Arc::clone(&node.inboxes[usize::from(topology.shard_id.0)]);
             let reporter =
                 StatusSender { shard: topology.shard_id, status: sender.clone(), wakeup: Arc::clone(&node.wakeup) };
             let thread = thread::Builder::new().name(format!("shard-{}", topology.shard_id.0)).spawn(move || {
                 let mode = Mode::MultiShard { inbox, mesh };
                 let ready = || reporter.send(ThreadStatus::Started);
-                let ended =
-                    reactor::run_with_mode(&config, topology, mode, memory, member.files, member.machine, ready);
+                let ended = reactor::run_with_mode(&config, topology, mode, memory, spec.files, spec.machine, ready);
                 reporter.send(ThreadStatus::Ended(ended));
             });
             match thread {
@@ -213,8 +212,8 @@ impl Node {
         descriptors.extend(self.distributor.socket().filter(|_| self.starting == 0));
         let mut polled: Vec<_> =
             descriptors.into_iter().map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
-        let left_us = self.distributor.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));
-        let timeout = left_us
+        let remaining_us = self.distributor.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));
+        let timeout = remaining_us
             .map_or(PollTimeout::NONE, |us| PollTimeout::try_from(us.div_ceil(1_000)).unwrap_or(PollTimeout::MAX));
         match poll(&mut polled, timeout) {
             Ok(_) | Err(Errno::EINTR) => Ok(()),

@@ -65,7 +65,7 @@ pub trait StateMachine {
         false
     }
     /// Reports the duration of the preceding call.
-    fn record_elapsed(&mut self, _now: Now, _took_us: u64) {}
+    fn record_elapsed(&mut self, _now: Now, _elapsed_us: u64) {}
     /// Returns a metrics snapshot without per-partition metrics.
     fn snapshot(&self) -> MetricsSnapshot {
         MetricsSnapshot::default()
@@ -76,7 +76,7 @@ pub trait StateMachine {
         &self,
         _from: usize,
         _partitions_max: usize,
-        _figures: &mut MetricsSnapshot,
+        _snapshot: &mut MetricsSnapshot,
     ) -> Option<usize> {
         None
     }
@@ -246,7 +246,7 @@ struct Reactor<D: StateMachine> {
     free_space_at_us: u64,
     quota: ConnectionQuota,
     /// Connections received from the distributor.
-    arrived: u64,
+    connections_received: u64,
     counts: ReactorStats,
     /// This reactor's index in the metrics collector.
     index: usize,
@@ -277,7 +277,7 @@ impl<D: StateMachine> Reactor<D> {
             state: State::Running,
             free_space_at_us: 0,
             quota: config.quota.clone(),
-            arrived: 0,
+            connections_received: 0,
             counts: ReactorStats::default(),
             index: usize::from(topology.shard_id.0),
             metrics: config.metrics.clone(),
@@ -318,8 +318,8 @@ impl<D: StateMachine> Reactor<D> {
                 }
                 State::Running | State::Stopping => {}
             }
-            let took_us = clock::monotonic_us().saturating_sub(self.now.monotonic.0);
-            self.counts.slow_iterations += u64::from(took_us > SLOW_ITERATION_US);
+            let elapsed_us = clock::monotonic_us().saturating_sub(self.now.monotonic.0);
+            self.counts.slow_iterations += u64::from(elapsed_us > SLOW_ITERATION_US);
             self.submit_and_wait()?;
         }
     }
@@ -355,7 +355,7 @@ impl<D: StateMachine> Reactor<D> {
         self.connections.flush(&mut self.ring, now_us);
         self.advance_scrape();
         if let Mode::MultiShard { inbox, .. } = &self.mode {
-            inbox.report(self.arrived, self.arrived - self.connections.len() as u64);
+            inbox.report(self.connections_received, self.connections_received - self.connections.len() as u64);
         }
     }
 
@@ -436,10 +436,10 @@ impl<D: StateMachine> Reactor<D> {
             return;
         }
         let is_running = matches!(self.state, State::Running);
-        inbox.take(|arrival| {
-            self.arrived += 1;
+        inbox.take(|accepted| {
+            self.connections_received += 1;
             if is_running {
-                self.connections.open(&mut self.ring, arrival, now_us);
+                self.connections.open(&mut self.ring, accepted, now_us);
             }
         });
         match inbox.current_command() {
@@ -560,8 +560,8 @@ impl<D: StateMachine> Reactor<D> {
         }
         let before_us = clock::monotonic_us();
         call(&mut self.machine, self.now, &mut self.actions);
-        let took_us = clock::monotonic_us().saturating_sub(before_us);
-        self.machine.record_elapsed(self.now, took_us);
+        let elapsed_us = clock::monotonic_us().saturating_sub(before_us);
+        self.machine.record_elapsed(self.now, elapsed_us);
     }
 
     /// Executes the pending actions.
@@ -648,9 +648,9 @@ impl<D: StateMachine> Reactor<D> {
             tracing::warn!("{} file operations were in flight when the shard stopped", self.files.in_flight());
         }
         match self.ring.quiesce() {
-            Some(quiet) => {
-                self.connections.release(&quiet);
-                self.files.release(&quiet);
+            Some(quiesced) => {
+                self.connections.release(&quiesced);
+                self.files.release(&quiesced);
             }
             None => tracing::warn!("timed out waiting for in-flight I/O"),
         }

@@ -224,17 +224,17 @@ mod tests {
     #[test]
     fn expands_escapes() {
         assert_eq!(unescape("a\\tb\\\\\\x1F\\0é").unwrap(), b"a\tb\\\x1f\0\xc3\xa9");
-        for (text, wanted) in
+        for (text, expected) in
             [("\\", "at the end"), ("\\q", "unknown escape \\q"), ("\\x1", "two hexadecimal"), ("\\x+1", "two")]
         {
-            assert!(unescape(text).unwrap_err().to_string().contains(wanted), "{text}");
+            assert!(unescape(text).unwrap_err().to_string().contains(expected), "{text}");
         }
     }
 
     #[test]
     fn rejects_invalid_formats() {
-        for (text, wanted) in [("%z", "unknown placeholder %z"), ("%", "at the end"), ("\\q", "unknown escape")] {
-            assert!(Format::parse(text).unwrap_err().to_string().contains(wanted), "{text}");
+        for (text, expected) in [("%z", "unknown placeholder %z"), ("%", "at the end"), ("\\q", "unknown escape")] {
+            assert!(Format::parse(text).unwrap_err().to_string().contains(expected), "{text}");
         }
     }
 }

@@ -16,10 +16,12 @@ pub(crate) fn on_interrupt(first: impl FnOnce() + Send + 'static) -> Result<(), 
     signals.thread_block().map_err(|error| Failure::new(format!("cannot set up signal handling: {error}")))?;
     std::thread::spawn(move || {
         if signals.wait().is_ok() {
-            let came_at = Instant::now();
+            let received_at = Instant::now();
             first();
             // Closing a terminal sends SIGHUP more than once: from the shell and from the kernel.
-            while signals.wait().is_ok_and(|signal| signal == Signal::SIGHUP || came_at.elapsed() < SIGNAL_DEBOUNCE) {}
+            while signals.wait().is_ok_and(|signal| signal == Signal::SIGHUP || received_at.elapsed() < SIGNAL_DEBOUNCE)
+            {
+            }
             std::process::exit(INTERRUPTED);
         }
     });

@@ -68,9 +68,9 @@ mod tests {
     /// Feeds one sample per second.
     fn actions<const N: usize>(monitor: &mut StallMonitor, is_stalled: [bool; N]) -> [StallAction; N] {
         is_stalled.map(|is_stalled| {
-            let verdict = monitor.check(is_stalled);
+            let action = monitor.check(is_stalled);
             monitor.advance(Duration::from_secs(1));
-            verdict
+            action
         })
     }
 

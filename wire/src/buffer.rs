@@ -422,13 +422,13 @@ mod tests {
 
     #[test]
     fn capacity_is_rounded_up_and_memory_is_aligned() {
-        for (asked, given) in [(0, 0), (1, ALIGN), (ALIGN, ALIGN), (ALIGN + 1, 2 * ALIGN)] {
-            let buf = AlignedBuf::with_capacity(asked);
-            assert_eq!(buf.capacity(), given);
+        for (requested, expected) in [(0, 0), (1, ALIGN), (ALIGN, ALIGN), (ALIGN + 1, 2 * ALIGN)] {
+            let buf = AlignedBuf::with_capacity(requested);
+            assert_eq!(buf.capacity(), expected);
             assert_eq!(buf.as_ptr() as usize % ALIGN, 0);
             assert!(buf.is_empty());
-            let chunk = AppendBuf::with_capacity(asked);
-            assert_eq!(chunk.capacity(), given);
+            let chunk = AppendBuf::with_capacity(requested);
+            assert_eq!(chunk.capacity(), expected);
             assert_eq!(chunk.as_ptr() as usize % ALIGN, 0);
         }
         let buf = AlignedBuf::with_capacity_and_align(100, 512);

@@ -148,7 +148,7 @@ impl<'a> Reader<'a> {
         match &mut self.decoder {
             Decoder::Plain(input) => input.read(out).map_err(|_| corrupt),
             Decoder::Gzip(decoder) => decoder.read(out).map_err(|_| corrupt),
-            Decoder::Snappy(decoder) => decoder.read(out, self.bytes_max).map_err(|rejection| match rejection {
+            Decoder::Snappy(decoder) => decoder.read(out, self.bytes_max).map_err(|error| match error {
                 snappy::BlockError::Corrupt => corrupt,
                 snappy::BlockError::TooLarge => CompressionError::TooLarge { bytes_max: self.bytes_max },
             }),

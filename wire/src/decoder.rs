@@ -225,11 +225,11 @@ impl<'a> Decoder<'a> {
     ) -> Result<(), DecodeError> {
         match self.uvarint()? as usize {
             0 => Ok(()),
-            count => self.some_tagged_fields(count, each),
+            count => self.nonempty_tagged_fields(count, each),
         }
     }
 
-    fn some_tagged_fields(
+    fn nonempty_tagged_fields(
         &mut self,
         count: usize,
         mut each: impl FnMut(u32, &mut Decoder<'a>) -> Result<(), DecodeError>,

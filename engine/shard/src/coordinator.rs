@@ -69,7 +69,7 @@ pub(crate) struct Coordinator {
     /// Owned partitions, by index.
     partitions: BTreeMap<i32, Partition>,
     writes: WriteQueue,
-    loads: Loader,
+    loader: Loader,
     expiration: Expiration,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
@@ -81,7 +81,7 @@ pub(crate) struct Coordinator {
     members_memory: usize,
     /// Rate limit for the memory warning.
     next_warning: Instant,
-    random: u64,
+    rng_state: u64,
     is_stopping: bool,
 }
 
@@ -93,7 +93,7 @@ impl Coordinator {
             metadata_offset: None,
             partitions: BTreeMap::new(),
             writes: WriteQueue::default(),
-            loads: Loader::default(),
+            loader: Loader::default(),
             expiration: Expiration::default(),
             deadlines: BTreeSet::new(),
             replies: VecDeque::new(),
@@ -101,7 +101,7 @@ impl Coordinator {
             memory: 0,
             members_memory: 0,
             next_warning: Instant::ZERO,
-            random: seed ^ 0x6772_6f75_7073,
+            rng_state: seed ^ 0x6772_6f75_7073,
             is_stopping: false,
         }
     }
@@ -135,7 +135,7 @@ impl Coordinator {
                 continue;
             };
             self.partitions.insert(index, Partition::new(log, cx.logs.log_start_offset(log)));
-            self.loads.begin(index);
+            self.loader.begin(index);
         }
         // Empty partitions finish loading immediately.
         self.load(cx);
@@ -152,7 +152,7 @@ impl Coordinator {
             self.reply_to(&write.waiters, Err(ErrorCode::NOT_COORDINATOR));
         }
         let Some(mut partition) = self.partitions.remove(&index) else { return };
-        self.loads.cancel(index);
+        self.loader.cancel(index);
         let mut effects = Vec::new();
         for (_, mut entry) in partition.take_groups() {
             self.groups -= 1;
@@ -194,7 +194,7 @@ impl Coordinator {
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
-        [self.loads.next_deadline(), self.expiration.next_deadline(), timer].into_iter().flatten().min()
+        [self.loader.next_deadline(), self.expiration.next_deadline(), timer].into_iter().flatten().min()
     }
 
     pub(crate) fn poll_reply(&mut self) -> Option<Reply> {
@@ -324,7 +324,7 @@ impl Coordinator {
         if !cx.logs.exists(partition.log) {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        let size_max = self.record_bytes_max(cx, index);
+        let size_max = self.batch_bytes_max(cx, index);
         let partition = self.partitions.get_mut(&index).expect("checked above");
         let groups: Vec<Arc<str>> = set.changes.iter().map(|change| Arc::clone(change.group())).collect();
         self.writes.add(index, set, waiter, cx.now.wall_ms, size_max)?;
@@ -397,7 +397,7 @@ impl Coordinator {
     }
 
     /// Creates the group if needed and returns its interned id.
-    fn entry_or_new(&mut self, cx: &mut Context<'_>, index: i32, group: &str) -> Result<Arc<str>, ErrorCode> {
+    fn get_or_create_group(&mut self, cx: &mut Context<'_>, index: i32, group: &str) -> Result<Arc<str>, ErrorCode> {
         let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if let Some(name) = partition.name_of(group) {
             return Ok(name);
@@ -445,7 +445,7 @@ impl Coordinator {
     }
 
     /// Returns the partition's maximum batch size in bytes.
-    fn record_bytes_max(&self, cx: &Context<'_>, index: i32) -> usize {
+    fn batch_bytes_max(&self, cx: &Context<'_>, index: i32) -> usize {
         let log = self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.logs.exists(*log));
         log.map_or(usize::MAX, |log| {
             let config = &cx.logs.partition(log).config;

@@ -114,7 +114,7 @@ impl RecoveredLog {
 #[derive(Debug)]
 struct SnapshotInFlight {
     stage: SnapshotStage,
-    copy: Slot,
+    slot: Slot,
     meta: SnapshotMeta,
     first_ordinal: u64,
 }
@@ -156,14 +156,14 @@ impl Metadata {
     pub fn recover(
         node: BrokerId,
         seed: u64,
-        copy: Option<Slot>,
+        slot: Option<Slot>,
         log: RecoveredLog,
         journal: Journal,
         incarnation: u64,
         block: usize,
         loss: Option<&mut Vec<String>>,
     ) -> Result<(Self, MetadataImage), MetadataError> {
-        let (log, image) = MetadataLog::recover(node, seed, copy, log, journal, incarnation, block, loss)?;
+        let (log, image) = MetadataLog::recover(node, seed, slot, log, journal, incarnation, block, loss)?;
         Ok((Self::Log(Box::new(log)), image))
     }
 
@@ -312,17 +312,17 @@ impl MetadataLog {
     fn recover(
         node: BrokerId,
         seed: u64,
-        copy: Option<Slot>,
+        slot: Option<Slot>,
         mut log: RecoveredLog,
         mut journal: Journal,
         incarnation: u64,
         block: usize,
         loss: Option<&mut Vec<String>>,
     ) -> Result<(Self, MetadataImage), MetadataError> {
-        let generation = copy.as_ref().map_or(0, |c| c.generation);
+        let generation = slot.as_ref().map_or(0, |c| c.generation);
         journal.set_checkpoint_generation(generation);
-        let image = match copy {
-            Some(copy) => snapshot::from_bytes(&copy.content)?,
+        let image = match slot {
+            Some(slot) => snapshot::from_bytes(&slot.content)?,
             None => MetadataImage::default(),
         };
         let meta = (generation > 0).then(|| SnapshotMeta { offset: image.offset(), term: image.term() });
@@ -426,16 +426,16 @@ impl MetadataLog {
 
     fn poll_snapshot(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(snapshot) = &mut self.snapshot {
-            let is_next = match &mut snapshot.stage {
+            let is_ready = match &mut snapshot.stage {
                 SnapshotStage::HardState { sequence } => *sequence <= self.journal.durable_sequence(),
                 SnapshotStage::Backoff { until } => {
                     now.monotonic >= *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY)
                 }
                 SnapshotStage::Writing { .. } => false,
             };
-            if is_next {
+            if is_ready {
                 let op = self.ids.op();
-                let steps = SNAPSHOT.write(DIR, &snapshot.copy, self.block, &mut self.ids);
+                let steps = SNAPSHOT.write(DIR, &snapshot.slot, self.block, &mut self.ids);
                 let file = steps.iter().find_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
                 actions.push(Action::Io { op, steps: steps.into() });
                 snapshot.stage = SnapshotStage::Writing { op, file };
@@ -457,9 +457,9 @@ impl MetadataLog {
         self.generation += 1;
         let content = Bytes::from(snapshot::to_bytes(&self.image));
         let (version, generation, incarnation) = (SNAPSHOT.version, self.generation, self.incarnation);
-        let copy = Slot { version, generation, first_ordinal, incarnation, content };
+        let slot = Slot { version, generation, first_ordinal, incarnation, content };
         self.snapshot =
-            Some(SnapshotInFlight { stage: SnapshotStage::HardState { sequence }, copy, meta, first_ordinal });
+            Some(SnapshotInFlight { stage: SnapshotStage::HardState { sequence }, slot, meta, first_ordinal });
     }
 
     fn completed(

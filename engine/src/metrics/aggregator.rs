@@ -30,7 +30,7 @@ pub(super) struct Aggregator {
 struct ShardEntry {
     snapshot: Option<Arc<ReactorSnapshot>>,
     /// Whether the shard responded to the last scrape.
-    responds: bool,
+    is_responsive: bool,
     /// Whether a snapshot request is outstanding.
     is_pending: bool,
 }
@@ -51,7 +51,7 @@ impl Aggregator {
         if let Some(before) = &self.shards[shard].snapshot {
             snapshot.shard.total.raise_to(&before.shard.total);
         }
-        self.shards[shard] = ShardEntry { snapshot: Some(Arc::new(snapshot)), responds: true, is_pending: false };
+        self.shards[shard] = ShardEntry { snapshot: Some(Arc::new(snapshot)), is_responsive: true, is_pending: false };
     }
 
     /// Returns `true` if no shard is pending.
@@ -62,14 +62,14 @@ impl Aggregator {
     /// Marks the pending shards as unresponsive.
     pub(super) fn finish_scrape(&mut self) {
         for shard in self.shards.iter_mut().filter(|shard| shard.is_pending) {
-            shard.responds = false;
+            shard.is_responsive = false;
             shard.is_pending = false;
         }
     }
 
     /// Returns the shards that missed the last scrape.
     pub(super) fn unresponsive(&self) -> impl Iterator<Item = usize> {
-        self.shards.iter().enumerate().filter(|(_, shard)| !shard.responds).map(|(shard, _)| shard)
+        self.shards.iter().enumerate().filter(|(_, shard)| !shard.is_responsive).map(|(shard, _)| shard)
     }
 
     /// Builds the contents of a `/metrics` response.
@@ -77,7 +77,7 @@ impl Aggregator {
         let mut requests = RequestStats::default();
         self.shards.iter().flat_map(|shard| &shard.snapshot).for_each(|shard| requests.add(&shard.shard.requests));
         let recent = self.recent(&requests, now_us);
-        let shards = self.shards.iter().map(|shard| (shard.snapshot.clone(), shard.responds)).collect();
+        let shards = self.shards.iter().map(|shard| (shard.snapshot.clone(), shard.is_responsive)).collect();
         let (topics, topics_omitted) = self.topics();
         Page { phase, process: ProcessStats::sample(), shards, requests, recent, topics, topics_omitted }
     }

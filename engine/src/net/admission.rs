@@ -5,28 +5,30 @@
 
 use std::collections::VecDeque;
 
-use crate::runtime::frame_memory::{FIRST_BYTES, FrameBuffer, FrameMemory, ORDINARY_BYTES, TRUSTED_BYTES};
+use crate::runtime::frame_memory::{
+    FrameBuffer, FrameMemory, INITIAL_BUFFER_BYTES, INITIAL_BUFFER_BYTES_MAX, ORDINARY_BYTES,
+};
 
 /// The next buffer that a frame needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BufferRequest {
     /// Size of the next buffer in bytes.
-    pub(crate) step: usize,
+    pub(crate) buffer_bytes: usize,
     /// Bytes of the whole frame.
-    pub(crate) whole: usize,
+    pub(crate) frame_bytes: usize,
 }
 
 impl BufferRequest {
     /// Sizes the next buffer for a frame of `frame_bytes`, of which `received` have arrived. `largest_seen` is the
     /// connection's largest earlier frame. Buffers double, so memory follows received bytes and not the declared
     /// length.
-    pub(crate) fn new(whole: usize, have: usize, trusted: usize) -> Self {
-        let first = trusted.clamp(FIRST_BYTES, TRUSTED_BYTES);
-        Self { step: (2 * have).max(first).min(whole), whole }
+    pub(crate) fn new(frame_bytes: usize, received: usize, largest_seen: usize) -> Self {
+        let first = largest_seen.clamp(INITIAL_BUFFER_BYTES, INITIAL_BUFFER_BYTES_MAX);
+        Self { buffer_bytes: (2 * received).max(first).min(frame_bytes), frame_bytes }
     }
 
     fn is_ordinary(&self) -> bool {
-        self.step <= ORDINARY_BYTES
+        self.buffer_bytes <= ORDINARY_BYTES
     }
 }
 
@@ -64,10 +66,10 @@ impl Admission {
     }
 
     /// Allocates a buffer, or queues the connection.
-    pub(crate) fn acquire(&mut self, key: u32, need: BufferRequest) -> Option<FrameBuffer> {
-        let queue = if need.is_ordinary() { &mut self.ordinary } else { &mut self.large };
+    pub(crate) fn acquire(&mut self, key: u32, request: BufferRequest) -> Option<FrameBuffer> {
+        let queue = if request.is_ordinary() { &mut self.ordinary } else { &mut self.large };
         if queue.is_empty()
-            && let Some(buffer) = self.memory.allocate(need.step)
+            && let Some(buffer) = self.memory.allocate(request.buffer_bytes)
         {
             return Some(buffer);
         }
@@ -104,16 +106,16 @@ impl Admission {
     }
 
     /// Allocates for the next waiting connection, if possible. Call until it returns `None`.
-    pub(crate) fn serve(&mut self, need: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
-        let served = self.serve_first(need);
+    pub(crate) fn serve(&mut self, request: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
+        let served = self.serve_first(request);
         self.update_registration();
         served
     }
 
-    fn serve_first(&mut self, need: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
+    fn serve_first(&mut self, request: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
         for queue in [&mut self.ordinary, &mut self.large] {
             if let Some(&key) = queue.front()
-                && let Some(buffer) = self.memory.allocate(need(key).step)
+                && let Some(buffer) = self.memory.allocate(request(key).buffer_bytes)
             {
                 queue.pop_front();
                 return Some((key, buffer));
@@ -122,7 +124,7 @@ impl Admission {
         // Large frames get the reserve first, because ordinary ones fit the general budget sooner.
         for queue in [&mut self.large, &mut self.ordinary] {
             if let Some(&key) = queue.front()
-                && let Some(buffer) = self.memory.allocate_reserve(need(key).whole)
+                && let Some(buffer) = self.memory.allocate_reserve(request(key).frame_bytes)
             {
                 queue.pop_front();
                 return Some((key, buffer));
@@ -140,34 +142,34 @@ mod tests {
 
     #[test]
     fn buffers_double_with_received_bytes() {
-        let mut have = 10;
+        let mut received = 10;
         let mut steps = Vec::new();
-        while have < 10 * MIB {
-            have = BufferRequest::new(10 * MIB, have, 0).step;
-            steps.push(have);
+        while received < 10 * MIB {
+            received = BufferRequest::new(10 * MIB, received, 0).buffer_bytes;
+            steps.push(received);
         }
-        assert_eq!(steps[..3], [FIRST_BYTES, 2 * FIRST_BYTES, 4 * FIRST_BYTES]);
+        assert_eq!(steps[..3], [INITIAL_BUFFER_BYTES, 2 * INITIAL_BUFFER_BYTES, 4 * INITIAL_BUFFER_BYTES]);
         assert_eq!(steps.last(), Some(&(10 * MIB)));
-        assert_eq!(BufferRequest::new(20_000, 0, 0).step, 20_000);
-        assert_eq!(BufferRequest::new(10 * MIB, 0, MIB).step, MIB);
-        assert_eq!(BufferRequest::new(100 * MIB, 0, 100 * MIB).step, TRUSTED_BYTES);
+        assert_eq!(BufferRequest::new(20_000, 0, 0).buffer_bytes, 20_000);
+        assert_eq!(BufferRequest::new(10 * MIB, 0, MIB).buffer_bytes, MIB);
+        assert_eq!(BufferRequest::new(100 * MIB, 0, 100 * MIB).buffer_bytes, INITIAL_BUFFER_BYTES_MAX);
     }
 
     #[test]
     fn waiters_are_served_in_order() {
         let mut admission = Admission::new(FrameMemory::new(4 * MIB, 2 * MIB));
-        let need = BufferRequest { step: MIB, whole: MIB };
-        let held = [admission.acquire(0, need).unwrap(), admission.acquire(1, need).unwrap()];
+        let request = BufferRequest { buffer_bytes: MIB, frame_bytes: MIB };
+        let held = [admission.acquire(0, request).unwrap(), admission.acquire(1, request).unwrap()];
         assert!(
-            admission.acquire(2, need).is_none()
-                && admission.acquire(3, need).is_none()
-                && admission.acquire(4, need).is_none()
+            admission.acquire(2, request).is_none()
+                && admission.acquire(3, request).is_none()
+                && admission.acquire(4, request).is_none()
         );
-        assert_eq!(admission.serve(|_| need).map(|(key, _)| key), Some(2), "served from the reserve");
+        assert_eq!(admission.serve(|_| request).map(|(key, _)| key), Some(2), "served from the reserve");
         drop(held);
-        assert!(admission.acquire(5, need).is_none(), "must queue after earlier waiters");
+        assert!(admission.acquire(5, request).is_none(), "must queue after earlier waiters");
         admission.cancel(4);
-        let order: Vec<_> = std::iter::from_fn(|| admission.serve(|_| need).map(|(key, _)| key)).collect();
+        let order: Vec<_> = std::iter::from_fn(|| admission.serve(|_| request).map(|(key, _)| key)).collect();
         assert_eq!((order, admission.waiting()), (vec![3, 5], 0));
     }
 
@@ -183,28 +185,30 @@ mod tests {
     #[test]
     fn partially_received_frames_do_not_deadlock() {
         let mut admission = Admission::new(FrameMemory::new(64 * MIB, 20 * MIB));
-        let whole = 20 * MIB;
+        let frame_bytes = 20 * MIB;
         let mut held: Vec<Option<FrameBuffer>> = Vec::new();
-        let mut have = [0; 12];
+        let mut received = [0; 12];
         let mut waiting = [false; 12];
         held.resize_with(12, || None);
         let mut done = 0;
         for _round in 0..1000 {
             for key in 0..12 {
-                if have[key] < whole && !waiting[key] {
-                    match admission.acquire(key as u32, BufferRequest::new(whole, have[key], 0)) {
-                        Some(buffer) => (have[key], held[key]) = (buffer.capacity().min(whole), Some(buffer)),
+                if received[key] < frame_bytes && !waiting[key] {
+                    match admission.acquire(key as u32, BufferRequest::new(frame_bytes, received[key], 0)) {
+                        Some(buffer) => (received[key], held[key]) = (buffer.capacity().min(frame_bytes), Some(buffer)),
                         None => waiting[key] = true,
                     }
                 }
             }
-            while let Some((key, buffer)) = admission.serve(|key| BufferRequest::new(whole, have[key as usize], 0)) {
+            while let Some((key, buffer)) =
+                admission.serve(|key| BufferRequest::new(frame_bytes, received[key as usize], 0))
+            {
                 let key = key as usize;
                 waiting[key] = false;
-                (have[key], held[key]) = (buffer.capacity().min(whole), Some(buffer));
+                (received[key], held[key]) = (buffer.capacity().min(frame_bytes), Some(buffer));
             }
             for key in 0..12 {
-                if have[key] == whole && held[key].take().is_some() {
+                if received[key] == frame_bytes && held[key].take().is_some() {
                     done += 1;
                 }
             }

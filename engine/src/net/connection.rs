@@ -34,7 +34,7 @@ const LARGE_PROGRESS_BYTES: usize = 64 * 1024;
 /// Input discarded while closing. Unread input would reset the connection before the client gets the last response.
 const LINGER_BYTES: usize = 1024 * 1024;
 /// Capacity that an empty frame queue may retain.
-const FRAMES_KEPT: usize = 16;
+const FRAME_QUEUE_CAPACITY_MAX: usize = 16;
 
 /// Per-reactor resources borrowed by a connection.
 pub(crate) struct Io<'a> {
@@ -124,9 +124,9 @@ pub(crate) struct Connection {
     frames: VecDeque<Bytes>,
     paused: bool,
     /// The last frame was a large one.
-    bulk: bool,
+    last_frame_was_large: bool,
     /// The largest frame so far.
-    trusted: usize,
+    largest_frame_bytes: usize,
     /// The last receive left data in the socket.
     more_expected: bool,
     /// Time of the last progress on the incomplete frame.
@@ -161,8 +161,8 @@ impl Connection {
             large: None,
             frames: VecDeque::new(),
             paused: false,
-            bulk: false,
-            trusted: 0,
+            last_frame_was_large: false,
+            largest_frame_bytes: 0,
             more_expected: false,
             input_us: 0,
             output_us: 0,
@@ -211,7 +211,7 @@ impl Connection {
             return None;
         }
         let frame = self.frames.pop_front();
-        if self.frames.is_empty() && self.frames.capacity() > FRAMES_KEPT {
+        if self.frames.is_empty() && self.frames.capacity() > FRAME_QUEUE_CAPACITY_MAX {
             self.frames = VecDeque::new();
         }
         frame
@@ -242,7 +242,7 @@ impl Connection {
         match self.phase {
             Phase::Open if self.large.is_some() => {}
             Phase::Open if self.paused || !self.frames.is_empty() => {}
-            Phase::Open if self.bulk && self.decoder.partial_bytes() == 0 => {
+            Phase::Open if self.last_frame_was_large && self.decoder.partial_bytes() == 0 => {
                 self.socket.receive_length(io.ring, 0, self.more_expected);
             }
             Phase::Open => self.socket.receive_chunk(io.ring, self.more_expected),
@@ -263,22 +263,22 @@ impl Connection {
             Received::Chunk { buffer, len } => {
                 io.ring.provided().take(buffer);
                 let limit = io.admission.frame_bytes_max();
-                let began = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
+                let large_length = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
                 io.ring.provided().give_back(buffer);
                 self.input_us = io.now_us;
-                if let Some(length) = began.map_err(CloseReason::BadLength)? {
+                if let Some(length) = large_length.map_err(CloseReason::BadLength)? {
                     let head = self.decoder.take_large();
                     self.begin_large(length, head, io);
                 }
             }
-            Received::PartOfLength => self.socket.receive_rest_of_length(io.ring),
+            Received::PartialLength => self.socket.receive_rest_of_length(io.ring),
             Received::Length(bytes) => {
                 let length = frame_length(bytes, io.admission.frame_bytes_max()).map_err(CloseReason::BadLength)?;
                 self.input_us = io.now_us;
                 if length > SMALL_BYTES {
                     self.begin_large(length, Bytes::new(), io);
                 } else {
-                    self.bulk = false;
+                    self.last_frame_was_large = false;
                     self.decoder.begin(bytes);
                 }
             }
@@ -286,8 +286,8 @@ impl Connection {
                 let large = self.large.as_mut().expect("a large frame is in progress");
                 if buffer.len() == large.length {
                     self.large = None;
-                    self.bulk = true;
-                    self.trusted = self.trusted.max(buffer.len());
+                    self.last_frame_was_large = true;
+                    self.largest_frame_bytes = self.largest_frame_bytes.max(buffer.len());
                     self.frames.push_back(buffer.freeze());
                 } else if probed && count < progress_bytes(large.length) {
                     return Err(CloseReason::StalledInput);
@@ -323,7 +323,7 @@ impl Connection {
                 len
             }
             Received::Filled { count, .. } => count,
-            Received::PartOfLength => {
+            Received::PartialLength => {
                 self.socket.receive_rest_of_length(io.ring);
                 0
             }
@@ -353,7 +353,7 @@ impl Connection {
         BufferRequest::new(
             large.length,
             large.buffer.as_ref().map_or(large.head.len(), |buffer| buffer.len()),
-            self.trusted,
+            self.largest_frame_bytes,
         )
     }
 
@@ -497,11 +497,11 @@ impl Connection {
         io: &mut Io<'_>,
     ) -> Result<(), CloseReason> {
         let now_us = io.now_us;
-        let late = |since: u64, max: u64| now_us.saturating_sub(since) > max;
+        let is_overdue = |since: u64, max: u64| now_us.saturating_sub(since) > max;
         match self.phase {
             Phase::Ended => return Ok(()),
-            Phase::Lingering { .. } if late(self.output_us, linger_us) => return Err(CloseReason::ByShard),
-            Phase::Open if self.is_mid_frame() && late(self.input_us, input_max_us) => {
+            Phase::Lingering { .. } if is_overdue(self.output_us, linger_us) => return Err(CloseReason::ByShard),
+            Phase::Open if self.is_mid_frame() && is_overdue(self.input_us, input_max_us) => {
                 if self.large.is_none() {
                     return Err(CloseReason::StalledInput);
                 }
@@ -512,7 +512,7 @@ impl Connection {
             }
             _ => {}
         }
-        if self.socket.waits_for_client() && !self.probing_output && late(self.output_us, output_max_us) {
+        if self.socket.waits_for_client() && !self.probing_output && is_overdue(self.output_us, output_max_us) {
             self.probing_output = true;
             self.socket.cancel_send(io.ring);
         }
@@ -520,7 +520,7 @@ impl Connection {
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, quiet: &Quiesced) {
-        self.socket.release(quiet);
+    pub(crate) fn release(&mut self, quiesced: &Quiesced) {
+        self.socket.release(quiesced);
     }
 }

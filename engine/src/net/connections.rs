@@ -106,17 +106,17 @@ pub(crate) enum ConnectionEvent {
 struct DelayQueue<T> {
     /// Keyed by due time, then insertion order.
     waiting: BTreeMap<(u64, u64), T>,
-    number: u64,
+    sequence: u64,
 }
 
 impl<T> DelayQueue<T> {
     fn new() -> Self {
-        Self { waiting: BTreeMap::new(), number: 0 }
+        Self { waiting: BTreeMap::new(), sequence: 0 }
     }
 
     fn add(&mut self, at_us: u64, item: T) {
-        self.number += 1;
-        self.waiting.insert((at_us, self.number), item);
+        self.sequence += 1;
+        self.waiting.insert((at_us, self.sequence), item);
     }
 
     fn next_us(&self) -> Option<u64> {
@@ -196,8 +196,8 @@ impl Connections {
     }
 
     /// Registers, delays or counts as rejected a new connection.
-    pub(crate) fn open(&mut self, ring: &mut Ring, arrival: AcceptedConnection, now_us: u64) {
-        let AcceptedConnection { client_addr, admitted } = arrival;
+    pub(crate) fn open(&mut self, ring: &mut Ring, accepted: AcceptedConnection, now_us: u64) {
+        let AcceptedConnection { client_addr, admitted } = accepted;
         let (stream, permit, delayed_until_us) = match admitted {
             Ok(admitted) => admitted,
             Err(rejection) => {
@@ -242,7 +242,7 @@ impl Connections {
     pub(crate) fn received(&mut self, ring: &mut Ring, key: u32, completion: &Completion, now_us: u64) {
         self.with(ring, key, now_us, |connection, io| connection.received(completion, io));
         let Some(connection) = self.slab.get(key as usize) else { return };
-        let (id, has_frames, watched) = (connection.id, connection.has_frames(), connection.has_timeout());
+        let (id, has_frames, has_timeout) = (connection.id, connection.has_frames(), connection.has_timeout());
         if has_frames {
             self.events.push_back(ConnectionEvent::Frames(id));
         } else {
@@ -251,7 +251,7 @@ impl Connections {
                 Ok(())
             });
         }
-        if watched {
+        if has_timeout {
             self.schedule_check(now_us);
         }
         if self.partial_bytes > self.limits.unfinished_bytes_max {
@@ -445,9 +445,9 @@ impl Connections {
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, quiet: &Quiesced) {
+    pub(crate) fn release(&mut self, quiesced: &Quiesced) {
         for (_, connection) in self.slab.iter_mut() {
-            connection.release(quiet);
+            connection.release(quiesced);
         }
     }
 

@@ -40,7 +40,7 @@ pub(crate) enum ControlCommand {
 /// New connections and commands for one reactor.
 pub(crate) struct ReactorInbox {
     notifier: Arc<Notifier>,
-    arrivals: Mailbox<AcceptedConnection>,
+    connections: Mailbox<AcceptedConnection>,
     command: AtomicU8,
     /// Totals reported by the reactor: connections received and connections closed.
     taken: AtomicU64,
@@ -50,7 +50,13 @@ pub(crate) struct ReactorInbox {
 impl ReactorInbox {
     pub(crate) fn new(notifier: Arc<Notifier>) -> Self {
         let (taken, closed) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { notifier, arrivals: Mailbox::new(), command: AtomicU8::new(ControlCommand::None as u8), taken, closed }
+        Self {
+            notifier,
+            connections: Mailbox::new(),
+            command: AtomicU8::new(ControlCommand::None as u8),
+            taken,
+            closed,
+        }
     }
 
     pub(crate) fn notifier(&self) -> &Notifier {
@@ -73,9 +79,9 @@ impl ReactorInbox {
 
     /// Drains the new connections. Called by the reactor.
     pub(crate) fn take(&self, each: impl FnMut(AcceptedConnection)) {
-        if let Some(mut arrivals) = self.arrivals.take() {
-            arrivals.0.drain(..).for_each(each);
-            self.arrivals.recycle(arrivals);
+        if let Some(mut connections) = self.connections.take() {
+            connections.0.drain(..).for_each(each);
+            self.connections.recycle(connections);
         }
     }
 
@@ -93,7 +99,7 @@ impl ReactorInbox {
 /// The distributor's state for one reactor.
 struct ReactorHandle {
     inbox: Arc<ReactorInbox>,
-    arriving: VecDeque<AcceptedConnection>,
+    outgoing: VecDeque<AcceptedConnection>,
     assigned: u64,
     /// The reactor's received count when it last made progress or had an empty inbox.
     taken: u64,
@@ -114,10 +120,10 @@ impl ReactorHandle {
         now_us - self.taken_at_us > STALLED_US
     }
 
-    fn assign(&mut self, arrival: AcceptedConnection) {
+    fn assign(&mut self, accepted: AcceptedConnection) {
         self.assigned += 1;
-        self.arriving.push_back(arrival);
-        self.inbox.arrivals.put(&mut self.arriving);
+        self.outgoing.push_back(accepted);
+        self.inbox.connections.put(&mut self.outgoing);
         self.inbox.notifier.notify();
     }
 }
@@ -136,7 +142,7 @@ impl ConnectionDistributor {
     pub(crate) fn new(socket: TcpListener, inboxes: &[Arc<ReactorInbox>], limiter: ConnectionLimiter) -> Self {
         let reactor = |inbox: &Arc<ReactorInbox>| ReactorHandle {
             inbox: Arc::clone(inbox),
-            arriving: VecDeque::new(),
+            outgoing: VecDeque::new(),
             assigned: 0,
             taken: 0,
             taken_at_us: 0,
@@ -164,8 +170,8 @@ impl ConnectionDistributor {
             let Some(socket) = &self.socket else { return };
             match socket.accept() {
                 Ok(connection) => {
-                    let arrival = AcceptedConnection::admit(&mut self.limiter, connection, now_us);
-                    self.assign(arrival, now_us);
+                    let accepted = AcceptedConnection::admit(&mut self.limiter, connection, now_us);
+                    self.assign(accepted, now_us);
                 }
                 Err(error) => match error.kind() {
                     ErrorKind::WouldBlock => return,
@@ -191,10 +197,10 @@ impl ConnectionDistributor {
         self.reactors.iter().map(ReactorHandle::open).sum()
     }
 
-    fn assign(&mut self, arrival: AcceptedConnection, now_us: u64) {
+    fn assign(&mut self, accepted: AcceptedConnection, now_us: u64) {
         let ranked = self.reactors.iter_mut().map(|reactor| ((reactor.is_stalled(now_us), reactor.open()), reactor));
-        let (_, fewest) = ranked.min_by_key(|(rank, _)| *rank).expect("a node has at least one reactor");
-        fewest.assign(arrival);
+        let (_, least_loaded) = ranked.min_by_key(|(rank, _)| *rank).expect("a node has at least one reactor");
+        least_loaded.assign(accepted);
     }
 }
 

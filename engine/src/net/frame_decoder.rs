@@ -46,15 +46,15 @@ impl FrameDecoder {
     ) -> Result<Option<usize>, FrameError> {
         if !self.partial.is_empty() {
             let missing = FRAME_PREFIX_BYTES.saturating_sub(self.partial.len()).min(bytes.len());
-            self.keep(&mut bytes, missing);
+            self.buffer_partial(&mut bytes, missing);
             let Some((&length, body)) = self.partial.split_first_chunk() else { return Ok(None) };
             let length = frame_length(length, limit)?;
             let missing = length - body.len();
             if length > SMALL_BYTES {
-                self.keep(&mut bytes, missing);
+                self.buffer_partial(&mut bytes, missing);
                 return Ok(Some(length));
             }
-            self.keep(&mut bytes, missing);
+            self.buffer_partial(&mut bytes, missing);
             if self.partial.len() < FRAME_PREFIX_BYTES + length {
                 return Ok(None);
             }
@@ -64,8 +64,8 @@ impl FrameDecoder {
             let length = frame_length(length, limit)?;
             if rest.len() < length {
                 // A declared length alone must not cause an allocation.
-                let whole = length <= SMALL_BYTES && rest.len() >= length / PREALLOCATE_DIVISOR;
-                self.partial = Vec::with_capacity(if whole { FRAME_PREFIX_BYTES + length } else { bytes.len() });
+                let preallocate = length <= SMALL_BYTES && rest.len() >= length / PREALLOCATE_DIVISOR;
+                self.partial = Vec::with_capacity(if preallocate { FRAME_PREFIX_BYTES + length } else { bytes.len() });
                 self.partial.extend_from_slice(bytes);
                 return Ok((length > SMALL_BYTES).then_some(length));
             }
@@ -82,7 +82,7 @@ impl FrameDecoder {
     }
 
     /// Moves up to `count` bytes from `bytes` to the unfinished frame.
-    fn keep(&mut self, bytes: &mut &[u8], count: usize) {
+    fn buffer_partial(&mut self, bytes: &mut &[u8], count: usize) {
         let (now, later) = bytes.split_at(count.min(bytes.len()));
         self.partial.extend_from_slice(now);
         *bytes = later;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     /// Feeds a stream in chunks of the given sizes and reassembles large frames as a connection does.
-    fn cut(stream: &[u8], mut size: impl FnMut() -> usize) -> Vec<Bytes> {
+    fn decode_in_chunks(stream: &[u8], mut size: impl FnMut() -> usize) -> Vec<Bytes> {
         let (mut decoder, mut frames, mut rest) = (FrameDecoder::default(), VecDeque::new(), stream);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(size().clamp(1, CHUNK_BYTES).min(rest.len()));
@@ -128,7 +128,7 @@ mod tests {
         }
         let mut rng = fastrand::Rng::with_seed(1);
         for sizes in 0..200 {
-            let frames = cut(&stream, || match sizes {
+            let frames = decode_in_chunks(&stream, || match sizes {
                 0 => 1,
                 1 => CHUNK_BYTES,
                 2..100 => rng.usize(..30),

@@ -27,7 +27,7 @@ const ADDRESSES_MAX: usize = 10_000;
 const PRUNE_INTERVAL_US: u64 = 1_000_000;
 
 /// Minimum size of the count table before addresses without connections are pruned.
-const COUNTED_MIN: usize = 1024;
+const PRUNE_THRESHOLD_MIN: usize = 1024;
 
 /// Handle for passing new limits to the limiter. Clones refer to the same limiter; only one thread may set at a time.
 #[derive(Clone, Debug, Default)]
@@ -89,9 +89,9 @@ impl ConnectionQuota {
     /// Replaces the limits. Overrides given by host name apply once a background thread has resolved them.
     pub fn set(&self, bounds: &ConnectionBounds) {
         let addresses = |text: &str| text.parse::<IpAddr>().ok();
-        let (numbers, names): (Vec<_>, Vec<_>) =
+        let (literals, names): (Vec<_>, Vec<_>) =
             bounds.per_ip_overrides.iter().cloned().partition(|(host, _)| addresses(host).is_some());
-        let by_address = numbers.iter().filter_map(|(host, max)| Some((addresses(host)?.to_canonical(), *max)));
+        let by_address = literals.iter().filter_map(|(host, max)| Some((addresses(host)?.to_canonical(), *max)));
         let resolved = Arc::new(Slot::default());
         self.0.replace(Some(Box::new(Bounds {
             total_max: bounds.total_max,
@@ -154,7 +154,7 @@ impl ConnectionLimiter {
             bounds: None,
             open: Arc::default(),
             by_address: HashMap::new(),
-            prune_at: COUNTED_MIN,
+            prune_at: PRUNE_THRESHOLD_MIN,
             next_us: 0,
             next_by_address_us: HashMap::new(),
             prune_at_us: 0,
@@ -182,7 +182,7 @@ impl ConnectionLimiter {
         }
         if self.by_address.len() >= self.prune_at {
             self.by_address.retain(|_, open| open.load(Ordering::Relaxed) > 0);
-            self.prune_at = COUNTED_MIN.max(2 * self.by_address.len());
+            self.prune_at = PRUNE_THRESHOLD_MIN.max(2 * self.by_address.len());
         }
         Ok((ConnectionPermit::new([&self.open, self.by_address.entry(address).or_default()]), serve_at_us))
     }
@@ -206,17 +206,17 @@ impl ConnectionLimiter {
             self.prune_at_us = now_us + PRUNE_INTERVAL_US;
             self.next_by_address_us.retain(|_, next_us| *next_us > now_us);
         }
-        let of_all = Reservation::next(self.next_us, rate, now_us);
+        let global = Reservation::next(self.next_us, rate, now_us);
         let known_us = self.next_by_address_us.get(&address).copied();
         let is_tracked = known_us.is_some() || self.next_by_address_us.len() < ADDRESSES_MAX;
-        let of_address =
+        let per_address =
             ip_rate.filter(|_| is_tracked).map(|rate| Reservation::next(known_us.unwrap_or(0), rate, now_us));
-        let at_us = of_address.as_ref().map_or(of_all.at_us, |reservation| reservation.at_us.max(of_all.at_us));
+        let at_us = per_address.as_ref().map_or(global.at_us, |reservation| reservation.at_us.max(global.at_us));
         if at_us - now_us > DELAY_US_MAX {
             return None;
         }
-        self.next_us = of_all.next_us;
-        if let Some(reservation) = of_address {
+        self.next_us = global.next_us;
+        if let Some(reservation) = per_address {
             self.next_by_address_us.insert(address, reservation.next_us);
         }
         Some(at_us)
@@ -296,10 +296,10 @@ mod tests {
     fn idle_addresses_are_pruned() {
         let mut limiter = limiter(NONE, NONE, &[], NONE);
         let kept = limiter.admit(ip("10.0.0.1"), 0).unwrap();
-        for number in 0..10 * COUNTED_MIN as u32 {
+        for number in 0..10 * PRUNE_THRESHOLD_MIN as u32 {
             limiter.admit(IpAddr::from(number.to_be_bytes()), 0).unwrap();
         }
-        assert!(limiter.by_address.len() <= COUNTED_MIN && limiter.by_address.contains_key(&ip("10.0.0.1")));
+        assert!(limiter.by_address.len() <= PRUNE_THRESHOLD_MIN && limiter.by_address.contains_key(&ip("10.0.0.1")));
         drop(kept);
         assert_eq!(limiter.open.load(Ordering::Relaxed), 0);
     }
@@ -352,9 +352,9 @@ mod tests {
 
     #[test]
     fn rejected_connections_consume_no_rate() {
-        for of_address in [false, true] {
-            let rate_max = if of_address { NONE } else { 2 };
-            let ip_rates = if of_address { vec![(None, 2)] } else { Vec::new() };
+        for per_address in [false, true] {
+            let rate_max = if per_address { NONE } else { 2 };
+            let ip_rates = if per_address { vec![(None, 2)] } else { Vec::new() };
             let mut limiter = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], rate_max) });
             let mut late_us = 0;
             let mut rejected = 0;

@@ -19,10 +19,10 @@ use crate::runtime::socket;
 pub(crate) const ACCEPT_BACKOFF_US: u64 = 200_000;
 
 /// How long startup retries a port that is in use.
-const IN_USE_MAX: Duration = Duration::from_secs(2);
+const BIND_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay between these retries.
-const IN_USE_PAUSE: Duration = Duration::from_millis(20);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A bound listening socket. Clients wait in the backlog until the reactors run.
 #[derive(Debug)]
@@ -66,8 +66,8 @@ impl Listener {
         let started = Instant::now();
         loop {
             match bind() {
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < IN_USE_MAX => {
-                    thread::sleep(IN_USE_PAUSE);
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < BIND_RETRY_TIMEOUT => {
+                    thread::sleep(BIND_RETRY_INTERVAL);
                 }
                 result => return result.map_err(|error| ListenError { address, error }),
             }

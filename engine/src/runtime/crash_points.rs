@@ -19,13 +19,13 @@ use super::file::DiskFiles;
 /// `NAME:N` kills the process at the Nth hit of a point, for example `after dsync-write journal:3`.
 pub const POINT_VARIABLE: &str = "CORELOG_CRASH_POINT";
 /// Path of a file to which each point's name is appended on its first hit.
-pub const PASSED_VARIABLE: &str = "CORELOG_CRASH_POINT_LOG";
+pub const HIT_LOG_VARIABLE: &str = "CORELOG_CRASH_POINT_LOG";
 /// Path of a file that starts with the wall clock offset: milliseconds as a native-endian `i64`.
 pub const CLOCK_VARIABLE: &str = "CORELOG_CLOCK_OFFSET";
 
 /// Position of a crash point within its step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Moment {
+pub(crate) enum Phase {
     Before,
     /// The step is partly done.
     During,
@@ -46,14 +46,14 @@ impl Injector {
             let parts = text.split_once(':').and_then(|(name, hit)| Some((name.to_owned(), hit.parse().ok()?)));
             parts.expect("crash point should have the form NAME:N")
         });
-        let hit_log = std::env::var_os(PASSED_VARIABLE)
+        let hit_log = std::env::var_os(HIT_LOG_VARIABLE)
             .map(|path| File::options().create(true).append(true).open(path).expect("open the crash point log"));
         (target.is_some() || hit_log.is_some()).then(|| Self { target, hit_log, hits: Mutex::default() })
     }
 
     fn hit(&self, name: String) {
         let mut hits = self.hits.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_target = |hit| self.target.as_ref().is_some_and(|(at, which)| *at == name && *which == hit);
+        let is_target = |hit| self.target.as_ref().is_some_and(|(at, target_hit)| *at == name && *target_hit == hit);
         let hit = hits.get(&name).map_or(1, |hits| hits + 1);
         if hit == 1
             && let Some(mut hit_log) = self.hit_log.as_ref()
@@ -72,10 +72,10 @@ impl Injector {
 }
 
 /// Records a hit, and kills the process if it is the configured one.
-pub(crate) fn hit(moment: Moment, step: &Step, files: &DiskFiles) {
+pub(crate) fn hit(phase: Phase, step: &Step, files: &DiskFiles) {
     static INJECTOR: OnceLock<Option<Injector>> = OnceLock::new();
     if let Some(injector) = INJECTOR.get_or_init(Injector::from_environment)
-        && let Some(name) = name(moment, step, files)
+        && let Some(name) = name(phase, step, files)
     {
         injector.hit(name);
     }
@@ -91,21 +91,21 @@ pub(crate) fn clock_offset_ms() -> i64 {
 }
 
 /// Returns the point's name, or `None` if the step modifies nothing.
-fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
-    if moment == Moment::During && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
+fn name(phase: Phase, step: &Step, files: &DiskFiles) -> Option<String> {
+    if phase == Phase::During && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
         return None;
     }
-    let of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
+    let kind_of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
     let operation = match step {
         Step::Open { path, mode, .. } if mode.create => format!("open {}", file_kind(path)),
         Step::Open { .. } | Step::Close { .. } | Step::Read { .. } => return None,
-        Step::Write { file, durable: true, .. } => format!("dsync-write {}", of(*file)?),
-        Step::Write { file, durable: false, .. } => format!("write {}", of(*file)?),
-        Step::Sync { file } => format!("sync {}", of(*file)?),
+        Step::Write { file, durable: true, .. } => format!("dsync-write {}", kind_of(*file)?),
+        Step::Write { file, durable: false, .. } => format!("write {}", kind_of(*file)?),
+        Step::Sync { file } => format!("sync {}", kind_of(*file)?),
         Step::SyncAll => "sync file system".to_owned(),
         Step::SyncDir { path } => format!("sync {}", dir_kind(path)),
-        Step::Allocate { file, .. } => format!("allocate {}", of(*file)?),
-        Step::SetLen { file, .. } => format!("truncate {}", of(*file)?),
+        Step::Allocate { file, .. } => format!("allocate {}", kind_of(*file)?),
+        Step::SetLen { file, .. } => format!("truncate {}", kind_of(*file)?),
         Step::CreateDir { path, .. } => format!("create {}", dir_kind(path)),
         // Only files have the depth of `topics/PARTITION/FILE`.
         Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", file_kind(from)),
@@ -113,12 +113,12 @@ fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
         Step::RemoveFile { path } => format!("remove {}", file_kind(path)),
         Step::RemoveDir { path } => format!("remove {}", dir_kind(path)),
     };
-    let moment = match moment {
-        Moment::Before => "before",
-        Moment::During => "during",
-        Moment::After => "after",
+    let phase = match phase {
+        Phase::Before => "before",
+        Phase::During => "during",
+        Phase::After => "after",
     };
-    Some(format!("{moment} {operation}"))
+    Some(format!("{phase} {operation}"))
 }
 
 /// Classifies a file by its path.

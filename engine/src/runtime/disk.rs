@@ -19,8 +19,8 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstatat};
 use nix::unistd::UnlinkatFlags;
 
 #[cfg(feature = "crash-points")]
-use super::crash_points::{self, Moment};
-use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, signed, sync_all};
+use super::crash_points::{self, Phase};
+use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, sync_all, to_file_offset};
 use super::path::{checked_dir_path, checked_path, entry_paths};
 
 /// The smallest block, whatever the file system reports.
@@ -92,13 +92,13 @@ impl DirectDisk {
             }
             Step::Allocate { file, len } => {
                 let descriptor = &self.files.get(*file)?.descriptor;
-                match nix::fcntl::fallocate(descriptor, FallocateFlags::empty(), 0, signed(*len)?) {
+                match nix::fcntl::fallocate(descriptor, FallocateFlags::empty(), 0, to_file_offset(*len)?) {
                     Err(Errno::EOPNOTSUPP) => extend(descriptor, *len)?,
                     allocated => allocated?,
                 }
             }
             Step::SetLen { file, len } => {
-                nix::unistd::ftruncate(&self.files.get(*file)?.descriptor, signed(*len)?)?;
+                nix::unistd::ftruncate(&self.files.get(*file)?.descriptor, to_file_offset(*len)?)?;
             }
             Step::CreateDir { path, is_new } => {
                 let mode = Mode::from_bits_retain(DIRECTORY_MODE);
@@ -135,10 +135,10 @@ impl DirectDisk {
 impl Disk for DirectDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Moment::Before, &step, &self.files);
+        crash_points::hit(Phase::Before, &step, &self.files);
         let done = self.try_run(&step).map_err(|errno| io_error(0, errno, &step, &self.files))?;
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Moment::After, &step, &self.files);
+        crash_points::hit(Phase::After, &step, &self.files);
         Ok(done)
     }
 
@@ -157,8 +157,8 @@ impl Disk for DirectDisk {
 
 /// Queries direct I/O support with `statx` on a temporary file. Without `STATX_DIOALIGN`, tries `O_DIRECT` instead.
 pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
-    let open = |more| {
-        let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC | more, Mode::from_bits_retain(FILE_MODE));
+    let open = |extra_flags| {
+        let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC | extra_flags, Mode::from_bits_retain(FILE_MODE));
         let temporary = match nix::fcntl::openat(directory, c".", flags | OFlag::O_TMPFILE, mode) {
             // Many FUSE and network file systems lack `O_TMPFILE`.
             Err(Errno::EOPNOTSUPP) => {
@@ -201,7 +201,7 @@ fn sync_other_file_systems(root: &OwnedFd) -> Result<(), Errno> {
         Err(Errno::ENOENT) => return Ok(()),
         Err(errno) => return Err(errno),
     };
-    let here = fstatat(root, c".", AtFlags::empty())?.st_dev;
+    let root_device = fstatat(root, c".", AtFlags::empty())?.st_dev;
     // Per device: whether a regular file was synced as well (see `sync_all`).
     let mut synced = HashMap::new();
     for dir in [c"topics".to_owned()].into_iter().chain(dirs) {
@@ -210,7 +210,7 @@ fn sync_other_file_systems(root: &OwnedFd) -> Result<(), Errno> {
             Ok(_) | Err(Errno::ENOENT) => continue,
             Err(errno) => return Err(errno),
         };
-        if device == here || synced.get(&device) == Some(&true) {
+        if device == root_device || synced.get(&device) == Some(&true) {
             continue;
         }
         let open = |path: &CStr| nix::fcntl::openat(root, path, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
@@ -278,13 +278,13 @@ fn write(file: &OwnedFd, offset: u64, data: &[Bytes], durable: bool, direct: boo
             let vector = libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() };
             // SAFETY: The descriptor is open and the vector describes a live slice, which the call only reads.
             let written = Errno::result(unsafe {
-                libc::pwritev2(file.as_raw_fd(), &raw const vector, 1, signed(at + done as u64)?, flags)
+                libc::pwritev2(file.as_raw_fd(), &raw const vector, 1, to_file_offset(at + done as u64)?, flags)
             });
             match written {
                 Ok(written) if done + written as usize == piece.len() => break,
                 Ok(written) => match resume_position(done + written as usize, direct, block) {
-                    counted if counted == done => return Err(Errno::EIO),
-                    counted => done = counted,
+                    resume_at if resume_at == done => return Err(Errno::EIO),
+                    resume_at => done = resume_at,
                 },
                 Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno),
@@ -301,8 +301,9 @@ fn read(file: &OwnedFd, offset: u64, len: usize, direct: bool, block: usize) -> 
         let (done, rest) = (buffer.len(), len - buffer.len());
         let into = buffer.spare_mut().as_mut_ptr();
         // SAFETY: The descriptor is open; `rest` bytes of the buffer's spare part are writable, since it holds `len`.
-        let got =
-            Errno::result(unsafe { libc::pread(file.as_raw_fd(), into.cast(), rest, signed(offset + done as u64)?) });
+        let got = Errno::result(unsafe {
+            libc::pread(file.as_raw_fd(), into.cast(), rest, to_file_offset(offset + done as u64)?)
+        });
         match got {
             Ok(got) => {
                 // SAFETY: The kernel initialized `got` more bytes.

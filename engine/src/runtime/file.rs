@@ -25,14 +25,14 @@ use nix::sys::stat::Mode;
 use slab::Slab;
 
 #[cfg(feature = "crash-points")]
-use super::crash_points::{self, Moment};
+use super::crash_points::{self, Phase};
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{FileOp, Op, Quiesced, Ring, Token};
 use super::socket::Outgoing;
 use super::splice::FileSegment;
 
 /// Vectors per write (`UIO_MAXIOV`).
-const PIECES_MAX: usize = 1024;
+const IOVECS_MAX: usize = 1024;
 /// Bytes of one durable write call; below Linux's limit of 2 GiB less a page, and a multiple of every block size.
 const DURABLE_BYTES_MAX: usize = 1 << 30;
 /// Permissions of new files, before the umask.
@@ -141,7 +141,7 @@ impl FileOps {
                 let open = self.files.open.remove(&file).expect("a response refers only to open files");
                 assert!(!open.direct && len > 0, "a file range must be buffered and non-empty");
                 let OpenFile { descriptor, path, .. } = open;
-                Outgoing::File(Box::new(FileSegment { descriptor, file, path, position, left: len }))
+                Outgoing::File(Box::new(FileSegment { descriptor, file, path, position, remaining: len }))
             }
         };
         pieces.into_iter().map(outgoing).collect()
@@ -175,7 +175,7 @@ impl FileOps {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
                 #[cfg(feature = "crash-points")]
-                crash_points::hit(Moment::During, &chain.step, &self.files);
+                crash_points::hit(Phase::During, &chain.step, &self.files);
                 chain.call = call;
                 self.submit(ring, key);
             }
@@ -189,7 +189,7 @@ impl FileOps {
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, _quiet: &Quiesced) {
+    pub(crate) fn release(&mut self, _quiesced: &Quiesced) {
         self.chains = Slab::new();
     }
 
@@ -198,7 +198,7 @@ impl FileOps {
         loop {
             let chain = self.chains.get_mut(key as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
-            crash_points::hit(Moment::Before, &chain.step, &self.files);
+            crash_points::hit(Phase::Before, &chain.step, &self.files);
             match begin(&self.files, &chain.step, self.truncate_on_ring) {
                 Err(errno) => return self.end(key, Err(errno)),
                 Ok(Some(call)) => {
@@ -215,7 +215,7 @@ impl FileOps {
     fn next_step(&mut self, key: u32) -> bool {
         let chain = self.chains.get_mut(key as usize).expect("the chain is running");
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Moment::After, &chain.step, &self.files);
+        crash_points::hit(Phase::After, &chain.step, &self.files);
         match chain.steps.next() {
             Some(step) => {
                 chain.step = step;
@@ -326,7 +326,7 @@ fn lock(descriptor: &OwnedFd) -> Result<(), Errno> {
 
 /// Grows a file to at least `len` bytes without reserving space, for file systems that lack `fallocate`.
 pub(crate) fn extend(descriptor: &OwnedFd, len: u64) -> Result<(), Errno> {
-    let len = signed(len)?;
+    let len = to_file_offset(len)?;
     if nix::sys::stat::fstat(descriptor)?.st_size < len { nix::unistd::ftruncate(descriptor, len) } else { Ok(()) }
 }
 
@@ -347,7 +347,7 @@ fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Optio
         Step::SyncAll => Call::SyncAll { event: spawn_sync_all(files)?, outcome: Box::default() },
         Step::SyncDir { path } => Call::OpenDirectory(checked_dir_path(path)?),
         Step::SetLen { file, len } if !truncate_on_ring => {
-            nix::unistd::ftruncate(&files.get(*file)?.descriptor, signed(*len)?)?;
+            nix::unistd::ftruncate(&files.get(*file)?.descriptor, to_file_offset(*len)?)?;
             return Ok(None);
         }
         Step::SetLen { .. } => Call::Plain,
@@ -421,7 +421,7 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
     }
     match (step, call) {
         (Step::Open { file, path, mode }, Call::Open(_)) => {
-            files.opened(*file, path, *mode, own(outcome?))?;
+            files.opened(*file, path, *mode, owned_fd(outcome?))?;
         }
         (Step::Write { file, data, .. }, Call::Write { done, pieces }) => {
             let written = outcome? as usize;
@@ -460,7 +460,7 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
         }
         (Step::SyncDir { .. }, Call::OpenDirectory(_)) => {
-            return Ok(Progress::Again(Call::SyncDirectory(own(outcome?))));
+            return Ok(Progress::Again(Call::SyncDirectory(owned_fd(outcome?))));
         }
         (Step::Allocate { file, len }, _) if outcome == Err(Errno::EOPNOTSUPP) => {
             extend(&files.get(*file)?.descriptor, *len)?
@@ -519,19 +519,19 @@ fn fill_iovecs(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::i
             pieces.push(libc::iovec { iov_base: base, iov_len: rest });
             bytes += rest;
         }
-        if pieces.len() == PIECES_MAX || bytes == max {
+        if pieces.len() == IOVECS_MAX || bytes == max {
             break;
         }
     }
 }
 
 /// Owns a descriptor that the kernel has just returned.
-fn own(descriptor: u32) -> OwnedFd {
+fn owned_fd(descriptor: u32) -> OwnedFd {
     // SAFETY: A successful open returns a new descriptor with no other owner.
     unsafe { OwnedFd::from_raw_fd(descriptor as i32) }
 }
 
-pub(crate) fn signed(len: u64) -> Result<i64, Errno> {
+pub(crate) fn to_file_offset(len: u64) -> Result<i64, Errno> {
     i64::try_from(len).map_err(|_| Errno::EFBIG)
 }
 

@@ -20,7 +20,7 @@ trait ChainRunner {
 /// The bytes that were read, or the position of the step that failed and its errno.
 type Outcome = Result<Vec<Bytes>, (usize, i32)>;
 
-fn short(error: IoError) -> (usize, i32) {
+fn step_and_errno(error: IoError) -> (usize, i32) {
     assert!(!error.what.is_empty());
     (error.step, error.errno)
 }
@@ -30,7 +30,7 @@ impl ChainRunner for DirectDisk {
         let mut reads = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
             let is_read = matches!(step, Step::Read { .. });
-            let bytes = self.run(step).map_err(|error| short(IoError { step: index, ..error }))?;
+            let bytes = self.run(step).map_err(|error| step_and_errno(IoError { step: index, ..error }))?;
             if is_read {
                 reads.push(bytes);
             }
@@ -62,12 +62,12 @@ impl RingRunner {
         while self.files.in_flight() > 0 {
             self.ring.wait(&mut completions).unwrap();
             for completion in completions.drain(..) {
-                let Token::File(place) = completion.token else { panic!("{completion:?}") };
-                self.files.completed(&mut self.ring, place, completion.outcome());
+                let Token::File(key) = completion.token else { panic!("{completion:?}") };
+                self.files.completed(&mut self.ring, key, completion.outcome());
             }
         }
         std::iter::from_fn(|| self.files.take_finished())
-            .map(|finished| (finished.op, finished.result.map_err(short)))
+            .map(|finished| (finished.op, finished.result.map_err(step_and_errno)))
             .collect()
     }
 
@@ -197,7 +197,7 @@ const NAMES: [&str; 5] = ["a", "b", "d0/a", "d0/b", "d1/a"];
 const DIRECTORIES: [&str; 2] = ["d0", "d1"];
 
 /// Makes random steps. Direct files are used in whole blocks.
-struct Script {
+struct StepGenerator {
     random: fastrand::Rng,
     block: usize,
     next_file: u64,
@@ -205,7 +205,7 @@ struct Script {
     open: Vec<(FileId, OpenMode)>,
 }
 
-impl Script {
+impl StepGenerator {
     fn step(&mut self) -> Step {
         let block = self.block;
         let open = if self.open.is_empty() { None } else { Some(self.random.usize(..self.open.len())) };
@@ -279,9 +279,10 @@ fn ring_system_calls_and_model_agree() {
         let files = DiskFiles { direct_io: false, ..DirectDisk::open(&paths[4]).unwrap().into_files() };
         let mut buffered = RingRunner::with_files(files, Features::ALL[seed as usize % 3]);
         let mut model = Model::default();
-        let mut script = Script { random: fastrand::Rng::with_seed(seed), block, next_file: 0, open: Vec::new() };
+        let mut generator =
+            StepGenerator { random: fastrand::Rng::with_seed(seed), block, next_file: 0, open: Vec::new() };
         for round in 0..100 {
-            let steps: Vec<_> = (0..=script.random.usize(..3)).map(|_| script.step()).collect();
+            let steps: Vec<_> = (0..=generator.random.usize(..3)).map(|_| generator.step()).collect();
             let expected = model.chain(steps.clone());
             let runners: [&mut dyn ChainRunner; 5] = [&mut calls, &mut newest, &mut oldest, &mut epoll, &mut buffered];
             for (name, runner) in names.iter().zip(runners) {
@@ -289,7 +290,7 @@ fn ring_system_calls_and_model_agree() {
                 assert!(got == expected, "seed {seed} round {round} {name}: {steps:?}\n{got:?}\nmodel {expected:?}");
             }
             // Forget files whose open step failed or did not run.
-            script.open.retain(|(file, _)| model.open.contains_key(file));
+            generator.open.retain(|(file, _)| model.open.contains_key(file));
         }
         for path in &paths {
             let mut disk = DirectDisk::open(path).unwrap();

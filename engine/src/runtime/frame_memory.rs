@@ -19,11 +19,11 @@ use super::provided::CHUNK_BYTES;
 use super::slot::Slot;
 
 /// The first buffer of a frame on a connection that has not sent a large one before.
-pub(crate) const FIRST_BYTES: usize = 64 * 1024;
+pub(crate) const INITIAL_BUFFER_BYTES: usize = 64 * 1024;
 /// Largest frame of a client with default settings.
-pub(crate) const ORDINARY_BYTES: usize = 1024 * 1024 + FIRST_BYTES;
+pub(crate) const ORDINARY_BYTES: usize = 1024 * 1024 + INITIAL_BUFFER_BYTES;
 /// Upper limit on the initial buffer, regardless of the connection's history.
-pub(crate) const TRUSTED_BYTES: usize = 4 * ORDINARY_BYTES;
+pub(crate) const INITIAL_BUFFER_BYTES_MAX: usize = 4 * ORDINARY_BYTES;
 /// Smallest size class.
 const CLASS_BYTES_MIN: usize = 32 * 1024;
 /// Number of size classes: two per doubling, up to [`ORDINARY_BYTES`].
@@ -31,7 +31,7 @@ const CLASSES: usize = 12;
 /// Cached buffers per size class.
 const CACHED_MAX: usize = 64;
 
-const _: () = assert!(CHUNK_BYTES <= CLASS_BYTES_MIN && FIRST_BYTES >= CLASS_BYTES_MIN);
+const _: () = assert!(CHUNK_BYTES <= CLASS_BYTES_MIN && INITIAL_BUFFER_BYTES >= CLASS_BYTES_MIN);
 const _: () = assert!(ORDINARY_BYTES <= class_bytes(CLASSES - 1) && ORDINARY_BYTES > class_bytes(CLASSES - 2));
 
 /// The part of the budget that a buffer is charged to.
@@ -70,7 +70,7 @@ struct WaitState {
     /// Memory was freed while it had waiters.
     freed: AtomicBool,
     /// It has connections waiting for memory.
-    waits: AtomicBool,
+    has_waiters: AtomicBool,
     /// `None` on a single-shard node.
     notifier: Option<Arc<Notifier>>,
 }
@@ -85,16 +85,16 @@ pub(crate) struct FrameBuffer {
 impl FrameMemory {
     /// Creates a pool for one reactor. `frame_bytes_max` is capped at half of `budget`.
     pub(crate) fn new(budget: usize, frame_bytes_max: usize) -> Self {
-        let [alone] =
+        let [handle] =
             Self::shared(budget, frame_bytes_max, vec![None]).try_into().ok().expect("one handle per reactor");
-        alone
+        handle
     }
 
     /// Like [`FrameMemory::new`], with one handle per notifier.
     pub(crate) fn shared(budget: usize, frame_bytes_max: usize, notifiers: Vec<Option<Arc<Notifier>>>) -> Vec<Self> {
         let reserve_bytes = frame_bytes_max.min(budget / 2).max(CHUNK_BYTES);
         let wait_state =
-            |notifier| WaitState { freed: AtomicBool::new(false), waits: AtomicBool::new(false), notifier };
+            |notifier| WaitState { freed: AtomicBool::new(false), has_waiters: AtomicBool::new(false), notifier };
         let pool = Arc::new(BufferPool {
             limit: budget.saturating_sub(reserve_bytes).max(ORDINARY_BYTES),
             usage: Usage::default(),
@@ -117,8 +117,8 @@ impl FrameMemory {
     }
 
     /// Sets whether this reactor has waiters. Retry the allocation afterwards, because earlier frees are not reported.
-    pub(crate) fn set_waiting(&self, waits: bool) {
-        self.pool.reactors[self.reactor].waits.store(waits, Ordering::Relaxed);
+    pub(crate) fn set_waiting(&self, has_waiters: bool) {
+        self.pool.reactors[self.reactor].has_waiters.store(has_waiters, Ordering::Relaxed);
         // Either the retry sees the freed memory, or the freeing thread sees the flag.
         fence(Ordering::SeqCst);
     }
@@ -248,7 +248,7 @@ impl BufferPool {
     fn notify_waiters(&self) {
         // Pairs with the fence in `set_waiting`.
         fence(Ordering::SeqCst);
-        for reactor in self.reactors.iter().filter(|reactor| reactor.waits.load(Ordering::Relaxed)) {
+        for reactor in self.reactors.iter().filter(|reactor| reactor.has_waiters.load(Ordering::Relaxed)) {
             reactor.freed.swap(true, Ordering::Release);
             if let Some(notifier) = &reactor.notifier {
                 notifier.notify();
@@ -382,10 +382,10 @@ mod tests {
     #[test]
     fn cached_buffers_count_against_the_budget() {
         let memory = FrameMemory::new(12 * MIB, 4 * MIB);
-        let small: Vec<_> = std::iter::from_fn(|| memory.allocate(FIRST_BYTES)).collect();
-        assert_eq!(small.len(), 8 * MIB / FIRST_BYTES);
+        let small: Vec<_> = std::iter::from_fn(|| memory.allocate(INITIAL_BUFFER_BYTES)).collect();
+        assert_eq!(small.len(), 8 * MIB / INITIAL_BUFFER_BYTES);
         drop(small);
-        assert_eq!((memory.in_use(), memory.pool.usage.all()), (0, CACHED_MAX * FIRST_BYTES));
+        assert_eq!((memory.in_use(), memory.pool.usage.all()), (0, CACHED_MAX * INITIAL_BUFFER_BYTES));
         let larger: Vec<_> = std::iter::from_fn(|| memory.allocate(MIB)).collect();
         assert_eq!((larger.len(), memory.pool.usage.all()), (8, 8 * MIB));
     }
@@ -425,9 +425,9 @@ mod tests {
     fn reserve_serves_one_frame_at_a_time() {
         let memory = FrameMemory::new(8 * MIB, 100 * MIB);
         assert_eq!(memory.frame_bytes_max(), 4 * MIB);
-        let lane = memory.allocate_reserve(4 * MIB).unwrap();
+        let reserved = memory.allocate_reserve(4 * MIB).unwrap();
         assert!(memory.allocate_reserve(1).is_none());
-        drop(lane);
+        drop(reserved);
         assert!(memory.allocate_reserve(4 * MIB).is_some());
         assert_eq!(memory.in_use(), 0);
     }

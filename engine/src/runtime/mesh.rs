@@ -17,7 +17,7 @@ use super::notifier::Notifier;
 use super::slot::Slot;
 
 /// Largest batch capacity that is recycled.
-const BATCH_KEPT: usize = 4096;
+const RECYCLED_CAPACITY_MAX: usize = 4096;
 
 pub(crate) struct Batch<T>(pub(crate) VecDeque<T>);
 
@@ -55,7 +55,7 @@ impl<T> Mailbox<T> {
     /// Returns an empty batch for reuse.
     pub(crate) fn recycle(&self, batch: Box<Batch<T>>) {
         assert!(batch.0.is_empty(), "a recycled batch must be empty");
-        if batch.0.capacity() <= BATCH_KEPT {
+        if batch.0.capacity() <= RECYCLED_CAPACITY_MAX {
             drop(self.spare.replace(Some(batch)));
         }
     }
@@ -82,9 +82,9 @@ pub(crate) struct MeshEndpoint<M> {
     /// Unflushed messages, indexed by receiver.
     outgoing: Box<[VecDeque<M>]>,
     /// Receivers with unflushed messages.
-    addressed: Vec<ShardId>,
+    pending_receivers: Vec<ShardId>,
     /// Batches being read, at most one per sender.
-    arrived: VecDeque<(ShardId, Box<Batch<M>>)>,
+    incoming: VecDeque<(ShardId, Box<Batch<M>>)>,
     /// A notification arrived since the mailboxes were last checked.
     due: bool,
 }
@@ -102,8 +102,8 @@ impl<M> MeshEndpoint<M> {
             shard_id: ShardId(shard_id),
             mesh: Arc::clone(&mesh),
             outgoing: notifiers.iter().map(|_| VecDeque::new()).collect(),
-            addressed: Vec::new(),
-            arrived: VecDeque::new(),
+            pending_receivers: Vec::new(),
+            incoming: VecDeque::new(),
             due: false,
         };
         (0..notifiers.len() as u16).map(endpoint).collect()
@@ -114,7 +114,7 @@ impl<M> MeshEndpoint<M> {
         assert!(to != self.shard_id, "a shard sends nothing to itself");
         let outgoing = &mut self.outgoing[usize::from(to.0)];
         if outgoing.is_empty() {
-            self.addressed.push(to);
+            self.pending_receivers.push(to);
         }
         outgoing.push_back(message);
     }
@@ -122,7 +122,7 @@ impl<M> MeshEndpoint<M> {
     /// Publishes the queued messages and notifies their receivers.
     pub(crate) fn flush(&mut self) {
         let shard_id = usize::from(self.shard_id.0);
-        for to in self.addressed.drain(..) {
+        for to in self.pending_receivers.drain(..) {
             let inbox = &self.mesh.inboxes[usize::from(to.0)];
             inbox.from[shard_id].put(&mut self.outgoing[usize::from(to.0)]);
             // Release: a receiver that sees the bit also sees the batch.
@@ -134,7 +134,7 @@ impl<M> MeshEndpoint<M> {
     /// Collects new batches once the previous ones are consumed. Call once per iteration.
     pub(crate) fn receive(&mut self, notified: bool) {
         self.due |= notified;
-        if !self.due || !self.arrived.is_empty() {
+        if !self.due || !self.incoming.is_empty() {
             return;
         }
         self.due = false;
@@ -149,7 +149,7 @@ impl<M> MeshEndpoint<M> {
                 bits &= bits - 1;
                 // The sender may have taken it out to append. It will notify again.
                 if let Some(batch) = inbox.from[sender].take() {
-                    self.arrived.push_back((ShardId(sender as u16), batch));
+                    self.incoming.push_back((ShardId(sender as u16), batch));
                 }
             }
         }
@@ -157,19 +157,19 @@ impl<M> MeshEndpoint<M> {
 
     /// Returns the next message and its sender, round-robin across senders.
     pub(crate) fn next(&mut self) -> Option<(ShardId, M)> {
-        let (from, mut batch) = self.arrived.pop_front()?;
+        let (from, mut batch) = self.incoming.pop_front()?;
         let message = batch.0.pop_front().expect("a batch is not empty");
         if batch.0.is_empty() {
             self.mesh.inboxes[usize::from(self.shard_id.0)].from[usize::from(from.0)].recycle(batch);
         } else {
-            self.arrived.push_back((from, batch));
+            self.incoming.push_back((from, batch));
         }
         Some((from, message))
     }
 
     /// Whether messages may be pending, in which case the reactor must not sleep.
     pub(crate) fn has_more(&self) -> bool {
-        self.due || !self.arrived.is_empty()
+        self.due || !self.incoming.is_empty()
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
             (0..50).for_each(|number| first.send(ShardId(1), number));
             first.flush();
             second.receive(notifiers[1].take_pending());
-            let batch = &second.arrived[0].1;
+            let batch = &second.incoming[0].1;
             batches.insert((&raw const **batch, batch.0.capacity()));
             while second.next().is_some() {}
         }

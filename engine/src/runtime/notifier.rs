@@ -44,11 +44,11 @@ impl Notifier {
     /// Announces that the reactor is about to sleep. Returns `false` if it must not.
     pub(crate) fn may_sleep(&self) -> bool {
         self.asleep.store(true, Ordering::SeqCst);
-        let quiet = !self.pending.load(Ordering::SeqCst);
-        if !quiet {
+        let is_idle = !self.pending.load(Ordering::SeqCst);
+        if !is_idle {
             self.awake();
         }
-        quiet
+        is_idle
     }
 
     /// Announces that the reactor has woken up.

@@ -74,8 +74,8 @@ fn direct(data: &Path) -> CheckResult {
         .filter(|path| !path.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-    let response = nix::fcntl::open(at, flags, Mode::empty()).and_then(|directory| direct_io(&directory));
-    match response {
+    let support = nix::fcntl::open(at, flags, Mode::empty()).and_then(|directory| direct_io(&directory));
+    match support {
         Ok(direct) if direct.offset > 0 => {
             let unit = direct.offset.max(direct.memory);
             CheckResult::passed(name, format!("{}: {unit}-byte alignment", at.display()))

@@ -19,14 +19,14 @@ use super::ring::{Completion, Op, Quiesced, Ring, Token};
 use super::splice::{FileSegment, Pipe, Pipes};
 
 /// Vectors per send (`UIO_MAXIOV`).
-const PIECES_MAX: usize = 1024;
+const IOVECS_MAX: usize = 1024;
 /// Bytes per send, so that the progress of a slow reader is visible.
 const SEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes per receive. io_uring moves an operation to a worker thread after 128 wake-ups; with full-size packets, this
 /// limit stays below that.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
 /// Capacity that an empty outbox may retain.
-const OUTBOX_KEPT: usize = 32;
+const OUTBOX_CAPACITY_MAX: usize = 32;
 
 /// Submits an accept operation.
 pub(crate) fn accept(ring: &mut Ring, listener: &TcpListener, multishot: bool) {
@@ -68,7 +68,7 @@ impl Outgoing {
     fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
-            Self::File(segment) => segment.left,
+            Self::File(segment) => segment.remaining,
         }
     }
 }
@@ -113,7 +113,7 @@ pub(crate) enum Received {
     /// A frame's length.
     Length([u8; 4]),
     /// Part of a length prefix. Continue with [`Socket::receive_rest_of_length`].
-    PartOfLength,
+    PartialLength,
     /// The frame buffer and the number of bytes added, possibly fewer than requested.
     Filled { buffer: FrameBuffer, count: usize },
     /// No provided buffer was free. Retry.
@@ -136,7 +136,7 @@ pub(crate) struct SendBatch {
 pub(crate) struct SendBatches(Vec<Box<SendBatch>>);
 
 impl SendBatches {
-    const KEPT: usize = 32;
+    const CACHED_MAX: usize = 32;
 
     fn take(&mut self) -> Box<SendBatch> {
         self.0.pop().unwrap_or_else(|| {
@@ -147,7 +147,7 @@ impl SendBatches {
     }
 
     fn recycle(&mut self, batch: Box<SendBatch>) {
-        if self.0.len() < Self::KEPT {
+        if self.0.len() < Self::CACHED_MAX {
             self.0.push(batch);
         }
     }
@@ -261,7 +261,7 @@ impl Socket {
             Receiving::Length(have) if have + count < 4 => {
                 // Cut short by cancellation or end of stream.
                 self.receiving = Receiving::Length(have + count);
-                Received::PartOfLength
+                Received::PartialLength
             }
             Receiving::Length(_) => Received::Length(*self.length),
             Receiving::Fill(mut buffer) => {
@@ -332,7 +332,7 @@ impl Socket {
         batch.pieces.clear();
         let mut bytes = 0;
         let mut flags = libc::MSG_NOSIGNAL;
-        for segment in self.outbox.iter().take(PIECES_MAX) {
+        for segment in self.outbox.iter().take(IOVECS_MAX) {
             let Outgoing::Memory(segment) = segment else {
                 // Let the header share a packet with the file data.
                 flags |= libc::MSG_MORE;
@@ -386,7 +386,7 @@ impl Socket {
                 let failed = |message| SendError::File { file: segment.file, message };
                 match count {
                     Ok(0) => {
-                        let FileSegment { path, position, left, .. } = &**segment;
+                        let FileSegment { path, position, remaining: left, .. } = &**segment;
                         Err(failed(format!("{path} ends at byte {position}, {left} bytes too early")))
                     }
                     Ok(count) => {
@@ -395,8 +395,8 @@ impl Socket {
                     }
                     Err(errno) => {
                         let (path, position) = (&segment.path, segment.position);
-                        let why = errno.unwrap_or(Errno::UnknownErrno).desc();
-                        Err(failed(format!("{path} cannot be read at byte {position}: {why}")))
+                        let reason = errno.unwrap_or(Errno::UnknownErrno).desc();
+                        Err(failed(format!("{path} cannot be read at byte {position}: {reason}")))
                     }
                 }
             }
@@ -430,7 +430,7 @@ impl Socket {
         let pipe = self.pipe.as_mut().expect("a queued file range has a pipe");
         let moved = pipe.drain(&self.stream, more).map_err(SendError::Socket)?;
         self.outbox_bytes -= moved;
-        if pipe.held() > 0 {
+        if pipe.buffered() > 0 {
             // An io_uring poll may complete immediately on a half-closed socket: back off instead of spinning.
             let op = if has_waited && moved == 0 { Op::Backoff } else { Op::PollWritable { fd: self.descriptor() } };
             // SAFETY: The operation holds no pointer.
@@ -452,7 +452,7 @@ impl Socket {
     }
 
     fn shrink_outbox(&mut self) {
-        if self.outbox.is_empty() && self.outbox.capacity() > OUTBOX_KEPT {
+        if self.outbox.is_empty() && self.outbox.capacity() > OUTBOX_CAPACITY_MAX {
             self.outbox = VecDeque::new();
         }
     }
@@ -478,7 +478,7 @@ impl Socket {
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, _quiet: &Quiesced) {
+    pub(crate) fn release(&mut self, _quiesced: &Quiesced) {
         self.receiving = Receiving::Idle;
         self.sending = Sending::Idle;
     }

@@ -22,7 +22,7 @@ use super::ring::{FileOp, Op, Ring, Token};
 /// Requested pipe capacity: the default maximum for unprivileged processes.
 const PIPE_BYTES: i32 = 1 << 20;
 /// Idle pipes kept for reuse.
-const PIPES_KEPT: usize = 8;
+const IDLE_PIPES_MAX: usize = 8;
 
 /// A file range queued on a socket. Owns its descriptor.
 pub(crate) struct FileSegment {
@@ -32,7 +32,7 @@ pub(crate) struct FileSegment {
     pub(crate) path: String,
     pub(crate) position: u64,
     /// Bytes not yet spliced.
-    pub(crate) left: usize,
+    pub(crate) remaining: usize,
 }
 
 impl FileSegment {
@@ -48,7 +48,7 @@ pub(crate) struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
     capacity: usize,
-    held: usize,
+    buffered: usize,
 }
 
 impl Pipe {
@@ -57,18 +57,18 @@ impl Pipe {
         // Keep the default size if the per-user pipe limit is reached.
         let capacity = nix::fcntl::fcntl(&write, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES))
             .or_else(|_| nix::fcntl::fcntl(&write, FcntlArg::F_GETPIPE_SZ))?;
-        Ok(Self { read, write, capacity: capacity as usize, held: 0 })
+        Ok(Self { read, write, capacity: capacity as usize, buffered: 0 })
     }
 
     /// Bytes in the pipe.
-    pub(crate) fn held(&self) -> usize {
-        self.held
+    pub(crate) fn buffered(&self) -> usize {
+        self.buffered
     }
 
     /// Starts splicing the next part of `segment` into the empty pipe. Pass the result to [`Pipe::filled`].
     pub(crate) fn fill(&self, ring: &mut Ring, segment: &FileSegment, token: Token) {
-        assert!(self.held == 0 && segment.left > 0, "the pipe must be empty and the range non-empty");
-        let len = segment.left.min(self.capacity) as u32;
+        assert!(self.buffered == 0 && segment.remaining > 0, "the pipe must be empty and the range non-empty");
+        let len = segment.remaining.min(self.capacity) as u32;
         let offset = i64::try_from(segment.position).expect("file offsets fit in i64");
         let splice = FileOp::Splice { fd: segment.descriptor.as_raw_fd(), offset, pipe: self.write.as_raw_fd(), len };
         // SAFETY: The operation holds no pointer.
@@ -77,9 +77,9 @@ impl Pipe {
 
     /// Records that `count` bytes entered the pipe.
     pub(crate) fn filled(&mut self, segment: &mut FileSegment, count: usize) {
-        assert!(self.held == 0 && count <= segment.left, "spliced more than requested");
-        self.held = count;
-        segment.left -= count;
+        assert!(self.buffered == 0 && count <= segment.remaining, "spliced more than requested");
+        self.buffered = count;
+        segment.remaining -= count;
         segment.position += count as u64;
     }
 
@@ -93,21 +93,21 @@ impl Pipe {
     }
 
     fn drain_now(&mut self, stream: &TcpStream, more: bool) -> Result<usize, Errno> {
-        let before = self.held;
+        let before = self.buffered;
         let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK | if more { libc::SPLICE_F_MORE } else { 0 };
-        while self.held > 0 {
+        while self.buffered > 0 {
             let (from, to) = (self.read.as_raw_fd(), stream.as_raw_fd());
             let none = std::ptr::null_mut();
             // SAFETY: Both descriptors are open, and the offsets may be null.
-            match Errno::result(unsafe { libc::splice(from, none, to, none, self.held, flags) }) {
+            match Errno::result(unsafe { libc::splice(from, none, to, none, self.buffered, flags) }) {
                 Ok(0) => return Err(Errno::EPIPE),
-                Ok(count) => self.held -= count as usize,
+                Ok(count) => self.buffered -= count as usize,
                 Err(Errno::EAGAIN) => break,
                 Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno),
             }
         }
-        Ok(before - self.held)
+        Ok(before - self.buffered)
     }
 }
 
@@ -122,7 +122,7 @@ impl Pipes {
 
     /// Keeps an empty pipe for reuse, or closes it.
     pub(crate) fn recycle(&mut self, pipe: Pipe) {
-        if pipe.held == 0 && self.0.len() < PIPES_KEPT {
+        if pipe.buffered == 0 && self.0.len() < IDLE_PIPES_MAX {
             self.0.push(pipe);
         }
     }

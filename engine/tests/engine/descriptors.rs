@@ -63,13 +63,13 @@ fn accept_backs_off_without_descriptors() {
         let clients_of_two = clients(&listener);
         let data = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let files = DirectDisk::open(data.path()).unwrap().into_files().split(2).unwrap();
-        let member = |files| ShardSpec { machine: Echo::default(), files, cpu: None };
-        let members = files.into_iter().map(member).collect();
+        let shard_spec = |files| ShardSpec { machine: Echo::default(), files, cpu: None };
+        let shard_specs = files.into_iter().map(shard_spec).collect();
         let stop = Stop::new().unwrap();
         let handle = stop.handle();
         let (ready, is_ready) = mpsc::channel();
         let node = std::thread::spawn(move || {
-            node::run(config(), listener, members, stop, |_| ready.send(()).unwrap()).unwrap()
+            node::run(config(), listener, shard_specs, stop, |_| ready.send(()).unwrap()).unwrap()
         });
         is_ready.recv().unwrap();
         assert_backoff_and_recovery(clients_of_two);

@@ -61,10 +61,15 @@ impl StateMachine for StallingShard {
         MetricsSnapshot { partition_count: 1_000, ..MetricsSnapshot::default() }
     }
 
-    fn snapshot_partitions(&self, from: usize, _partitions_max: usize, figures: &mut MetricsSnapshot) -> Option<usize> {
-        figures.partition_count += 1;
+    fn snapshot_partitions(
+        &self,
+        from: usize,
+        _partitions_max: usize,
+        snapshot: &mut MetricsSnapshot,
+    ) -> Option<usize> {
+        snapshot.partition_count += 1;
         let (id, counts) = (TopicId([from as u8; 16]), PartitionCounts::default());
-        figures.topics.push(TopicStats { id, name: format!("t-{from}"), partitions: 1, counts });
+        snapshot.topics.push(TopicStats { id, name: format!("t-{from}"), partitions: 1, counts });
         (from + 1 < CHUNKS).then_some(from + 1)
     }
 }
@@ -85,7 +90,7 @@ impl Node {
         let files = DirectDisk::open(data.path()).unwrap().into_files().split(shards as usize).unwrap();
         let (stalled, stalled_rx) = mpsc::channel();
         let mut releases = Vec::new();
-        let member = |(topology, files): (ShardTopology, _)| {
+        let shard_spec = |(topology, files): (ShardTopology, _)| {
             let (release_tx, release_rx) = mpsc::channel();
             releases.push(release_tx);
             let shard = usize::from(topology.shard_id.0);
@@ -95,7 +100,7 @@ impl Node {
                 cpu: None,
             }
         };
-        let members = ShardTopology::all(shards).zip(files).map(member).collect();
+        let shard_specs = ShardTopology::all(shards).zip(files).map(shard_spec).collect();
         let config = ReactorConfig { features, metrics: Some(collector.clone()), ..ReactorConfig::default() };
         let listener = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
         let stop = Stop::new().unwrap();
@@ -107,7 +112,7 @@ impl Node {
                 collector.enter(Phase::Serving);
                 ready.send(address).unwrap();
             };
-            node::run(config, listener, members, stop, ready).unwrap()
+            node::run(config, listener, shard_specs, stop, ready).unwrap()
         });
         let address = is_ready.recv().unwrap();
         Self { address, handle, thread, stalled: stalled_rx, releases, _data: data }
@@ -164,7 +169,7 @@ fn busy_and_idle_shards_respond() {
     ] {
         let (collector, server) = server(shards as usize);
         let node = Node::start(shards, features, &collector);
-        let mut turns = 0;
+        let mut iterations = 0;
         for _ in 0..20 {
             let (status, page) = get(server.address(), "/metrics");
             assert_eq!(status, 200);
@@ -177,10 +182,10 @@ fn busy_and_idle_shards_respond() {
             let now = page.lines().find_map(|line| line.strip_prefix("corelog_shard_iterations_total{shard=\"0\"} "));
             let now: u64 = now.unwrap().parse().unwrap();
             assert!(
-                now >= turns + CHUNKS as u64 || turns == 0,
-                "expected one chunk per iteration: {turns}, then {now}"
+                now >= iterations + CHUNKS as u64 || iterations == 0,
+                "expected one chunk per iteration: {iterations}, then {now}"
             );
-            turns = now;
+            iterations = now;
         }
         assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
         node.stop();
@@ -197,19 +202,19 @@ fn stalled_shard_is_reported_without_blocking_scrapes() {
     let mut request = 9_u32.to_be_bytes().to_vec();
     request.extend([0; 9]);
     client.write_all(&request).unwrap();
-    let silent = node.stalled.recv().unwrap();
-    let other = 1 - silent;
-    let begun = Instant::now();
+    let unresponsive = node.stalled.recv().unwrap();
+    let other = 1 - unresponsive;
+    let started = Instant::now();
     let (status, page) = get(server.address(), "/metrics");
-    assert!(begun.elapsed() < Duration::from_secs(20));
+    assert!(started.elapsed() < Duration::from_secs(20));
     assert_eq!(status, 200);
-    assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{silent}\"}} 0")), "{page}");
+    assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{unresponsive}\"}} 0")), "{page}");
     assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{other}\"}} 1")), "{page}");
-    let partitions = format!("corelog_shard_partitions{{shard=\"{silent}\"}} {}", 1_000 + CHUNKS);
+    let partitions = format!("corelog_shard_partitions{{shard=\"{unresponsive}\"}} {}", 1_000 + CHUNKS);
     assert!(has(&page, &partitions), "last snapshot is kept: {page}");
-    assert_eq!(get(server.address(), "/readyz"), (503, format!("not ready: no response from shard {silent}\n")));
+    assert_eq!(get(server.address(), "/readyz"), (503, format!("not ready: no response from shard {unresponsive}\n")));
     assert_eq!(get(server.address(), "/healthz"), (200, "ok\n".to_owned()));
-    node.releases[silent].send(()).unwrap();
+    node.releases[unresponsive].send(()).unwrap();
     assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
     node.stop();
 }
@@ -235,7 +240,7 @@ fn readiness_follows_the_node() {
 
 #[test]
 fn invalid_requests_are_rejected() {
-    let (_panel, server) = server(1);
+    let (_collector, server) = server(1);
     let long = format!("GET /metrics HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(10_000));
     let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(65));
     for (request, status) in [
@@ -262,7 +267,7 @@ fn idle_and_slow_clients_do_not_block_others() {
     let (collector, server) = server(1);
     let node = Node::start(1, Features::NEWEST, &collector);
     // Idle connections beyond the limit, and one with an incomplete request.
-    let silent: Vec<_> = (0..200).map(|_| connect(server.address())).collect();
+    let unresponsive: Vec<_> = (0..200).map(|_| connect(server.address())).collect();
     let mut slow = connect(server.address());
     slow.write_all(b"GET /met").unwrap();
     let non_reading: Vec<_> = (0..20)
@@ -275,12 +280,12 @@ fn idle_and_slow_clients_do_not_block_others() {
     for _ in 0..50 {
         assert_eq!(get(server.address(), "/metrics").0, 200);
     }
-    let begun = Instant::now();
-    for mut stream in silent {
+    let started = Instant::now();
+    for mut stream in unresponsive {
         // Each is evicted or times out without a response.
         assert_eq!(stream.read(&mut [0; 1]).unwrap_or(0), 0);
     }
-    assert!(begun.elapsed() < Duration::from_secs(20));
+    assert!(started.elapsed() < Duration::from_secs(20));
     drop((slow, non_reading));
     node.stop();
 }

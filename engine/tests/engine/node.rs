@@ -46,7 +46,7 @@ struct Stall {
 }
 
 impl Stall {
-    fn pass(&self) {
+    fn block(&self) {
         let mut state = self.state.lock().unwrap();
         state.0 = true;
         self.changed.notify_all();
@@ -137,7 +137,7 @@ impl Relay {
                 let read = Step::Read { file, offset: 0, len: 4096 };
                 actions.push(Action::Io { op: OpId(connection.0), steps: vec![read].into() });
             }
-            b'G' => self.stall.pass(),
+            b'G' => self.stall.block(),
             b'F' => actions.push(Action::Fatal { message: format!("shard {} was asked to", self.topology.shard_id.0) }),
             b'X' => panic!("asked to"),
             b'T' => actions.push(Action::Stopped),
@@ -243,13 +243,13 @@ impl Node {
         }
         let stall = Arc::new(Stall::default());
         let files = disk.into_files().split(shards as usize).unwrap();
-        let member = |(topology, files)| ShardSpec { machine: Relay::new(topology, &stall), files, cpu: None };
-        let members = ShardTopology::all(shards).zip(files).map(member).collect();
+        let shard_spec = |(topology, files)| ShardSpec { machine: Relay::new(topology, &stall), files, cpu: None };
+        let shard_specs = ShardTopology::all(shards).zip(files).map(shard_spec).collect();
         let (ready, is_ready) = mpsc::channel();
         let stop = Stop::new().unwrap();
         let handle = stop.handle();
         let thread = std::thread::spawn(move || {
-            node::run(config, listener, members, stop, |address| ready.send(address).unwrap()).unwrap()
+            node::run(config, listener, shard_specs, stop, |address| ready.send(address).unwrap()).unwrap()
         });
         Self { address: is_ready.recv().unwrap(), handle, thread, stall, data }
     }
@@ -277,7 +277,7 @@ fn query(client: &mut Client) -> [u64; 4] {
     [0, 1, 2, 3].map(|index| u64::from_be_bytes(response[index * 8..][..8].try_into().unwrap()))
 }
 
-fn through(shard: u8, len: usize) -> Vec<u8> {
+fn relay_request(shard: u8, len: usize) -> Vec<u8> {
     let mut frame = request(b'A', len);
     frame[1] = shard;
     frame
@@ -343,7 +343,7 @@ fn messages_under_load_arrive_once_and_in_order() {
                     let mut sender = Client(client.0.try_clone().unwrap());
                     let mut random = fastrand::Rng::with_seed(number);
                     let frames: Vec<_> = (0..requests)
-                        .map(|_| through(random.usize(..3) as u8, HEAD + [10, 300, 20_000][random.usize(..3)]))
+                        .map(|_| relay_request(random.usize(..3) as u8, HEAD + [10, 300, 20_000][random.usize(..3)]))
                         .collect();
                     std::thread::scope(|scope| {
                         scope.spawn(|| frames.iter().for_each(|frame| sender.send(frame)));
@@ -356,7 +356,7 @@ fn messages_under_load_arrive_once_and_in_order() {
                     });
                     // One at a time, so that each request wakes a sleeping reactor.
                     for index in 0..requests / 10 {
-                        let frame = through(index as u8, HEAD);
+                        let frame = relay_request(index as u8, HEAD);
                         assert_eq!(client.call(&frame), frame);
                     }
                 });
@@ -378,7 +378,7 @@ fn frame_budget_is_node_wide() {
                 let mut client = node.connect();
                 let mut sender = Client(client.0.try_clone().unwrap());
                 // Some frames pass through another shard before they are freed.
-                let frame = through(number % 2, 8 * MIB);
+                let frame = relay_request(number % 2, 8 * MIB);
                 std::thread::scope(|scope| {
                     scope.spawn(|| (0..3).for_each(|_| sender.send(&frame)));
                     (0..3).for_each(|_| assert!(client.receive() == frame));
@@ -420,29 +420,29 @@ fn stalled_shard_does_not_block_others() {
     first.send(&request(b'G', HEAD));
     node.stall.await_waiter();
     // Only requests that need the stalled shard wait.
-    let waiting = through(1 - other as u8, 100);
+    let waiting = relay_request(1 - other as u8, 100);
     second.send(&waiting);
     for size in [20, 50_000] {
         assert_eq!(second.call(&request(b'E', size)), request(b'E', size));
     }
     // A few connections go to the stalled shard before the stall is detected. The bound also allows for a busy machine.
     let start = Instant::now();
-    let (mut served, mut unlucky) = (0, Vec::new());
+    let (mut served, mut stalled_clients) = (0, Vec::new());
     while served < 100 {
         let mut client = node.connect();
         client.0.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
         client.send(&request(b'E', 20));
         match std::io::Read::read(&mut client.0, &mut [0; 24]) {
             Ok(24) => served += 1,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => unlucky.push(client),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => stalled_clients.push(client),
             other => panic!("{other:?}"),
         }
-        assert!(start.elapsed() < Duration::from_secs(60), "{served} served, {} not", unlucky.len());
+        assert!(start.elapsed() < Duration::from_secs(60), "{served} served, {} not", stalled_clients.len());
     }
-    assert!(unlucky.len() <= 20, "{} connections went to the stalled shard", unlucky.len());
+    assert!(stalled_clients.len() <= 20, "{} connections went to the stalled shard", stalled_clients.len());
     node.stall.open();
     assert_eq!(second.receive(), waiting);
-    for mut client in unlucky {
+    for mut client in stalled_clients {
         client.0.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         assert_eq!(client.receive(), request(b'E', 20));
     }
@@ -455,8 +455,8 @@ fn shutdown_completes_cross_shard_requests() {
     let address = node.address;
     let mut clients: Vec<_> = (0..9).map(|_| node.connect()).collect();
     for client in &mut clients {
-        assert_eq!(client.call(&through(0, 50)).len(), 50);
-        (0..200).for_each(|index| client.send(&through(index as u8, 1_000)));
+        assert_eq!(client.call(&relay_request(0, 50)).len(), 50);
+        (0..200).for_each(|index| client.send(&relay_request(index as u8, 1_000)));
     }
     node.handle.stop();
     let stopped = std::thread::spawn(move || node.exit());

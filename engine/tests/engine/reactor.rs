@@ -221,9 +221,9 @@ fn stalled_reader_times_out() {
         let mut readers: Vec<_> = (0..4)
             .map(|_| {
                 let mut client = server.connect();
-                let mut wanted = request(b'B', HEAD);
-                wanted.extend((64 * MIB as u32).to_be_bytes());
-                client.send(&wanted);
+                let mut bulk_request = request(b'B', HEAD);
+                bulk_request.extend((64 * MIB as u32).to_be_bytes());
+                client.send(&bulk_request);
                 client
             })
             .collect();
@@ -243,9 +243,9 @@ fn slow_reader_is_not_closed() {
         let server = EchoServer::start(long_timeouts());
         let mut client = server.connect();
         let mut other = server.connect();
-        let mut wanted = request(b'B', HEAD);
-        wanted.extend((24 * MIB as u32).to_be_bytes());
-        client.send(&wanted);
+        let mut bulk_request = request(b'B', HEAD);
+        bulk_request.extend((24 * MIB as u32).to_be_bytes());
+        client.send(&bulk_request);
         let start = std::time::Instant::now();
         let mut piece = vec![0; MIB];
         std::io::Read::read_exact(&mut client.0, &mut piece[..4]).unwrap();
@@ -266,10 +266,10 @@ fn unsent_limit_closes_the_connection() {
         config.connections.unsent_bytes_max = 16 * MIB;
         let server = EchoServer::start(config);
         let mut client = server.connect();
-        let mut wanted = request(b'B', HEAD);
-        wanted.extend((12 * MIB as u32).to_be_bytes());
+        let mut bulk_request = request(b'B', HEAD);
+        bulk_request.extend((12 * MIB as u32).to_be_bytes());
         for _ in 0..3 {
-            client.send(&wanted);
+            client.send(&bulk_request);
         }
         server.connect().await_counts(|[open, closed, _]| (open, closed) == (1, 1));
         server.stop();
@@ -373,9 +373,9 @@ fn half_closed_client_gets_its_response() {
     on_each_backend(|| {
         let server = EchoServer::start(ReactorConfig::default());
         let mut client = server.connect();
-        let mut wanted = request(b'B', HEAD);
-        wanted.extend((8 * MIB as u32).to_be_bytes());
-        client.send(&wanted);
+        let mut bulk_request = request(b'B', HEAD);
+        bulk_request.extend((8 * MIB as u32).to_be_bytes());
+        client.send(&bulk_request);
         client.0.shutdown(std::net::Shutdown::Write).unwrap();
         assert_eq!(client.receive().len(), 8 * MIB);
         assert!(client.is_closed());

@@ -40,10 +40,10 @@ fn expected(segment: &[u8], ranges: &[(usize, usize)]) -> Vec<u8> {
 }
 
 /// Counts the open descriptors whose target contains `pattern`.
-fn open(what: &str) -> usize {
+fn open(pattern: &str) -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
     let names = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-    names.filter(|name| name.to_string_lossy().contains(what)).count()
+    names.filter(|name| name.to_string_lossy().contains(pattern)).count()
 }
 
 fn open_in(directory: &Path) -> usize {
@@ -190,8 +190,8 @@ fn short_file_fails_the_response() {
             let mut received = Vec::new();
             // The connection may end with a reset.
             let _ = client.0.read_to_end(&mut received);
-            let promised: usize = ranges.iter().map(|(_, len)| len + SEPARATOR.len()).sum();
-            assert!(received.len() < 4 + promised, "the response should be truncated");
+            let declared_len: usize = ranges.iter().map(|(_, len)| len + SEPARATOR.len()).sum();
+            assert!(received.len() < 4 + declared_len, "the response should be truncated");
             assert_eq!(other.failed(), index as u64 + 1);
         }
         assert!(other.call(&splice_request(&[(3, 4)])) == expected(&segment, &[(3, 4)]));

@@ -51,14 +51,14 @@ pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Response> {
 
 fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription> {
     let response = call(driver, admin::describe_topics(Some(vec![name.to_owned()])))?;
-    let mut topics = admin::topics_described(&response).map_err(Error::protocol)?;
+    let mut topics = admin::decode_describe_topics(&response).map_err(Error::protocol)?;
     topics.pop().ok_or_else(|| Error::protocol("topic missing from response"))
 }
 
 /// Describes the cluster's brokers.
 pub fn cluster(driver: &mut Driver) -> Result<ClusterDescription> {
     let response = call(driver, admin::describe_cluster())?;
-    admin::cluster_described(&response).map_err(Error::protocol)?.map_err(Error::other)
+    admin::decode_describe_cluster(&response).map_err(Error::protocol)?.map_err(Error::other)
 }
 
 impl Topic {
@@ -123,7 +123,7 @@ impl Topic {
         let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.to_string() };
         let keys = vec!["corelog.durability".to_owned()];
         let response = call(driver, admin::describe_configs(vec![resource], Some(keys), false))?;
-        let described = admin::configs_described(&response).map_err(Error::protocol)?;
+        let described = admin::decode_describe_configs(&response).map_err(Error::protocol)?;
         // Ignore errors such as missing DescribeConfigs permission.
         let settings = described.into_iter().filter_map(|(_, settings)| settings.ok()).flatten();
         let value = settings.filter_map(|setting| setting.value).next();
@@ -146,7 +146,7 @@ impl Topic {
         let mut free = 0;
         for broker in &brokers {
             let response = call(driver, admin::describe_log_dirs(broker.id))?;
-            for dir in admin::log_dirs_described(&response).map_err(Error::protocol)?.map_err(Error::other)? {
+            for dir in admin::decode_describe_log_dirs(&response).map_err(Error::protocol)?.map_err(Error::other)? {
                 // Skip the check if free space is not reported.
                 let Some(usable) = dir.usable_bytes else { return Ok(()) };
                 free += usable as u64;
@@ -178,7 +178,7 @@ fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
         configs: options.configs.clone(),
     };
     let response = call(driver, admin::create_topics(vec![topic], false))?;
-    let created = admin::topics_created(&response).map_err(Error::protocol)?;
+    let created = admin::decode_create_topics(&response).map_err(Error::protocol)?;
     match created.into_iter().next().map(|topic| topic.result) {
         Some(Ok(())) => Ok(true),
         Some(Err(rejected)) if rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
@@ -192,7 +192,7 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
     for before in (PARTITIONS_PER_REQUEST..wanted).step_by(PARTITIONS_PER_REQUEST as usize) {
         let count = wanted.min(before.saturating_add(PARTITIONS_PER_REQUEST));
         let response = call(driver, admin::create_partitions(vec![(name.to_owned(), count)], false))?;
-        let grown = admin::partitions_created(&response).map_err(Error::protocol)?;
+        let grown = admin::decode_create_partitions(&response).map_err(Error::protocol)?;
         if let Some(rejected) = grown.into_iter().find_map(|topic| topic.result.err()) {
             return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {rejected}")));
         }
@@ -211,7 +211,7 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
 
 fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     let response = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
-    let deleted = admin::topics_deleted(&response).map_err(Error::protocol)?;
+    let deleted = admin::decode_delete_topics(&response).map_err(Error::protocol)?;
     if let Some(Err(rejected)) = deleted.into_iter().next().map(|topic| topic.result) {
         return Err(Error::Broker(format!("cannot delete topic {name}: {rejected}")));
     }

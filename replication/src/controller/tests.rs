@@ -428,7 +428,7 @@ fn deletes_by_name_or_id() {
     let by_name = delete_topic(&image, TopicRef::Name("a")).unwrap();
     let by_id = delete_topic(&image, TopicRef::Id(id)).unwrap();
     assert!(
-        matches!(apply(&mut image, &by_name).as_slice(), [MetadataChange::TopicDeleted(gone)] if gone.name() == "a")
+        matches!(apply(&mut image, &by_name).as_slice(), [MetadataChange::TopicDeleted(deleted)] if deleted.name() == "a")
     );
     apply(&mut image, &by_id);
     assert_eq!(image.topics().len(), 0);
@@ -479,8 +479,8 @@ fn topics_are_deleted_independently() {
         (Some("e"), id("e"), rejected),
     ];
     assert_eq!(rows, expected);
-    let gone = MetadataRecord::RemoveTopic { topic_id: id("a") };
-    assert_eq!(results[0].outcome, Ok(vec![gone]));
+    let deleted = MetadataRecord::RemoveTopic { topic_id: id("a") };
+    assert_eq!(results[0].outcome, Ok(vec![deleted]));
 
     // A duplicate name does not prevent deletion by id.
     let results = delete_topics(&image, &[by_name("a"), by_id(id("a")), by_name("a"), by_id(id("b")), by_id(id("b"))]);
@@ -530,8 +530,8 @@ fn unclean_start_bumps_leader_epochs() {
 fn maps_errors_to_kafka_codes() {
     let code = |error: ApplyError| Rejection::from(&error).code;
     assert_eq!(code(ApplyError::TopicExists("a".to_string())), ErrorCode::TOPIC_ALREADY_EXISTS);
-    let alike = ApplyError::TopicNameCollision("a.b".to_string(), "a_b".to_string());
-    assert_eq!(code(alike), ErrorCode::INVALID_TOPIC_EXCEPTION);
+    let colliding = ApplyError::TopicNameCollision("a.b".to_string(), "a_b".to_string());
+    assert_eq!(code(colliding), ErrorCode::INVALID_TOPIC_EXCEPTION);
     assert_eq!(code(ApplyError::UnknownTopicId(TopicId::ZERO)), ErrorCode::UNKNOWN_TOPIC_ID);
     assert_eq!(Rejection::from(ProposeError::NotLeader).code, ErrorCode::NOT_CONTROLLER);
     assert_eq!(Rejection::from(ProposeError::Overloaded).code, ErrorCode::THROTTLING_QUOTA_EXCEEDED);

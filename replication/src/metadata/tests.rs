@@ -564,7 +564,7 @@ fn resource_and_quota_format_is_stable() {
     assert_eq!((image.resource_configs().len(), image.quotas().len()), (2, 2));
     assert_eq!(snapshot::from_bytes(SNAPSHOT_FIXTURE), Ok(image.clone()));
     assert_eq!(snapshot::to_bytes(&image), SNAPSHOT_FIXTURE);
-    let gone: Vec<_> = (records.into_iter())
+    let removed: Vec<_> = (records.into_iter())
         .map(|record| match record {
             MetadataRecord::ResourceConfig { resource, key, .. } => {
                 MetadataRecord::ResourceConfig { resource, key, value: None }
@@ -573,7 +573,7 @@ fn resource_and_quota_format_is_stable() {
             other => other,
         })
         .collect();
-    apply(&mut image, &gone).expect("records apply");
+    apply(&mut image, &removed).expect("records apply");
     assert!(image.resource_configs().is_empty() && image.quotas().is_empty());
 }
 

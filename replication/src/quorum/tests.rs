@@ -469,13 +469,13 @@ proptest! {
 
     #[test]
     fn committed_entries_survive_crashes(steps in prop::collection::vec(any_step(), 0..120)) {
-        let mut world = Simulation::new();
+        let mut simulation = Simulation::new();
         for step in &steps {
-            world.step(step);
+            simulation.step(step);
         }
-        world.run_until_idle();
-        assert!(world.waiting.is_empty(), "without a crash every proposal commits");
-        world.step(&Step::Crash { readies: 0, parts: 0 });
-        world.run_until_idle();
+        simulation.run_until_idle();
+        assert!(simulation.waiting.is_empty(), "without a crash every proposal commits");
+        simulation.step(&Step::Crash { readies: 0, parts: 0 });
+        simulation.run_until_idle();
     }
 }

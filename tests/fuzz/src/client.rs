@@ -133,7 +133,7 @@ impl World {
             for action in actions {
                 match action {
                     Action::Connect(id, _) => self.client.handle_connected(self.now, id),
-                    Action::Send(id, segments) => self.take_frames(id, &segments.concat()),
+                    Action::Send(id, segments) => self.parse_requests(id, &segments.concat()),
                     Action::Close(id) => self.sent.retain(|sent| sent.connection != id),
                 }
             }
@@ -154,7 +154,7 @@ impl World {
         }
     }
 
-    fn take_frames(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
+    fn parse_requests(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
         while let Some((prefix, rest)) = bytes.split_first_chunk::<4>() {
             let (frame, rest) = rest.split_at(i32::from_be_bytes(*prefix) as usize);
             bytes = rest;
@@ -183,9 +183,9 @@ impl World {
 
     fn receive(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let Some(room) = self.client.read_buffer(connection) else { return };
-            let count = room.len().min(bytes.len());
-            room[..count].copy_from_slice(&bytes[..count]);
+            let Some(buffer) = self.client.read_buffer(connection) else { return };
+            let count = buffer.len().min(bytes.len());
+            buffer[..count].copy_from_slice(&bytes[..count]);
             self.client.handle_read(self.now, connection, count);
             bytes = &bytes[count..];
         }

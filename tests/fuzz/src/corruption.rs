@@ -18,7 +18,7 @@ const EDITS_MAX: usize = 64;
 const WORD: usize = 4;
 
 /// Boundary values of integer arithmetic.
-const EDGES: [u64; 12] = [
+const BOUNDARY_VALUES: [u64; 12] = [
     0,
     1,
     u64::MAX,
@@ -69,14 +69,16 @@ impl Files {
     /// Applies the edits encoded in `input`.
     pub(crate) fn edit(&mut self, input: &[u8]) {
         for edit in input.chunks_exact(EDIT_BYTES).take(EDITS_MAX) {
-            let [opcode, parameter, where_0, where_1, number @ ..] = edit else { unreachable!("an edit has its size") };
+            let [opcode, parameter, position_low, position_high, number @ ..] = edit else {
+                unreachable!("an edit has its size")
+            };
             let number = i32::from_le_bytes(number.try_into().expect("four bytes are left"));
             let positions = &self.positions[usize::from(opcode >> 7)];
             if positions.is_empty() {
                 continue;
             }
             let position = |number: usize| positions[number % positions.len()];
-            let (file, at) = position(usize::from(u16::from_le_bytes([*where_0, *where_1])));
+            let (file, at) = position(usize::from(u16::from_le_bytes([*position_low, *position_high])));
             let other = position(number.unsigned_abs() as usize);
             self.change(opcode & 0x7f, usize::from(*parameter), (file, at), number, other);
         }
@@ -88,8 +90,8 @@ impl Files {
         match opcode % 14 {
             0 => self.put(file, at, number.to_le_bytes()),
             1 => self.put(file, at, (number as i32).to_le_bytes()),
-            2 => self.put(file, at, EDGES[parameter % EDGES.len()].to_le_bytes()),
-            3 => self.put(file, at, (EDGES[parameter % EDGES.len()] as i64).to_be_bytes()),
+            2 => self.put(file, at, BOUNDARY_VALUES[parameter % BOUNDARY_VALUES.len()].to_le_bytes()),
+            3 => self.put(file, at, (BOUNDARY_VALUES[parameter % BOUNDARY_VALUES.len()] as i64).to_be_bytes()),
             4 => self.add(file, at, parameter as i64 - 128, i64::from_le_bytes, i64::to_le_bytes),
             5 => self.add(file, at, number, i64::from_be_bytes, i64::to_be_bytes),
             6 => self.put(file, at + parameter % WORD, [number as u8]),

@@ -90,7 +90,7 @@ pub fn journal_file(input: &[u8]) {
 pub fn checkpoint(input: &[u8]) {
     let (version, content) = (corelog_shard::storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
     let Ok(checkpoint) =
-        Checkpoint::from_copy(&Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
+        Checkpoint::from_slot(&Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
     else {
         return;
     };
@@ -105,7 +105,7 @@ pub fn checkpoint(input: &[u8]) {
     }
     let content = checkpoint.to_bytes();
     let copy = Slot { version: 2, generation: 1, first_ordinal: 1, incarnation: 1, content };
-    assert_eq!(Checkpoint::from_copy(&copy), Ok(checkpoint));
+    assert_eq!(Checkpoint::from_slot(&copy), Ok(checkpoint));
 }
 
 /// Round-trips a metadata snapshot.

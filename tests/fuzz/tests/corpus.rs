@@ -16,8 +16,8 @@ fn name(path: &Path) -> &str {
 }
 
 /// Runs one input, printing it first so that a failure identifies it.
-fn run(target: &str, of: &str, input: &[u8]) {
-    println!("{target}, {of}: {input:02x?}");
+fn run(target: &str, source: &str, input: &[u8]) {
+    println!("{target}, {source}: {input:02x?}");
     targets::find(target)(input);
 }
 

@@ -111,7 +111,7 @@ impl Options {
     /// Starts a broker and waits until it is ready.
     pub fn start(self) -> Broker {
         self.try_start(new_work_dir(), ANY_PORT)
-            .unwrap_or_else(|rejection| panic!("the broker failed to start: {rejection:?}"))
+            .unwrap_or_else(|failure| panic!("the broker failed to start: {failure:?}"))
     }
 
     /// Runs the broker as `user` after the shell commands in `limits`. Requires root.
@@ -282,7 +282,7 @@ impl Broker {
 
     /// Restarts a stopped broker on `address`, so that clients can reconnect.
     pub fn restart_at(&mut self, address: SocketAddr) {
-        self.try_restart_at(address).unwrap_or_else(|rejection| panic!("the broker failed to restart: {rejection:?}"));
+        self.try_restart_at(address).unwrap_or_else(|failure| panic!("the broker failed to restart: {failure:?}"));
     }
 
     /// Restarts a stopped broker, returning startup failures.
@@ -356,8 +356,8 @@ pub fn binary() -> PathBuf {
         .or_else(|| std::env::var_os("CARGO_BIN_EXE_corelog"))
         .map(PathBuf::from)
         .unwrap_or_else(|| {
-            let own = std::env::current_exe().expect("path of the current executable");
-            let dir = own.parent().expect("parent directory");
+            let executable = std::env::current_exe().expect("path of the current executable");
+            let dir = executable.parent().expect("parent directory");
             // Test executables are in target/<profile>/deps, other binaries next to the broker.
             let profile = if dir.ends_with("deps") { dir.parent().expect("parent directory") } else { dir };
             profile.join("corelog")
@@ -381,8 +381,8 @@ fn threads_of(process: u32) -> String {
 /// Scrapes the per-shard metrics, without histogram buckets, for failure reports.
 pub fn shard_metrics(metrics: SocketAddr) -> std::io::Result<String> {
     let response = http_get(metrics, "/metrics")?;
-    let of_shards = response.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
-    Ok(of_shards.collect::<Vec<_>>().join("\n"))
+    let shard_lines = response.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
+    Ok(shard_lines.collect::<Vec<_>>().join("\n"))
 }
 
 /// Sends an HTTP GET and returns the response, headers included.

@@ -39,10 +39,10 @@ struct Monotonic {
 }
 
 impl Monotonic {
-    fn check(&mut self, what: &str, found: i64) {
+    fn check(&mut self, label: &str, found: i64) {
         let Self { acknowledged, attempted } = *self;
-        assert!(found >= acknowledged, "{what} regressed from {acknowledged} to {found}");
-        assert!(found <= attempted, "{what} is {found}, beyond {attempted}");
+        assert!(found >= acknowledged, "{label} regressed from {acknowledged} to {found}");
+        assert!(found <= attempted, "{label} is {found}, beyond {attempted}");
         self.acknowledged = found;
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
-use corelog_engine::runtime::crash_points::{PASSED_VARIABLE, POINT_VARIABLE};
+use corelog_engine::runtime::crash_points::{HIT_LOG_VARIABLE, POINT_VARIABLE};
 use nix::sys::signal::Signal;
 use tempfile::NamedTempFile;
 
@@ -154,7 +154,7 @@ impl CrashPointSweep {
     /// If the path is not UTF-8.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
-        options.environment(PASSED_VARIABLE, self.passed.path().to_str().expect("UTF-8 path"))
+        options.environment(HIT_LOG_VARIABLE, self.passed.path().to_str().expect("UTF-8 path"))
     }
 
     /// Returns the number of crash points.
@@ -195,8 +195,8 @@ impl CrashPointSweep {
         let dir = new_work_dir();
         let options = world::tiny().data_dir(&dir.path().join("data"));
         let armed = self.options(options.clone()).environment(POINT_VARIABLE, &format!("{point}:1"));
-        let Err(rejection) = armed.try_start(new_work_dir(), ANY_PORT) else { return false };
-        assert!(is_killed(rejection.status), "{point}: {rejection:?}");
+        let Err(failure) = armed.try_start(new_work_dir(), ANY_PORT) else { return false };
+        assert!(is_killed(failure.status), "{point}: {failure:?}");
         drop(options.try_start(new_work_dir(), ANY_PORT).expect("restart after interrupted initialization"));
         true
     }
@@ -221,7 +221,7 @@ fn visit(world: &mut World, point: &str, pass: usize, rounds: usize) -> bool {
     world.broker.kill();
     world.broker.change_options(|options| options.cores(cores).environment(POINT_VARIABLE, &format!("{point}:{pass}")));
     let status = match world.broker.try_restart() {
-        Err(rejection) => rejection.status,
+        Err(failure) => failure.status,
         Ok(()) if load(world, rounds) => Some(world.broker.stop()),
         Ok(()) => world.broker.wait_for_exit(EXIT_TIMEOUT),
     };

@@ -272,9 +272,9 @@ pub fn request_bytes<'a, R: Request<'a>>(id: i32, version: i16, request: &R) -> 
 /// Decodes a response frame into its correlation ID and body.
 pub fn decode<'r, R: Request<'r>>(frame: &'r [u8], version: i16) -> Result<(i32, R::Response<'r>)> {
     let mut decoder = Decoder::new(frame);
-    let wrong = |error| Error::new(ErrorKind::InvalidData, format!("{} response: {error}", R::KEY));
-    let header = ResponseHeader::decode(&mut decoder, R::KEY, version).map_err(wrong)?;
-    let response = R::Response::decode(&mut decoder, version).map_err(wrong)?;
-    decoder.finish().map_err(wrong)?;
+    let invalid_data = |error| Error::new(ErrorKind::InvalidData, format!("{} response: {error}", R::KEY));
+    let header = ResponseHeader::decode(&mut decoder, R::KEY, version).map_err(invalid_data)?;
+    let response = R::Response::decode(&mut decoder, version).map_err(invalid_data)?;
+    decoder.finish().map_err(invalid_data)?;
     Ok((header.correlation_id, response))
 }

@@ -264,11 +264,17 @@ impl History {
     }
 
     /// Checks and stores observed pairs of offset and record number.
-    fn record_offsets(&mut self, topic: &str, partition: i32, mut seen: impl Iterator<Item = (i64, u32)>, how: &str) {
+    fn record_offsets(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        mut seen: impl Iterator<Item = (i64, u32)>,
+        action: &str,
+    ) {
         let known = self.topics.get_mut(topic).and_then(|topic| topic.partitions.get_mut(partition as usize));
         let Some(known) = known else {
             let is_any = seen.next().is_some();
-            return self.check(!is_any, || format!("{topic}-{partition}: records {how} in an unknown partition"));
+            return self.check(!is_any, || format!("{topic}-{partition}: records {action} in an unknown partition"));
         };
         let mut fault = None;
         for (offset, record) in seen {
@@ -280,13 +286,13 @@ impl History {
             let sent = &mut self.sent[record as usize];
             if before != UNKNOWN && before != record {
                 fault.get_or_insert_with(|| {
-                    format!("record {record} was {how} at offset {offset}, which held record {before}")
+                    format!("record {record} was {action} at offset {offset}, which held record {before}")
                 });
             } else if sent.is_idempotent && sent.offset >= 0 && sent.offset != offset {
                 let first = sent.offset;
                 fault.get_or_insert_with(|| {
                     format!(
-                        "duplicate: idempotent record {record} was {how} at offset {offset}, first seen \
+                        "duplicate: idempotent record {record} was {action} at offset {offset}, first seen \
                          at {first}"
                     )
                 });

@@ -244,13 +244,13 @@ impl Plan {
 }
 
 fn config(random: &mut Random, journal_file: u64) -> BrokerConfig {
-    let drawn = [
+    let overrides = [
         ("corelog.segment.reads", *random.one_of(&["direct", "splice"])),
         ("corelog.syncfs.partitions.min", *random.one_of(&["1", "3", "1000"])),
         ("corelog.journal.files.max", *random.one_of(&["3", "4", "4"])),
         ("connections.max.idle.ms", *random.one_of(&["600000", "600000", "600000", "2000"])),
     ];
-    let mut config = small_config(journal_file, &drawn);
+    let mut config = small_config(journal_file, &overrides);
     if random.chance(30) {
         // Not enough for the largest batch.
         config.memory.reads = journal_file / 8;
@@ -429,8 +429,8 @@ fn fault_rates(random: &mut Random, disk: DiskPlan) -> Vec<FaultRate> {
         ],
         DiskPlan::SilentCorruption => {
             // The superblock is written and read rarely.
-            let places = [("topics/", 300), ("shard-", 300), ("metadata/", 300), ("superblock", 100_000)];
-            let (path, per_million) = *random.one_of(&places);
+            let file_classes = [("topics/", 300), ("shard-", 300), ("metadata/", 300), ("superblock", 100_000)];
+            let (path, per_million) = *random.one_of(&file_classes);
             let on = *random.one_of(&[StepKind::Read, StepKind::Write]);
             vec![
                 rate(FaultKind::BitRot, on, path, per_million),

@@ -58,15 +58,15 @@ impl Report {
         self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    pub(super) fn increment(&mut self, what: &str) {
-        self.count(what, 1);
+    pub(super) fn increment(&mut self, label: &str) {
+        self.count(label, 1);
     }
 
     /// Adds `times` to a counter.
-    pub(super) fn count(&mut self, what: &str, times: u64) {
-        match self.counters.get_mut(what) {
+    pub(super) fn count(&mut self, label: &str, times: u64) {
+        match self.counters.get_mut(label) {
             Some(count) => *count += times,
-            None => drop(self.counters.insert(what.to_owned(), times)),
+            None => drop(self.counters.insert(label.to_owned(), times)),
         }
     }
 
@@ -76,8 +76,8 @@ impl Report {
         self.events += other.events;
         self.requests += other.requests;
         self.disk_chains += other.disk_chains;
-        for (what, count) in &other.counters {
-            *self.counters.entry(what.clone()).or_default() += count;
+        for (label, count) in &other.counters {
+            *self.counters.entry(label.clone()).or_default() += count;
         }
         self.mix(other.hash);
     }
@@ -86,8 +86,8 @@ impl Report {
     pub fn missing(&self) -> Vec<String> {
         let waits = queues(&ServerStats::default()).map(|(label, _)| label);
         let faults = Fault::KINDS.into_iter().chain([RECOVERY_POWER_CUT, INPUT_PAUSED]).chain(waits).map(str::to_owned);
-        let findings = RecoveryEvent::ALL.iter().map(|finding| format!("recovery: {finding}"));
-        faults.chain(findings).filter(|what| !self.counters.contains_key(what)).collect()
+        let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));
+        faults.chain(recovery_events).filter(|label| !self.counters.contains_key(label)).collect()
     }
 
     /// Serializes the report for the parent process.
@@ -112,15 +112,15 @@ impl Report {
             requests: number("requests"),
             disk_chains: number("disk_chains"),
             hash: number("hash"),
-            counters: counters.map(|(what, count)| (what.clone(), count.as_u64().unwrap_or(0))).collect(),
+            counters: counters.map(|(label, count)| (label.clone(), count.as_u64().unwrap_or(0))).collect(),
         }
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (what, count) in &self.counters {
-            writeln!(f, "{count:>12}  {what}")?;
+        for (label, count) in &self.counters {
+            writeln!(f, "{count:>12}  {label}")?;
         }
         Ok(())
     }

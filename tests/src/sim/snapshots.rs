@@ -77,13 +77,13 @@ fn check_dir(name: &str, dir: &Dir, found: &mut SnapshotCounts) {
         let below = left.partition_point(|batch| batch.base_offset() < offset);
         add_producers(&mut expected, &left[..below]);
         left = &left[below..];
-        let what = format!("{name}: the snapshot at {offset}");
+        let context = format!("{name}: the snapshot at {offset}");
         let is_at_boundary = offset == end || dir.logs.contains_key(&offset);
         let producers = match decode(bytes) {
             Ok(producers) => producers,
             Err(error) => {
                 // Retention may delete a segment before recovery has sealed it again.
-                assert!(!is_at_boundary || offset == first, "{what}: {error}");
+                assert!(!is_at_boundary || offset == first, "{context}: {error}");
                 found.strays += 1;
                 continue;
             }
@@ -97,9 +97,9 @@ fn check_dir(name: &str, dir: &Dir, found: &mut SnapshotCounts) {
             producers.iter().partition(|p| expected.contains_key(&p.producer_id));
         assert!(
             before.iter().all(|p| p.last_offset.0 < first),
-            "{what} has unknown producers: {before:?}, {expected:?}"
+            "{context} has unknown producers: {before:?}, {expected:?}"
         );
-        assert_eq!(present, expected.values().collect::<Vec<_>>(), "{what} does not match the log");
+        assert_eq!(present, expected.values().collect::<Vec<_>>(), "{context} does not match the log");
     }
 }
 

@@ -134,7 +134,7 @@ struct Node {
     /// A clean shutdown was requested.
     is_stopping: bool,
     /// Fires at the next disk completion.
-    disk_alarm: Timer,
+    disk_timer: Timer,
     /// End of the current disk-full fault.
     full_until: u64,
     /// Path fragment and index of a fault that triggers when a matching file is opened.
@@ -173,8 +173,8 @@ impl World {
     /// Creates a simulation of `plan`.
     pub fn new(plan: Plan) -> Self {
         let mut disk = FaultDisk::new(BLOCK, plan.seed);
-        let (path, slowness) = plan.disk_slowdown;
-        disk.set_slowdown(path, slowness);
+        let (path, slowdown) = plan.disk_slowdown;
+        disk.set_slowdown(path, slowdown);
         let node = Node {
             disk: Some(disk),
             process: None,
@@ -184,7 +184,7 @@ impl World {
             recovery_power_cuts: 0,
             downtime_us: 0,
             is_stopping: false,
-            disk_alarm: Timer::default(),
+            disk_timer: Timer::default(),
             full_until: 0,
             crash_trigger: None,
         };
@@ -256,9 +256,9 @@ impl World {
 
     fn schedule_at(&mut self, at: u64, event: SimEvent) {
         self.scheduled_count += 1;
-        let draw = self.random.next_u64() as u32;
+        let tie_breaker = self.random.next_u64() as u32;
         let sort_key =
-            u128::from(at.max(self.now_us)) << 64 | u128::from(draw) << 32 | u128::from(self.scheduled_count);
+            u128::from(at.max(self.now_us)) << 64 | u128::from(tie_breaker) << 32 | u128::from(self.scheduled_count);
         self.queue.push(ScheduledEvent { sort_key, event });
     }
 
@@ -327,8 +327,8 @@ impl World {
             world.pending_work().is_none()
         });
         if !finished && self.history.violation().is_none() {
-            let why = self.pending_work().unwrap_or_default();
-            self.history.fail(format!("{} s after {since}: {why}", LIVENESS_TIMEOUT.as_secs()));
+            let pending = self.pending_work().unwrap_or_default();
+            self.history.fail(format!("{} s after {since}: {pending}", LIVENESS_TIMEOUT.as_secs()));
         }
     }
 

@@ -25,7 +25,7 @@ const MEMORY_MIB: u32 = 64;
 const RESIDENT_MAX: u64 = (2 * MEMORY_MIB as u64 + 128) << 20;
 /// Latency bound for a well-behaved client. Generous because stalled readers release their memory only on eviction, a
 /// few at a time, after two seconds without progress.
-const SERVED_MAX: Duration = Duration::from_secs(20);
+const LATENCY_MAX: Duration = Duration::from_secs(20);
 
 /// Options with the minimum memory budget.
 fn options(cores: u32) -> Options {
@@ -69,13 +69,13 @@ fn fetch(address: SocketAddr, partition: i32, offset: i64) -> Fetched {
     let start = Instant::now();
     loop {
         let fetched = connect(address).fetch(TOPIC, partition, offset, 1 << 20).expect("response");
-        if !fetched.error.is_retriable() || start.elapsed() >= SERVED_MAX {
+        if !fetched.error.is_retriable() || start.elapsed() >= LATENCY_MAX {
             return fetched;
         }
     }
 }
 
-/// Asserts that a produce and a fetch complete within [`SERVED_MAX`].
+/// Asserts that a produce and a fetch complete within [`LATENCY_MAX`].
 fn assert_serving(address: SocketAddr) {
     let start = Instant::now();
     let mut client = connect(address);
@@ -83,7 +83,7 @@ fn assert_serving(address: SocketAddr) {
     assert!(produced.error.is_none(), "{produced:?}");
     let fetched = fetch(address, 1, produced.base_offset);
     assert!(fetched.error.is_none() && !fetched.records.is_empty(), "{fetched:?}");
-    assert!(start.elapsed() < SERVED_MAX, "served only after {:?}", start.elapsed());
+    assert!(start.elapsed() < LATENCY_MAX, "served only after {:?}", start.elapsed());
 }
 
 /// Asserts that partition 0 ends at `end`, memory is bounded, and the broker serves requests and stops cleanly.
@@ -320,7 +320,7 @@ fn slow_readers_use_bounded_memory(cores: u32) {
         let start = Instant::now();
         let fetched = fetch(broker.address(), 0, number);
         assert!(fetched.error.is_none() && fetched.records.len() > 900_000, "{:?}", fetched.error);
-        assert!(start.elapsed() < SERVED_MAX, "served only after {:?}", start.elapsed());
+        assert!(start.elapsed() < LATENCY_MAX, "served only after {:?}", start.elapsed());
         assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
     }
     drop(slow);
@@ -363,12 +363,12 @@ fn idle_connections_stay_open(cores: u32) {
 fn second_broker_fails_to_start(cores: u32) {
     let broker = start(cores);
     let options = || options(cores);
-    let rejection = options().try_start(new_work_dir(), broker.address()).err().expect("the port is taken");
-    assert_eq!(rejection.status.and_then(|status| status.code()), Some(1), "{rejection:?}");
-    assert!(rejection.stderr.contains("cannot listen on"), "{rejection:?}");
-    let rejection = options().try_start_on_data_of(&broker).expect_err("the data directory is locked");
-    assert_eq!(rejection.status.and_then(|status| status.code()), Some(1), "{rejection:?}");
-    assert!(rejection.stderr.contains("in use by another process"), "{rejection:?}");
+    let failure = options().try_start(new_work_dir(), broker.address()).err().expect("the port is taken");
+    assert_eq!(failure.status.and_then(|status| status.code()), Some(1), "{failure:?}");
+    assert!(failure.stderr.contains("cannot listen on"), "{failure:?}");
+    let failure = options().try_start_on_data_of(&broker).expect_err("the data directory is locked");
+    assert_eq!(failure.status.and_then(|status| status.code()), Some(1), "{failure:?}");
+    assert!(failure.stderr.contains("in use by another process"), "{failure:?}");
     assert_healthy_and_stop(broker, 0);
 }
 
@@ -396,7 +396,7 @@ fn shutdown_completes_in_flight_requests(cores: u32) {
         stopping.store(true, Ordering::SeqCst);
         assert!(broker.stop().success());
         println!("stopped after {:?}", start.elapsed());
-        assert!(start.elapsed() < SERVED_MAX);
+        assert!(start.elapsed() < LATENCY_MAX);
     });
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
 }

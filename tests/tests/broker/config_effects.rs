@@ -132,9 +132,9 @@ fn accepts_kafka_server_properties() {
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 
     file.write_all(b"num.partition=3\n").expect("write");
-    let rejection = options.try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
+    let failure = options.try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
     assert!(
-        rejection.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
-        "{rejection:?}"
+        failure.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
+        "{failure:?}"
     );
 }

@@ -67,14 +67,14 @@ impl Transcript {
         let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start_or_external();
         let mut client = Client::connect(broker.address()).expect("connect");
         client.await_coordinator(&group).expect("a coordinator");
-        let mut script = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };
-        script.create_topic();
+        let mut transcript = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };
+        transcript.create_topic();
         // The coordinator may still be loading.
         let deadline = Instant::now() + WAIT_MAX;
-        while script.commit_code("", None, -1).is_retriable() {
+        while transcript.commit_code("", None, -1).is_retriable() {
             assert!(Instant::now() < deadline, "timed out waiting for the coordinator");
         }
-        script
+        transcript
     }
 
     fn create_topic(&mut self) {
@@ -120,12 +120,12 @@ impl Transcript {
     fn receive_join(&mut self, label: &str, client: &mut Client, version: i16) -> String {
         let frame = client.receive().expect("response");
         let (_, response) = decode::<JoinGroupRequest<'_>>(&frame, version).expect("decode response");
-        let me = self.letter(response.member_id);
+        let member_letter = self.letter(response.member_id);
         let leader = self.letter(response.leader);
         let mut members: Vec<_> = response.members.iter().map(|member| self.letter(member.member_id)).collect();
         members.sort_unstable();
         let line = format!(
-            "{} {me} generation {} {}/{} leader {leader} of [{}]{}",
+            "{} {member_letter} generation {} {}/{} leader {leader} of [{}]{}",
             response.error_code,
             response.generation_id,
             response.protocol_type.unwrap_or("null"),
@@ -153,8 +153,8 @@ impl Transcript {
             }
         }
         let lines = self.lines.len();
-        let of_each = clients.iter_mut().zip(joins);
-        let ids = of_each.map(|(client, join)| self.receive_join("settles", client, join.version)).collect();
+        let joining = clients.iter_mut().zip(joins);
+        let ids = joining.map(|(client, join)| self.receive_join("settles", client, join.version)).collect();
         self.lines.truncate(lines);
         ids
     }
@@ -281,31 +281,31 @@ fn sync(member: &str, generation: i32) -> Sync<'_> {
 
 #[test]
 fn member_lifecycle() {
-    let mut script = Transcript::new();
-    let mut one = script.connect();
-    let pending_id = script.join("asks for an id", &mut one, JOIN_V9);
-    script.describe("pending member");
-    script.heartbeat("with an id that has not joined", &pending_id, None, -1);
-    let id = script.join("joins", &mut one, Join { member: &pending_id, ..JOIN_V9 });
-    script.describe("before the assignment");
-    script.heartbeat("before the assignment", &id, None, 1);
-    script.commit("before the assignment", &id, None, 1);
-    script.join("retries the join", &mut one, Join { member: &id, ..JOIN_V9 });
-    script.sync("assigns", &mut one, Sync { assigns: std::slice::from_ref(&id), ..sync(&id, 1) });
-    script.describe("afterwards");
-    script.sync("retries the sync", &mut one, sync(&id, 1));
-    script.commit("as a member", &id, None, 1);
-    script.join("rejoins as the leader", &mut one, Join { member: &id, ..JOIN_V9 });
-    script.commit("of the old generation", &id, None, 1);
-    script.leave("leaves", &[(&id, None)]);
-    script.leave("leaves again", &[(&id, None)]);
-    script.describe("at the end");
-    script.heartbeat("of a former member", &id, None, 2);
-    script.sync("of a former member", &mut one, sync(&id, 2));
-    script.join("of a former member", &mut one, Join { member: &id, ..JOIN_V9 });
-    script.commit("of a former member", &id, None, 2);
-    script.commit("without membership", "", None, -1);
-    script.assert_lines(&[
+    let mut transcript = Transcript::new();
+    let mut one = transcript.connect();
+    let pending_id = transcript.join("asks for an id", &mut one, JOIN_V9);
+    transcript.describe("pending member");
+    transcript.heartbeat("with an id that has not joined", &pending_id, None, -1);
+    let id = transcript.join("joins", &mut one, Join { member: &pending_id, ..JOIN_V9 });
+    transcript.describe("before the assignment");
+    transcript.heartbeat("before the assignment", &id, None, 1);
+    transcript.commit("before the assignment", &id, None, 1);
+    transcript.join("retries the join", &mut one, Join { member: &id, ..JOIN_V9 });
+    transcript.sync("assigns", &mut one, Sync { assigns: std::slice::from_ref(&id), ..sync(&id, 1) });
+    transcript.describe("afterwards");
+    transcript.sync("retries the sync", &mut one, sync(&id, 1));
+    transcript.commit("as a member", &id, None, 1);
+    transcript.join("rejoins as the leader", &mut one, Join { member: &id, ..JOIN_V9 });
+    transcript.commit("of the old generation", &id, None, 1);
+    transcript.leave("leaves", &[(&id, None)]);
+    transcript.leave("leaves again", &[(&id, None)]);
+    transcript.describe("at the end");
+    transcript.heartbeat("of a former member", &id, None, 2);
+    transcript.sync("of a former member", &mut one, sync(&id, 2));
+    transcript.join("of a former member", &mut one, Join { member: &id, ..JOIN_V9 });
+    transcript.commit("of a former member", &id, None, 2);
+    transcript.commit("without membership", "", None, -1);
+    transcript.assert_lines(&[
         "asks for an id: MEMBER_ID_REQUIRED A generation -1 null/null leader - of []",
         "pending member: NONE Empty / []",
         "with an id that has not joined: UNKNOWN_MEMBER_ID",
@@ -333,8 +333,8 @@ fn member_lifecycle() {
 
 #[test]
 fn invalid_requests() {
-    let mut script = Transcript::new();
-    let mut one = script.connect();
+    let mut transcript = Transcript::new();
+    let mut one = transcript.connect();
     for (label, join) in [
         ("a short session", Join { session_ms: 1, ..JOIN_V9 }),
         ("a long session", Join { session_ms: i32::MAX, ..JOIN_V9 }),
@@ -343,28 +343,28 @@ fn invalid_requests() {
         ("an unknown member", Join { member: "stranger", ..JOIN_V9 }),
         ("an unknown member with an instance ID", Join { member: "stranger", instance: Some("i"), ..JOIN_V9 }),
     ] {
-        script.join(label, &mut one, join);
+        transcript.join(label, &mut one, join);
     }
-    let group = std::mem::take(&mut script.group);
-    script.join("a short session in no group", &mut one, Join { session_ms: 1, ..JOIN_V9 });
-    script.group = group;
-    script.sync("sync of an unknown member", &mut one, sync("stranger", 1));
-    script.heartbeat("heartbeat of an unknown member", "stranger", None, 1);
-    script.leave("an unknown member leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
-    script.commit("an unknown member commits", "stranger", None, 1);
-    script.commit("an unknown member commits without a generation", "stranger", None, -1);
-    let mut clients = [script.connect(), script.connect()];
-    let ids = script.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
+    let group = std::mem::take(&mut transcript.group);
+    transcript.join("a short session in no group", &mut one, Join { session_ms: 1, ..JOIN_V9 });
+    transcript.group = group;
+    transcript.sync("sync of an unknown member", &mut one, sync("stranger", 1));
+    transcript.heartbeat("heartbeat of an unknown member", "stranger", None, 1);
+    transcript.leave("an unknown member leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
+    transcript.commit("an unknown member commits", "stranger", None, 1);
+    transcript.commit("an unknown member commits without a generation", "stranger", None, -1);
+    let mut clients = [transcript.connect(), transcript.connect()];
+    let ids = transcript.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
     let leader = Sync { assigns: &ids, ..sync(&ids[0], 1) };
     let [first, second] = &mut clients;
-    script.sync("a generation too new", second, sync(&ids[1], 2));
-    script.sync("a generation too old", second, sync(&ids[1], 0));
-    script.sync("another protocol type", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
-    script.sync("another protocol", second, Sync { protocol: Some("x"), ..sync(&ids[1], 1) });
-    script.sync("with an instance ID", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
-    script.sync("the leader", first, leader);
-    script.sync("another protocol type, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
-    script.sync("without a protocol type", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
+    transcript.sync("a generation too new", second, sync(&ids[1], 2));
+    transcript.sync("a generation too old", second, sync(&ids[1], 0));
+    transcript.sync("another protocol type", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    transcript.sync("another protocol", second, Sync { protocol: Some("x"), ..sync(&ids[1], 1) });
+    transcript.sync("with an instance ID", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
+    transcript.sync("the leader", first, leader);
+    transcript.sync("another protocol type, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    transcript.sync("without a protocol type", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
     for (label, join) in [
         ("another protocol type joins", Join { kind: "connect", ..JOIN_V3 }),
         ("another protocol joins", Join { protocols: &[("x", METADATA)], ..JOIN_V3 }),
@@ -373,12 +373,12 @@ fn invalid_requests() {
         ("an unknown member joins", Join { member: "stranger", ..JOIN_V3 }),
         ("a member with an instance ID", Join { version: 9, member: &ids[1], instance: Some("i"), ..JOIN_V3 }),
     ] {
-        script.join(label, &mut one, join);
+        transcript.join(label, &mut one, join);
     }
-    script.heartbeat("heartbeat of another generation", &ids[0], None, 2);
-    script.heartbeat("heartbeat without an id", "", None, 1);
-    script.heartbeat("heartbeat with an instance ID", &ids[0], Some("i"), 1);
-    script.heartbeat("a good heartbeat", &ids[0], None, 1);
+    transcript.heartbeat("heartbeat of another generation", &ids[0], None, 2);
+    transcript.heartbeat("heartbeat without an id", "", None, 1);
+    transcript.heartbeat("heartbeat with an instance ID", &ids[0], Some("i"), 1);
+    transcript.heartbeat("a good heartbeat", &ids[0], None, 1);
     for (label, id, instance, generation) in [
         ("a good commit", &*ids[1], None, 1),
         ("a commit of another generation", &*ids[1], None, 2),
@@ -388,11 +388,11 @@ fn invalid_requests() {
         ("a commit of an unknown member", "stranger", None, 1),
         ("a commit with an instance ID", &*ids[1], Some("i"), 1),
     ] {
-        script.commit(label, id, instance, generation);
+        transcript.commit(label, id, instance, generation);
     }
-    script.leave("some leave", &[("stranger", None), (&ids[0], Some("i")), ("", Some("i")), ("", None)]);
-    script.heartbeat("nobody has left", &ids[0], None, 1);
-    script.assert_lines(&[
+    transcript.leave("some leave", &[("stranger", None), (&ids[0], Some("i")), ("", Some("i")), ("", None)]);
+    transcript.heartbeat("nobody has left", &ids[0], None, 1);
+    transcript.assert_lines(&[
         "a short session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
         "a long session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
         "no protocol type: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/null leader - of []",
@@ -437,41 +437,41 @@ fn invalid_requests() {
 
 #[test]
 fn rebalance() {
-    let mut script = Transcript::new();
-    let mut clients = [script.connect(), script.connect()];
-    let ids = script.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
+    let mut transcript = Transcript::new();
+    let mut clients = [transcript.connect(), transcript.connect()];
+    let ids = transcript.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
     let [first, second] = &mut clients;
-    script.sync("the leader assigns", first, Sync { assigns: &ids, ..sync(&ids[0], 1) });
-    script.join("a follower rejoins unchanged", second, Join { member: &ids[1], ..JOIN_V3 });
-    script.send_join(second, Join { member: &ids[1], protocols: &[("range", OTHER_METADATA)], ..JOIN_V3 });
-    let mut probe = script.connect();
+    transcript.sync("the leader assigns", first, Sync { assigns: &ids, ..sync(&ids[0], 1) });
+    transcript.join("a follower rejoins unchanged", second, Join { member: &ids[1], ..JOIN_V3 });
+    transcript.send_join(second, Join { member: &ids[1], protocols: &[("range", OTHER_METADATA)], ..JOIN_V3 });
+    let mut probe = transcript.connect();
     // Poll until the coordinator has processed the JoinGroup.
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let lines = script.lines.len();
-        script.heartbeat("subscription changed", &ids[0], None, 1);
-        if script.lines.last().is_some_and(|line| !line.ends_with("NONE")) {
+        let lines = transcript.lines.len();
+        transcript.heartbeat("subscription changed", &ids[0], None, 1);
+        if transcript.lines.last().is_some_and(|line| !line.ends_with("NONE")) {
             break;
         }
-        script.lines.truncate(lines);
+        transcript.lines.truncate(lines);
         assert!(Instant::now() < deadline, "no rebalance");
     }
-    script.describe("waiting");
-    script.sync("a sync meanwhile", &mut probe, sync(&ids[0], 1));
-    script.commit("a commit meanwhile", &ids[0], None, 1);
-    script.commit("a commit without membership meanwhile", "", None, -1);
-    script.join("the leader rejoins", first, Join { member: &ids[0], ..JOIN_V3 });
-    script.receive_join("the follower rejoins", second, JOIN_V3.version);
-    script.commit("a commit of the old generation", &ids[0], None, 1);
-    script.commit("a commit of the new generation", &ids[0], None, 2);
-    script.heartbeat("a heartbeat of the new generation", &ids[0], None, 2);
-    script.send_sync(second, sync(&ids[1], 2));
-    script.sync("the leader assigns again", first, Sync { assigns: &ids, ..sync(&ids[0], 2) });
-    script.receive_sync("the follower syncs", second);
-    script.leave("the leader leaves", &[(&ids[0], None)]);
-    script.heartbeat("the follower heartbeats", &ids[1], None, 2);
-    script.join("new leader", second, Join { member: &ids[1], ..JOIN_V3 });
-    script.assert_lines(&[
+    transcript.describe("waiting");
+    transcript.sync("a sync meanwhile", &mut probe, sync(&ids[0], 1));
+    transcript.commit("a commit meanwhile", &ids[0], None, 1);
+    transcript.commit("a commit without membership meanwhile", "", None, -1);
+    transcript.join("the leader rejoins", first, Join { member: &ids[0], ..JOIN_V3 });
+    transcript.receive_join("the follower rejoins", second, JOIN_V3.version);
+    transcript.commit("a commit of the old generation", &ids[0], None, 1);
+    transcript.commit("a commit of the new generation", &ids[0], None, 2);
+    transcript.heartbeat("a heartbeat of the new generation", &ids[0], None, 2);
+    transcript.send_sync(second, sync(&ids[1], 2));
+    transcript.sync("the leader assigns again", first, Sync { assigns: &ids, ..sync(&ids[0], 2) });
+    transcript.receive_sync("the follower syncs", second);
+    transcript.leave("the leader leaves", &[(&ids[0], None)]);
+    transcript.heartbeat("the follower heartbeats", &ids[1], None, 2);
+    transcript.join("new leader", second, Join { member: &ids[1], ..JOIN_V3 });
+    transcript.assert_lines(&[
         "the leader assigns: NONE consumer/range A",
         "a follower rejoins unchanged: NONE B generation 1 null/range leader A of []",
         "subscription changed: REBALANCE_IN_PROGRESS",
@@ -494,41 +494,41 @@ fn rebalance() {
 
 #[test]
 fn static_members() {
-    let mut script = Transcript::new();
+    let mut transcript = Transcript::new();
     let leader = Join { instance: Some("leader"), protocols: &[("range", METADATA), ("x", METADATA)], ..JOIN_V9 };
     let follower = Join { instance: Some("follower"), ..leader };
-    let mut clients = [script.connect(), script.connect()];
-    let ids = script.form_group(&mut clients, &[leader, follower]);
+    let mut clients = [transcript.connect(), transcript.connect()];
+    let ids = transcript.form_group(&mut clients, &[leader, follower]);
     let [mut one, mut two] = clients;
-    script.sync("the leader assigns", &mut one, Sync { assigns: &ids, ..sync(&ids[0], 1) });
-    script.describe("stable");
-    let rejoined = script.join("the follower restarts", &mut two, follower);
-    script.describe("with its new id");
-    script.sync("same assignment", &mut two, Sync { instance: Some("follower"), ..sync(&rejoined, 1) });
-    script.heartbeat("the old member ID", &ids[1], Some("follower"), 1);
-    script.heartbeat("the old member ID without an instance ID", &ids[1], None, 1);
-    script.commit("the old member ID", &ids[1], Some("follower"), 1);
-    script.commit("the new member ID", &rejoined, Some("follower"), 1);
-    script.sync("the old member ID", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
-    script.join("the old member ID", &mut two, Join { member: &ids[1], ..follower });
-    script.leave("the old member ID", &[(&ids[1], Some("follower"))]);
-    script.join("the leader with another instance ID", &mut one, Join { member: &ids[0], ..follower });
-    script.join(
+    transcript.sync("the leader assigns", &mut one, Sync { assigns: &ids, ..sync(&ids[0], 1) });
+    transcript.describe("stable");
+    let rejoined = transcript.join("the follower restarts", &mut two, follower);
+    transcript.describe("with its new id");
+    transcript.sync("same assignment", &mut two, Sync { instance: Some("follower"), ..sync(&rejoined, 1) });
+    transcript.heartbeat("the old member ID", &ids[1], Some("follower"), 1);
+    transcript.heartbeat("the old member ID without an instance ID", &ids[1], None, 1);
+    transcript.commit("the old member ID", &ids[1], Some("follower"), 1);
+    transcript.commit("the new member ID", &rejoined, Some("follower"), 1);
+    transcript.sync("the old member ID", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
+    transcript.join("the old member ID", &mut two, Join { member: &ids[1], ..follower });
+    transcript.leave("the old member ID", &[(&ids[1], Some("follower"))]);
+    transcript.join("the leader with another instance ID", &mut one, Join { member: &ids[0], ..follower });
+    transcript.join(
         "the leader with an unknown instance ID",
         &mut one,
         Join { member: &ids[0], instance: Some("none"), ..leader },
     );
-    script.join("the new member ID rejoins unchanged", &mut two, Join { member: &rejoined, ..follower });
-    let old_version = script.join("the leader restarts, version 8", &mut one, Join { version: 8, ..leader });
-    let new_version = script.join("the leader restarts, version 9", &mut one, leader);
-    script.heartbeat("fenced", &old_version, Some("leader"), 1);
-    script.sync("same assignment", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
-    script.leave("an operator removes the follower", &[("", Some("none")), ("", Some("follower"))]);
-    script.heartbeat("the leader heartbeats", &new_version, Some("leader"), 1);
-    script.join("rejoins alone", &mut one, Join { member: &new_version, ..leader });
-    script.leave("it leaves", &[(&new_version, Some("leader"))]);
-    script.describe("at the end");
-    script.assert_lines(&[
+    transcript.join("the new member ID rejoins unchanged", &mut two, Join { member: &rejoined, ..follower });
+    let old_version = transcript.join("the leader restarts, version 8", &mut one, Join { version: 8, ..leader });
+    let new_version = transcript.join("the leader restarts, version 9", &mut one, leader);
+    transcript.heartbeat("fenced", &old_version, Some("leader"), 1);
+    transcript.sync("same assignment", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
+    transcript.leave("an operator removes the follower", &[("", Some("none")), ("", Some("follower"))]);
+    transcript.heartbeat("the leader heartbeats", &new_version, Some("leader"), 1);
+    transcript.join("rejoins alone", &mut one, Join { member: &new_version, ..leader });
+    transcript.leave("it leaves", &[(&new_version, Some("leader"))]);
+    transcript.describe("at the end");
+    transcript.assert_lines(&[
         "the leader assigns: NONE consumer/range A",
         "stable: NONE Stable consumer/range [A leader meta=set assigned=A, B follower meta=set assigned=B]",
         "the follower restarts: NONE C generation 1 consumer/range leader A of []",

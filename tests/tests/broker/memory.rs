@@ -9,8 +9,8 @@ fn memory_touch_prefaults_tail_cache() {
         let options = Options::new().argument(&format!("--memory={MEMORY}")).set("corelog.memory.touch", touch);
         options.start().resident_bytes()
     };
-    let (taken, usual) = (resident("true"), resident("false"));
+    let (prefaulted, lazy) = (resident("true"), resident("false"));
     // The tail cache gets half of the budget.
-    assert!(taken > MEMORY / 2 && taken < MEMORY, "{taken} bytes of {MEMORY}");
-    assert!(usual < MEMORY / 2, "{usual} bytes without a client");
+    assert!(prefaulted > MEMORY / 2 && prefaulted < MEMORY, "{prefaulted} bytes of {MEMORY}");
+    assert!(lazy < MEMORY / 2, "{lazy} bytes without a client");
 }

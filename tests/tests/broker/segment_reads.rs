@@ -231,9 +231,9 @@ fn truncated_segment_is_reported() -> Result<()> {
 
 #[test]
 fn rejects_unknown_read_mode() {
-    let rejection = tiny_segments("mmap").try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
+    let failure = tiny_segments("mmap").try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
     assert!(
-        rejection.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""),
-        "{rejection:?}"
+        failure.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""),
+        "{failure:?}"
     );
 }

@@ -27,7 +27,7 @@ const CONNECTIONS: usize = 6;
 /// Large enough that the request draws on the cross-shard memory budget.
 const RECORD_BYTES: usize = 20_000;
 /// Requests sent while a shard is suspended.
-const SERVED: usize = 50;
+const REQUESTS: usize = 50;
 
 /// Suspends a shard thread until dropped.
 struct Stalled(Pid);
@@ -127,7 +127,7 @@ fn other_shards_keep_serving() {
         // This request is forwarded to the suspended shard.
         let stalled_partition = partition_of(stalled as u16);
         waiting[running].send_produce(TOPIC, stalled_partition, Some(&batch())).expect("send request");
-        for _ in 0..SERVED {
+        for _ in 0..REQUESTS {
             let produced = clients[running].produce(TOPIC, partition_of(running as u16), Some(&batch()));
             let produced = produced.expect("the running shard responds");
             assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, expected[running]));
@@ -155,7 +155,7 @@ fn shard_enters_only_its_own_ring() {
     let address = broker.address();
     let requests = std::thread::spawn(move || {
         let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| connect(address)).collect();
-        for _ in 0..SERVED {
+        for _ in 0..REQUESTS {
             for client in &mut clients {
                 client.send(0, &ApiVersionsRequest::default()).expect("send request");
                 client.receive().expect("response");
@@ -182,6 +182,6 @@ fn shard_enters_only_its_own_ring() {
         }
     }
     requests.join().expect("response");
-    assert!(enters > SERVED, "too few io_uring_enter calls");
+    assert!(enters > REQUESTS, "too few io_uring_enter calls");
     assert_eq!(rings.len(), 1, "{rings:?}");
 }

@@ -39,7 +39,7 @@ const LATE: &str = "late";
 const SCRATCH: &str = "scratch";
 const FETCH_BYTES: i32 = 1 << 20;
 /// Exit codes of a failed startup: general failure and data corruption.
-const REJECTED: [i32; 2] = [1, 65];
+const FAILURE_EXIT_CODES: [i32; 2] = [1, 65];
 
 type Partition = (&'static str, i32);
 
@@ -317,16 +317,16 @@ impl Fixture {
     fn start_and_read(&self, case: &Case, data: &Path) -> &'static str {
         let (mut broker, mut client) = match start(data) {
             Ok(started) => started,
-            Err(rejection) => {
-                let code = rejection.status.and_then(|status| status.code());
-                assert!(code.is_some_and(|code| REJECTED.contains(&code)), "{case:?}: {rejection:?}");
-                assert!(case.is_mentioned_in(&rejection.stderr), "{case:?} is not named: {}", rejection.stderr);
+            Err(failure) => {
+                let code = failure.status.and_then(|status| status.code());
+                assert!(code.is_some_and(|code| FAILURE_EXIT_CODES.contains(&code)), "{case:?}: {failure:?}");
+                assert!(case.is_mentioned_in(&failure.stderr), "{case:?} is not named: {}", failure.stderr);
                 let remediations = ["restore", "put ", "--accept-loss"];
                 assert!(
-                    remediations.iter().any(|remediation| rejection.stderr.contains(remediation)),
-                    "{case:?}: no remediation: {rejection:?}"
+                    remediations.iter().any(|remediation| failure.stderr.contains(remediation)),
+                    "{case:?}: no remediation: {failure:?}"
                 );
-                assert!(!rejection.stderr.contains("panicked"), "{case:?}: {}", rejection.stderr);
+                assert!(!failure.stderr.contains("panicked"), "{case:?}: {}", failure.stderr);
                 return "rejected";
             }
         };
@@ -421,11 +421,11 @@ impl Fixture {
                                 *outcomes.lock().expect("not poisoned").entry(line).or_default() += 1;
                             }
                             Err(panic) => {
-                                let words = panic.downcast_ref::<String>().cloned();
+                                let message = panic.downcast_ref::<String>().cloned();
                                 failures
                                     .lock()
                                     .expect("not poisoned")
-                                    .push(words.unwrap_or_else(|| format!("{case:?}")));
+                                    .push(message.unwrap_or_else(|| format!("{case:?}")));
                             }
                         }
                     }
@@ -600,19 +600,19 @@ struct NewCommit {
 
 /// Returns the commits with [`BUSY`] records from `first`, their end offset, and the highest durable sequence.
 fn new_commits(fixture: &Fixture, first: i64) -> (Vec<NewCommit>, i64, u64) {
-    let (mut commits, mut end, mut mark) = (Vec::new(), first, 0);
+    let (mut commits, mut end, mut durable_sequence) = (Vec::new(), first, 0);
     for file in fixture.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
-        let mut here = (0, 0);
+        let mut current_commit = (0, 0);
         let bytes = fixture.bytes(&file);
         for part in inspect(&bytes, BLOCK) {
             match part {
-                Part::File(header) => mark = mark.max(header.durable_sequence),
+                Part::File(header) => durable_sequence = durable_sequence.max(header.durable_sequence),
                 Part::Commit(at, header) => {
-                    mark = mark.max(header.durable_sequence);
-                    here = (header.sequence, at as usize);
+                    durable_sequence = durable_sequence.max(header.durable_sequence);
+                    current_commit = (header.sequence, at as usize);
                 }
                 Part::Entry(_, entry) if entry.kind == EntryKind::Records && entry.last_offset >= Offset(first) => {
-                    let (sequence, at) = here;
+                    let (sequence, at) = current_commit;
                     let offset = entry.base_offset;
                     let batch = bytes[at..].windows(8).position(|field| field == offset.0.to_be_bytes());
                     let batch = at + batch.expect("a batch begins with its offset");
@@ -625,7 +625,7 @@ fn new_commits(fixture: &Fixture, first: i64) -> (Vec<NewCommit>, i64, u64) {
     }
     commits.sort_by_key(|commit| (commit.sequence, commit.offset));
     commits.dedup_by_key(|commit| commit.sequence);
-    (commits, end, mark)
+    (commits, end, durable_sequence)
 }
 
 /// Kills the broker immediately after a write. Corruption up to the durable sequence fails startup. Corruption after it
@@ -635,7 +635,7 @@ fn corrupt_journal_tail() {
     let mut fixture = Fixture::new(4);
     let mut broker = fixture.populate();
     let mut tries = 0;
-    let (commits, mark, in_segments) = loop {
+    let (commits, durable_sequence, in_segments) = loop {
         let mut client = Client::connect(broker.address()).expect("connect");
         // Make this the longest partition, so that offsets identify its entries.
         let first = fixture.values[&(BUSY, 0)].len().max(fixture.values[&(BUSY, 1)].len()) as i64;
@@ -650,15 +650,15 @@ fn corrupt_journal_tail() {
         client.send_produce(BUSY, 0, Some(&batch)).expect("send request");
         broker.kill();
 
-        let (commits, end, mark) = new_commits(&fixture, first);
+        let (commits, end, durable_sequence) = new_commits(&fixture, first);
         let known = fixture.values.get_mut(&(BUSY, 0)).expect("known partition");
         assert!(end >= known.len() as i64, "acknowledged records are missing");
         known.extend(values);
         known.truncate(end as usize);
         assert!(commits.len() >= 4, "a commit for each response: {commits:?}");
         let in_segments = fixture.end_in_segments((BUSY, 0));
-        if commits.last().is_some_and(|commit| commit.sequence > mark && commit.offset >= in_segments) {
-            break (commits, mark, in_segments);
+        if commits.last().is_some_and(|commit| commit.sequence > durable_sequence && commit.offset >= in_segments) {
+            break (commits, durable_sequence, in_segments);
         }
         // The journal became idle before the kill, or was written back.
         tries += 1;
@@ -670,11 +670,11 @@ fn corrupt_journal_tail() {
         // In the commit's header, and in the payload of its entry.
         for byte in [at + 30, batch + 70] {
             let case = Case::one(file, Mutation::Flip(byte), Dump::Anything);
-            if *sequence <= mark {
+            if *sequence <= durable_sequence {
                 let outcome = fixture.check(&case);
                 assert!(
                     ["rejected", "served"].contains(&outcome),
-                    "{case:?}: commit {sequence}, mark {mark}: {outcome}"
+                    "{case:?}: commit {sequence}, mark {durable_sequence}: {outcome}"
                 );
                 rejected += 1;
                 continue;
@@ -682,7 +682,7 @@ fn corrupt_journal_tail() {
             let dir = fixture.copy();
             let data = dir.path().join("data");
             case.apply(&data);
-            let (_broker, mut client) = start(&data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
+            let (_broker, mut client) = start(&data).unwrap_or_else(|failure| panic!("{case:?}: {failure:?}"));
             let served = client.fetch(BUSY, 0, 0, 1).expect("response").high_watermark;
             let may_be_served = *offset..=in_segments.max(*offset);
             assert!(may_be_served.contains(&served), "{case:?}: {served} of {may_be_served:?}");
@@ -695,7 +695,10 @@ fn corrupt_journal_tail() {
             torn += usize::from(served == *offset);
         }
     }
-    assert!(torn >= 2 && rejected >= 2, "{torn} torn, {rejected} rejected; marked up to {mark}: {commits:?}");
+    assert!(
+        torn >= 2 && rejected >= 2,
+        "{torn} torn, {rejected} rejected; marked up to {durable_sequence}: {commits:?}"
+    );
 }
 
 /// `--accept-loss` logs the lost file and is not needed again at the next startup.
@@ -711,13 +714,12 @@ fn accept_loss_persists() {
         case.apply(&data);
         assert_eq!(fixture.start_and_read(&case, &data), "rejected");
         let accepting = options().argument("--accept-loss");
-        let (mut broker, _) =
-            start_with(accepting, &data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
+        let (mut broker, _) = start_with(accepting, &data).unwrap_or_else(|failure| panic!("{case:?}: {failure:?}"));
         let stderr = broker.stderr_when(|stderr| case.is_mentioned_in(stderr));
         assert!(case.is_mentioned_in(&stderr), "{case:?}: {stderr}");
         // A clean shutdown writes the checkpoint that makes the decision durable.
         assert!(broker.stop().success());
-        let (_broker, mut client) = start(&data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
+        let (_broker, mut client) = start(&data).unwrap_or_else(|failure| panic!("{case:?}: {failure:?}"));
         for ((topic, index), values) in &fixture.values {
             let fetched = client.fetch(topic, *index, 0, FETCH_BYTES).expect("response");
             assert!(fetched.error.is_none() && fetched.high_watermark <= values.len() as i64, "{case:?}: {fetched:?}");

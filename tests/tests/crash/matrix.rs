@@ -10,9 +10,9 @@ use corelog_tests::harness::by_tier;
 
 #[track_caller]
 fn inject(fault: Fault, cycles: usize) {
-    let extent = RunConfig { cycles, seed: 1, pause: Duration::from_secs(2), progress_interval: 0 };
-    let tally = fault.run(extent).unwrap_or_else(|error| panic!("cannot inject fault {}: {error}", fault.name()));
-    println!("{}: {} cycles, {} records", fault.name(), tally.cycles, tally.acknowledged);
+    let config = RunConfig { cycles, seed: 1, pause: Duration::from_secs(2), progress_interval: 0 };
+    let stats = fault.run(config).unwrap_or_else(|error| panic!("cannot inject fault {}: {error}", fault.name()));
+    println!("{}: {} cycles, {} records", fault.name(), stats.cycles, stats.acknowledged);
 }
 
 #[test]

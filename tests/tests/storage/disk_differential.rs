@@ -108,13 +108,13 @@ impl ScriptGenerator<'_> {
     fn step(&mut self) -> Step {
         let open: Vec<_> = self.open.iter().map(|(file, mode)| (*file, *mode)).collect();
         if open.is_empty() || self.random.chance(40) {
-            return self.step_on_names();
+            return self.path_step();
         }
         let chosen = open[self.random.below(open.len())];
-        self.step_on(chosen)
+        self.file_step(chosen)
     }
 
-    fn step_on_names(&mut self) -> Step {
+    fn path_step(&mut self) -> Step {
         let path = self.path();
         match self.random.below(12) {
             0..5 => {
@@ -149,7 +149,7 @@ impl ScriptGenerator<'_> {
         entries.len() > 1 && entries.iter().any(|entry| entry.path().is_dir())
     }
 
-    fn step_on(&mut self, (file, mode): (FileId, OpenMode)) -> Step {
+    fn file_step(&mut self, (file, mode): (FileId, OpenMode)) -> Step {
         let unit = if mode.direct { self.block } else { 1 + self.random.below(3_000) };
         let offset = (self.random.below(12) * unit) as u64;
         match self.random.below(if mode.write { 16 } else { 7 }) {
@@ -180,12 +180,12 @@ impl ScriptGenerator<'_> {
 }
 
 /// Whether a step closes a file or changes the directory structure.
-fn changes(step: &Step) -> bool {
+fn invalidates_later_steps(step: &Step) -> bool {
     matches!(step, Step::Close { .. } | Step::CreateDir { .. } | Step::Rename { .. } | Step::RemoveDir { .. })
 }
 
 /// Makes a script and runs it through plain system calls.
-fn write(root: &Path, seed: u64) -> (Script, usize) {
+fn record_script(root: &Path, seed: u64) -> (Script, usize) {
     let mut disk = DirectDisk::create(root).unwrap();
     let block = disk.block_size();
     let mut generator = ScriptGenerator { random: Random::new(seed), root, block, files: 0, open: BTreeMap::new() };
@@ -193,8 +193,8 @@ fn write(root: &Path, seed: u64) -> (Script, usize) {
     for number in 0..CHAINS {
         // Steps are generated up front, so end the chain at the first one that could invalidate the rest.
         let mut steps = generator.chain();
-        let relied = steps.iter().position(changes).map_or(steps.len(), |changed| changed + 1);
-        steps.truncate(relied);
+        let valid_len = steps.iter().position(invalidates_later_steps).map_or(steps.len(), |changed| changed + 1);
+        steps.truncate(valid_len);
         let outcome = step_by_step(&mut disk, &steps);
         generator.track_open_files(&steps, &outcome);
         let dir = LISTED[number % LISTED.len()];
@@ -223,7 +223,7 @@ fn tree(disk: &mut impl Disk, read: &dyn Fn(&str) -> Vec<u8>) -> Tree {
 /// The first path at which two trees differ, and how.
 fn difference(real: &Tree, other: &Tree) -> Option<String> {
     let path = real.keys().chain(other.keys()).find(|path| real.get(*path) != other.get(*path))?;
-    let shown = |tree: &Tree| match tree.get(path) {
+    let describe = |tree: &Tree| match tree.get(path) {
         None => "nothing".to_owned(),
         Some(None) => "a directory".to_owned(),
         Some(Some(bytes)) => format!("{} bytes", bytes.len()),
@@ -232,7 +232,7 @@ fn difference(real: &Tree, other: &Tree) -> Option<String> {
         (Some(Some(real)), Some(Some(other))) => real.iter().zip(other).position(|(real, other)| real != other),
         _ => None,
     };
-    Some(format!("{path}: {} instead of {}, from {at:?} on", shown(other), shown(real)))
+    Some(format!("{path}: {} instead of {}, from {at:?} on", describe(other), describe(real)))
 }
 
 fn real_tree(root: &Path) -> Tree {
@@ -294,11 +294,11 @@ impl StateMachine for Replayer {
 
 fn replay_on_reactor(root: &Path, script: Script, seed: u64, features: Features) {
     let stop = Stop::new().unwrap();
-    let player = Replayer { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
+    let replayer = Replayer { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = DirectDisk::create(root).unwrap().into_files();
     let exit =
-        run(ReactorConfig { features, ..ReactorConfig::default() }, listener, files, player, stop, |_| {}).unwrap();
+        run(ReactorConfig { features, ..ReactorConfig::default() }, listener, files, replayer, stop, |_| {}).unwrap();
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }
 
@@ -326,7 +326,7 @@ fn simulated_disk_matches_real_files() {
     for seed in 0..SCRIPTS * times.unwrap_or(1) {
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let (syscall_dir, reactor_dir) = (dir.path().join("called"), dir.path().join("ringed"));
-        let (script, block) = write(&syscall_dir, seed);
+        let (script, block) = record_script(&syscall_dir, seed);
         let mut stepped = FaultDisk::new(block, seed);
         let mut chained = FaultDisk::new(block, seed);
         for (number, RecordedChain { steps, outcome: expected, dir, entries }) in script.iter().enumerate() {

@@ -36,10 +36,10 @@ use crate::call::{Call, Target};
 use crate::connection::Response;
 
 /// First DeleteTopics version that uses `topics` instead of `topic_names`.
-const DELETE_BY_STATE: i16 = 6;
+const DELETE_TOPIC_STATES_VERSION: i16 = 6;
 
 /// Broker-side timeout of mutating requests.
-const CHANGE_TIMEOUT_MS: i32 = 30_000;
+const OPERATION_TIMEOUT_MS: i32 = 30_000;
 
 /// An error code and message returned by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub fn create_topics(topics: Vec<NewTopic>, validate_only: bool) -> Call {
             .collect();
         encode_request(
             header,
-            &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS, validate_only },
+            &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: OPERATION_TIMEOUT_MS, validate_only },
         )
     });
     call.to(Target::Controller).mutating()
@@ -132,7 +132,7 @@ pub struct CreatedTopic {
 }
 
 /// Decodes the response to [`create_topics`].
-pub fn topics_created(response: &Response) -> Result<Vec<CreatedTopic>, DecodeError> {
+pub fn decode_create_topics(response: &Response) -> Result<Vec<CreatedTopic>, DecodeError> {
     let response: CreateTopicsResponse<'_> = response.decode()?;
     let created = |topic: corelog_wire::api::create_topics::CreatableTopicResult<'_>| CreatedTopic {
         name: topic.name.to_owned(),
@@ -150,11 +150,11 @@ pub fn delete_topics(names: Vec<String>) -> Call {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let states: Vec<_> =
             names.iter().map(|name| DeleteTopicState { name: Some(name), ..Default::default() }).collect();
-        let is_by_state = header.request_api_version >= DELETE_BY_STATE;
+        let uses_topic_states = header.request_api_version >= DELETE_TOPIC_STATES_VERSION;
         let request = DeleteTopicsRequest {
-            topics: if is_by_state { (&states).into() } else { Array::EMPTY },
-            topic_names: if is_by_state { Array::EMPTY } else { (&names).into() },
-            timeout_ms: CHANGE_TIMEOUT_MS,
+            topics: if uses_topic_states { (&states).into() } else { Array::EMPTY },
+            topic_names: if uses_topic_states { Array::EMPTY } else { (&names).into() },
+            timeout_ms: OPERATION_TIMEOUT_MS,
         };
         encode_request(header, &request)
     });
@@ -162,7 +162,7 @@ pub fn delete_topics(names: Vec<String>) -> Call {
 }
 
 /// Decodes the response to [`delete_topics`].
-pub fn topics_deleted(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+pub fn decode_delete_topics(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
     let response: DeleteTopicsResponse<'_> = response.decode()?;
     let outcome = |topic: corelog_wire::api::delete_topics::DeletableTopicResult<'_>| Outcome {
         name: topic.name.unwrap_or_default().to_owned(),
@@ -178,13 +178,13 @@ pub fn delete_records(topic: &str, partition: i32, offset: i64) -> Call {
     let call = Call::new(ApiKey::DeleteRecords, move |header| {
         let partitions = [DeleteRecordsPartition { partition_index: partition, offset }];
         let topics = [DeleteRecordsTopic { name: &topic, partitions: (&partitions).into() }];
-        encode_request(header, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS })
+        encode_request(header, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: OPERATION_TIMEOUT_MS })
     });
     call.to(target).mutating()
 }
 
 /// Decodes the response to [`delete_records`] into the new log start offset.
-pub fn records_deleted(response: &Response) -> Result<Result<i64, ErrorCode>, DecodeError> {
+pub fn decode_delete_records(response: &Response) -> Result<Result<i64, ErrorCode>, DecodeError> {
     let response: DeleteRecordsResponse<'_> = response.decode()?;
     let mut partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter());
     Ok(partitions.next().map_or(Err(ErrorCode::UNKNOWN_SERVER_ERROR), |partition| match partition.error_code {
@@ -201,14 +201,14 @@ pub fn create_partitions(topics: Vec<(String, i32)>, validate_only: bool) -> Cal
             .map(|(name, count)| CreatePartitionsTopic { name, count: *count, assignments: None })
             .collect();
         let request =
-            CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS, validate_only };
+            CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: OPERATION_TIMEOUT_MS, validate_only };
         encode_request(header, &request)
     });
     call.to(Target::Controller).mutating()
 }
 
 /// Decodes the response to [`create_partitions`].
-pub fn partitions_created(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+pub fn decode_create_partitions(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
     let response: CreatePartitionsResponse<'_> = response.decode()?;
     let outcome = |topic: corelog_wire::api::create_partitions::CreatePartitionsTopicResult<'_>| Outcome {
         name: topic.name.to_owned(),
@@ -265,7 +265,7 @@ pub fn describe_topics(names: Option<Vec<String>>) -> Call {
 }
 
 /// Decodes the response to [`describe_topics`], sorted by name.
-pub fn topics_described(response: &Response) -> Result<Vec<TopicDescription>, DecodeError> {
+pub fn decode_describe_topics(response: &Response) -> Result<Vec<TopicDescription>, DecodeError> {
     let response: MetadataResponse<'_> = response.decode()?;
     let partition = |partition: corelog_wire::api::metadata::MetadataResponsePartition<'_>| PartitionDescription {
         index: partition.partition_index,
@@ -319,7 +319,7 @@ pub fn describe_cluster() -> Call {
 }
 
 /// Decodes the response to [`describe_cluster`].
-pub fn cluster_described(response: &Response) -> Result<Result<ClusterDescription, ApiError>, DecodeError> {
+pub fn decode_describe_cluster(response: &Response) -> Result<Result<ClusterDescription, ApiError>, DecodeError> {
     let response: DescribeClusterResponse<'_> = response.decode()?;
     if let Err(rejected) = ApiError::read(response.error_code, response.error_message) {
         return Ok(Err(rejected));
@@ -376,7 +376,7 @@ pub fn describe_log_dirs(broker: i32) -> Call {
 }
 
 /// Decodes the response to [`describe_log_dirs`].
-pub fn log_dirs_described(response: &Response) -> Result<Result<Vec<LogDir>, ApiError>, DecodeError> {
+pub fn decode_describe_log_dirs(response: &Response) -> Result<Result<Vec<LogDir>, ApiError>, DecodeError> {
     let response: DescribeLogDirsResponse<'_> = response.decode()?;
     if let Err(rejected) = ApiError::read(response.error_code, None) {
         return Ok(Err(rejected));
@@ -477,7 +477,7 @@ pub fn describe_configs(resources: Vec<Resource>, keys: Option<Vec<String>>, doc
 }
 
 /// Decodes the response to [`describe_configs`].
-pub fn configs_described(response: &Response) -> Result<Vec<ResourceResult<Vec<ConfigEntry>>>, DecodeError> {
+pub fn decode_describe_configs(response: &Response) -> Result<Vec<ResourceResult<Vec<ConfigEntry>>>, DecodeError> {
     let response: DescribeConfigsResponse<'_> = response.decode()?;
     let described = |entry: corelog_wire::api::describe_configs::DescribeConfigsResult<'_>| {
         let resource = Resource { kind: entry.resource_type, name: entry.resource_name.to_owned() };
@@ -530,7 +530,7 @@ pub fn alter_configs(changes: Vec<(Resource, Vec<ConfigChange>)>, validate_only:
 }
 
 /// Decodes the response to [`alter_configs`].
-pub fn configs_altered(response: &Response) -> Result<Vec<ResourceResult<()>>, DecodeError> {
+pub fn decode_alter_configs(response: &Response) -> Result<Vec<ResourceResult<()>>, DecodeError> {
     let response: IncrementalAlterConfigsResponse<'_> = response.decode()?;
     let altered = |entry: corelog_wire::api::incremental_alter_configs::AlterConfigsResourceResponse<'_>| {
         let resource = Resource { kind: entry.resource_type, name: entry.resource_name.to_owned() };

@@ -96,7 +96,7 @@ pub enum CallError {
     TimedOut(ApiKey, Option<String>),
     /// A mutating request was sent but got no response, so it may have been applied.
     #[error("no response to {0} ({1}); the outcome is unknown")]
-    Unknown(ApiKey, ConnectionError),
+    OutcomeUnknown(ApiKey, ConnectionError),
     /// The broker does not support the request.
     #[error(transparent)]
     Unsendable(SendError),
@@ -133,16 +133,16 @@ impl Calls {
     }
 
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
-        let mut ended = Vec::new();
+        let mut failed = Vec::new();
         for (id, pending) in &mut self.pending {
             if pending.deadline <= now {
                 let api = pending.call.api;
                 let error = if pending.is_in_flight && pending.call.is_mutating {
-                    CallError::Unknown(api, ConnectionError::TimedOut(api))
+                    CallError::OutcomeUnknown(api, ConnectionError::TimedOut(api))
                 } else {
                     CallError::TimedOut(api, pending.last_failure.take().or_else(|| cluster.first_failure()))
                 };
-                ended.push((*id, error));
+                failed.push((*id, error));
             } else if !pending.is_in_flight
                 && let Some(connection) = connection_to(now, cluster, &pending.call.target)
             {
@@ -150,13 +150,13 @@ impl Calls {
                 let deadline = Some(pending.deadline);
                 match connection.send_with(call.api, call.version_max, deadline, Tag::Call(*id), &call.encode) {
                     Ok(_) => pending.is_in_flight = true,
-                    Err(error) => ended.push((*id, CallError::Unsendable(error))),
+                    Err(error) => failed.push((*id, CallError::Unsendable(error))),
                 }
             }
         }
-        for (id, error) in ended {
+        for (id, error) in failed {
             self.pending.remove(&id);
-            self.end(id, Err(error));
+            self.complete(id, Err(error));
         }
     }
 
@@ -164,10 +164,10 @@ impl Calls {
         let Some(mut pending) = self.pending.remove(&id) else { return };
         match result {
             Ok(response) => {
-                self.end(id, Ok(response));
+                self.complete(id, Ok(response));
             }
             Err(error) if pending.call.is_mutating => {
-                self.end(id, Err(CallError::Unknown(pending.call.api, error)));
+                self.complete(id, Err(CallError::OutcomeUnknown(pending.call.api, error)));
             }
             Err(error) => {
                 pending.is_in_flight = false;
@@ -177,7 +177,7 @@ impl Calls {
         }
     }
 
-    fn end(&mut self, id: u64, result: Result<Response, CallError>) {
+    fn complete(&mut self, id: u64, result: Result<Response, CallError>) {
         self.event_count += 1;
         self.done.insert(id, result);
     }

@@ -253,8 +253,8 @@ impl Client {
 
     /// Returns the reason that consuming is stalled, if it is.
     pub fn read_stall_reason(&self) -> Option<String> {
-        let of_partition = self.consumer.stall_reason(&self.cluster);
-        of_partition.or_else(|| {
+        let partition_stall = self.consumer.stall_reason(&self.cluster);
+        partition_stall.or_else(|| {
             let failure = match self.cluster.is_ready() {
                 // With a working connection, only an unreachable coordinator can stall the member.
                 true => self.group.as_ref().filter(|group| !group.is_stable())?.stall_reason(&self.cluster),

@@ -155,7 +155,7 @@ impl Cluster {
     }
 
     /// Returns the end of the reconnect backoff if the coordinator connection has failed.
-    pub(crate) fn coordinator_lost_until(&self, address: &Address) -> Option<Duration> {
+    pub(crate) fn coordinator_backoff_until(&self, address: &Address) -> Option<Duration> {
         let endpoint = self.endpoints.get(&(address.clone(), Purpose::Coordination))?;
         (endpoint.failure.is_some() && endpoint.connection.is_none()).then_some(endpoint.not_before)
     }
@@ -252,8 +252,8 @@ impl Cluster {
         };
         let result = connection.handle_read(count, &mut self.events);
         connection.extend_deadlines(deadline);
-        for one in self.events.drain(..) {
-            match one {
+        for event in self.events.drain(..) {
+            match event {
                 ConnectionEvent::Ready => {
                     self.changes += 1;
                     let endpoint = self.endpoints.get_mut(to).expect("a link has an endpoint");
@@ -311,8 +311,8 @@ impl Cluster {
             LinkState::Connecting { .. } => None,
             LinkState::Open(connection) => connection.overdue(now).map(ConnectionError::TimedOut),
         };
-        let late: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
-        for (id, error) in late {
+        let timed_out: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
+        for (id, error) in timed_out {
             self.close(now, id, error);
         }
         self.refresh(now);

@@ -22,7 +22,7 @@ use corelog_wire::message::{Message, Request, VersionRange};
 use crate::limits::{READ_BYTES_MIN, RESPONSE_BYTES_MAX};
 
 /// Size of a frame's length prefix.
-const PREFIX: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 
 /// A fatal connection error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,8 +130,8 @@ pub struct Connection<T> {
 impl<T: fmt::Debug> fmt::Debug for Connection<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_ready = self.versions.is_some();
-        let mut shown = f.debug_struct("Connection");
-        shown.field("is_ready", &is_ready).field("in_flight", &self.in_flight).finish_non_exhaustive()
+        let mut debug = f.debug_struct("Connection");
+        debug.field("is_ready", &is_ready).field("in_flight", &self.in_flight).finish_non_exhaustive()
     }
 }
 
@@ -297,7 +297,11 @@ impl<T> Connection<T> {
 
     /// Returns a non-empty buffer for the next socket read. Report the result with [`Self::handle_read`].
     pub fn read_buffer(&mut self) -> &mut [u8] {
-        let rest = self.frame_length().map_or(PREFIX, |length| PREFIX + length).saturating_sub(self.filled).max(1);
+        let rest = self
+            .frame_length()
+            .map_or(LENGTH_PREFIX_BYTES, |length| LENGTH_PREFIX_BYTES + length)
+            .saturating_sub(self.filled)
+            .max(1);
         if self.input.len() - self.filled < rest {
             self.input.truncate(self.filled);
             self.input.resize(self.filled + rest.max(READ_BYTES_MIN), 0);
@@ -316,12 +320,12 @@ impl<T> Connection<T> {
             if length > RESPONSE_BYTES_MAX {
                 return Err(self.oversized_frame_error(length));
             }
-            if self.filled < PREFIX + length {
+            if self.filled < LENGTH_PREFIX_BYTES + length {
                 break;
             }
-            let mut frame = self.input.split_to(PREFIX + length);
-            self.filled -= PREFIX + length;
-            let frame = frame.split_off(PREFIX).freeze();
+            let mut frame = self.input.split_to(LENGTH_PREFIX_BYTES + length);
+            self.filled -= LENGTH_PREFIX_BYTES + length;
+            let frame = frame.split_off(LENGTH_PREFIX_BYTES).freeze();
             if let Some(event) = self.handle_frame(frame)? {
                 events.push(event);
             }
@@ -331,7 +335,7 @@ impl<T> Connection<T> {
 
     /// Guesses from an implausible length prefix which protocol the server speaks.
     fn oversized_frame_error(&self, length: usize) -> ConnectionError {
-        match self.input.first_chunk::<PREFIX>() {
+        match self.input.first_chunk::<LENGTH_PREFIX_BYTES>() {
             // A TLS alert record.
             Some([0x15, 0x03, ..]) => ConnectionError::TlsRequired,
             Some(b"HTTP") => ConnectionError::NotKafka("received an HTTP response".to_owned()),
@@ -341,7 +345,7 @@ impl<T> Connection<T> {
 
     /// Returns the current frame's length. Read as unsigned, so that a negative length exceeds the limit.
     fn frame_length(&self) -> Option<usize> {
-        let prefix = self.input[..self.filled].first_chunk::<PREFIX>()?;
+        let prefix = self.input[..self.filled].first_chunk::<LENGTH_PREFIX_BYTES>()?;
         Some(u32::from_be_bytes(*prefix) as usize)
     }
 
@@ -361,18 +365,18 @@ impl<T> Connection<T> {
 
     /// Stores the broker's version ranges and returns `true`. On UNSUPPORTED_VERSION, which is encoded as version 0
     /// (KIP-511), retries with a lower version instead.
-    fn handle_api_versions(&mut self, answer: Response, deadline: Duration) -> Result<bool, ConnectionError> {
+    fn handle_api_versions(&mut self, raw_response: Response, deadline: Duration) -> Result<bool, ConnectionError> {
         let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
-        let mut decoder = Decoder::new(&answer.frame);
-        ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, answer.version).map_err(malformed)?;
+        let mut decoder = Decoder::new(&raw_response.frame);
+        ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, raw_response.version).map_err(malformed)?;
         let error = decoder.clone().int16().map(ErrorCode).map_err(malformed)?;
-        let rejected = error == ErrorCode::UNSUPPORTED_VERSION && answer.version > 0;
-        let version = if rejected { 0 } else { answer.version };
+        let rejected = error == ErrorCode::UNSUPPORTED_VERSION && raw_response.version > 0;
+        let version = if rejected { 0 } else { raw_response.version };
         let response = ApiVersionsResponse::decode(&mut decoder, version).map_err(malformed)?;
         if rejected {
             // Brokers before KIP-511 list no ranges but support version 0.
             let remote = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
-            let version = remote.map_or(0, |remote| remote.max_version).clamp(0, answer.version - 1);
+            let version = remote.map_or(0, |remote| remote.max_version).clamp(0, raw_response.version - 1);
             self.request_versions(version, deadline);
             return Ok(false);
         }

@@ -216,7 +216,7 @@ impl Consumer {
         let Some(assignment_id) = self.by_name.remove(&(topic.into(), partition)) else { return };
         // Freed buffer space may unblock other fetches.
         self.is_dirty = true;
-        if let Some(event) = self.assignments.remove(&assignment_id).and_then(|gone| gone.last_event) {
+        if let Some(event) = self.assignments.remove(&assignment_id).and_then(|removed| removed.last_event) {
             self.events.remove(&event);
         }
     }

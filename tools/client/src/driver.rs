@@ -76,7 +76,7 @@ pub struct Driver {
     waker: Option<Waker>,
     /// The descriptor passed to [`Self::watch_reader`], until its reader closes.
     output: Option<OwnedFd>,
-    has_lost_reader: bool,
+    is_reader_closed: bool,
     client: Client,
     sockets: BTreeMap<ConnectionId, Socket>,
     started: Instant,
@@ -93,7 +93,7 @@ impl Driver {
         Self {
             waker: None,
             output: None,
-            has_lost_reader: false,
+            is_reader_closed: false,
             client,
             sockets: BTreeMap::new(),
             started: Instant::now(),
@@ -120,8 +120,8 @@ impl Driver {
     }
 
     /// Returns whether the reader watched by [`Self::watch_reader`] has closed.
-    pub fn has_lost_reader(&self) -> bool {
-        self.has_lost_reader
+    pub fn is_reader_closed(&self) -> bool {
+        self.is_reader_closed
     }
 
     /// Returns the client.
@@ -265,7 +265,7 @@ impl Driver {
         let is_woken = self.waker.as_ref().is_some_and(|waker| waker.0.read().is_ok());
         let flags: Vec<_> = fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect();
         if self.output.is_some() && flags.last().is_some_and(|flags| !flags.is_empty()) {
-            (self.output, self.has_lost_reader) = (None, true);
+            (self.output, self.is_reader_closed) = (None, true);
         }
         (ids.into_iter().zip(flags).filter(|(_, flags)| !flags.is_empty()).collect(), is_woken)
     }
@@ -301,10 +301,10 @@ impl Driver {
 
     /// Moves timed-out connection attempts on to their next address.
     fn try_fallback_addresses(&mut self, now: Duration) {
-        let is_silent = |_: &ConnectionId, socket: &mut Socket| {
+        let is_timed_out = |_: &ConnectionId, socket: &mut Socket| {
             !socket.is_open && !socket.fallbacks.is_empty() && socket.since + NEXT_ADDRESS_AFTER <= now
         };
-        for (id, socket) in self.sockets.extract_if(.., is_silent).collect::<Vec<_>>() {
+        for (id, socket) in self.sockets.extract_if(.., is_timed_out).collect::<Vec<_>>() {
             self.open_next(id, socket.fallbacks, "connection attempt timed out".to_owned());
         }
     }
@@ -358,9 +358,9 @@ impl Driver {
     fn readable(&mut self, id: ConnectionId) {
         loop {
             let Some(socket) = self.sockets.get_mut(&id).filter(|socket| socket.is_open) else { return };
-            let Some(room) = self.client.read_buffer(id) else { return };
-            let size = room.len();
-            match socket.stream.read(room) {
+            let Some(buffer) = self.client.read_buffer(id) else { return };
+            let size = buffer.len();
+            match socket.stream.read(buffer) {
                 Ok(0) => return self.fail(id, "the broker closed the connection".to_owned()),
                 Ok(count) => {
                     self.client.handle_read(self.started.elapsed(), id, count);

@@ -176,7 +176,7 @@ pub(crate) struct GroupMember {
     /// The assignor of the generation.
     assignor: Assignor,
     /// The generation in which `owned` was assigned.
-    assigned_by: Option<i32>,
+    assignment_generation: Option<i32>,
     owned: BTreeMap<(Arc<str>, i32), OwnedPartition>,
     /// Present while this member is the group leader.
     leader_state: Option<LeaderState>,
@@ -192,9 +192,9 @@ pub(crate) struct GroupMember {
     next_serial: u64,
     heartbeat_at: Duration,
     commit_at: Duration,
-    is_commit_wanted: bool,
+    is_commit_requested: bool,
     /// The latest retriable error of the final commit.
-    rejection: Option<ErrorCode>,
+    final_commit_error: Option<ErrorCode>,
     /// Whether the application is still processing records.
     is_busy: bool,
     /// The reason sent in JoinGroup (KIP-800).
@@ -228,7 +228,7 @@ impl GroupMember {
             phase: Phase::Joining,
             member_id: String::new(),
             generation: -1,
-            assigned_by: None,
+            assignment_generation: None,
             owned: BTreeMap::new(),
             leader_state: None,
             find_request: None,
@@ -239,8 +239,8 @@ impl GroupMember {
             next_serial: 0,
             heartbeat_at: Duration::ZERO,
             commit_at: Duration::ZERO,
-            is_commit_wanted: false,
-            rejection: None,
+            is_commit_requested: false,
+            final_commit_error: None,
             is_busy: false,
             reason: "",
             events: VecDeque::new(),
@@ -282,7 +282,7 @@ impl GroupMember {
     }
 
     pub(crate) fn request_commit(&mut self) {
-        self.is_commit_wanted = true;
+        self.is_commit_requested = true;
     }
 
     pub(crate) fn set_busy(&mut self, is_busy: bool) {
@@ -393,8 +393,8 @@ impl GroupMember {
         match &self.phase {
             Phase::Revoking { revoked, has_committed, .. } => {
                 let is_committed = self.config.commit_interval.is_none() || self.are_committed(revoked);
-                let is_free = revoked.is_empty() || !self.is_busy;
-                if *has_committed || is_committed && is_free {
+                let can_revoke = revoked.is_empty() || !self.is_busy;
+                if *has_committed || is_committed && can_revoke {
                     self.finish_revoke(consumer);
                 }
             }
@@ -417,21 +417,24 @@ impl GroupMember {
         serial: u64,
         result: &Result<Response, ConnectionError>,
     ) {
-        let is = |slot: Option<u64>| slot == Some(serial);
-        if is(self.find_request) {
+        let matches_serial = |slot: Option<u64>| slot == Some(serial);
+        if matches_serial(self.find_request) {
             self.find_request = None;
             return self.handle_find_coordinator_response(now, cluster, consumer, result);
         }
         // Ignore responses to abandoned requests.
-        let (is_step, is_heartbeat, is_fetch) = (is(self.phase_request), is(self.heartbeat), is(self.fetch));
-        let is_commit = is(self.commit.as_ref().map(|(serial, _)| *serial));
-        if !(is_step || is_heartbeat || is_fetch || is_commit) {
+        let (is_phase_request, is_heartbeat, is_fetch) =
+            (matches_serial(self.phase_request), matches_serial(self.heartbeat), matches_serial(self.fetch));
+        let is_commit = matches_serial(self.commit.as_ref().map(|(serial, _)| *serial));
+        if !(is_phase_request || is_heartbeat || is_fetch || is_commit) {
             return;
         }
         let committing = if is_commit { self.commit.take() } else { None };
-        for (is_match, slot) in
-            [(is_step, &mut self.phase_request), (is_heartbeat, &mut self.heartbeat), (is_fetch, &mut self.fetch)]
-        {
+        for (is_match, slot) in [
+            (is_phase_request, &mut self.phase_request),
+            (is_heartbeat, &mut self.heartbeat),
+            (is_fetch, &mut self.fetch),
+        ] {
             if is_match {
                 *slot = None;
             }
@@ -534,7 +537,7 @@ impl GroupMember {
     fn lose_all(&mut self, consumer: &mut Consumer) {
         let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
         lost.iter().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
-        (self.assigned_by, self.leader_state) = (None, None);
+        (self.assignment_generation, self.leader_state) = (None, None);
         (self.phase_request, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
         if !lost.is_empty() {
             self.emit(GroupEvent::Lost(lost));
@@ -553,9 +556,9 @@ impl GroupMember {
 
     /// Completes leaving. If offsets remain uncommitted, reports a commit failure with `reason`.
     fn finish_leave(&mut self, cluster: &mut Cluster, reason: GroupError) {
-        let is_over = matches!(self.phase, Phase::Leaving { has_committed: true, .. });
-        if !is_over && !self.is_committed() {
-            let rejected = self.rejection.map(|error| GroupError::Rejected(ApiKey::OffsetCommit, error));
+        let commit_finished = matches!(self.phase, Phase::Leaving { has_committed: true, .. });
+        if !commit_finished && !self.is_committed() {
+            let rejected = self.final_commit_error.map(|error| GroupError::Rejected(ApiKey::OffsetCommit, error));
             let reason = rejected.filter(|_| reason == GroupError::TimedOut).unwrap_or(reason);
             self.emit(GroupEvent::CommitFailed(reason));
         }
@@ -573,7 +576,7 @@ impl GroupMember {
 
     /// Returns the time of the next required [`Self::poll`].
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
-        let of_phase = match &self.phase {
+        let phase_deadline = match &self.phase {
             Phase::Closed => return None,
             Phase::Revoking { until, .. } | Phase::Leaving { until, .. } | Phase::Assigning { until, .. } => {
                 Some(*until)
@@ -583,7 +586,7 @@ impl GroupMember {
         };
         let is_committing = matches!(self.phase, Phase::Stable) && self.config.commit_interval.is_some();
         let commit = (is_committing && !self.is_committed()).then_some(self.commit_at);
-        let all = [Some(self.not_before), of_phase, commit];
+        let all = [Some(self.not_before), phase_deadline, commit];
         all.into_iter().flatten().filter(|at| *at > now).min()
     }
 }

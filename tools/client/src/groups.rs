@@ -36,16 +36,16 @@ use crate::group_member::{CoordinatorLookup, find_coordinator, read_coordinator}
 use crate::limits::RETRY_BACKOFF;
 
 /// Last OffsetCommit and OffsetFetch version that identifies topics by name.
-const BY_NAME_MAX: i16 = 9;
+const TOPIC_NAME_VERSION_MAX: i16 = 9;
 
 /// First OffsetFetch version with batched groups (KIP-709).
 const BATCHED_VERSION: i16 = 8;
 
 /// First OffsetFetch version with `require_stable` (KIP-447).
-const STABLE_FROM: i16 = 7;
+const REQUIRE_STABLE_VERSION: i16 = 7;
 
 /// First ListGroups version with a state filter (KIP-518).
-const STATES_FROM: i16 = 4;
+const STATES_FILTER_VERSION: i16 = 4;
 
 /// One entry of a ListGroups response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +64,7 @@ pub struct ListedGroup {
 pub fn list_groups(broker: i32, states: Vec<String>) -> Call {
     let call = Call::new(ApiKey::ListGroups, move |header| {
         let states: Vec<&str> = states.iter().map(String::as_str).collect();
-        let filters = header.request_api_version >= STATES_FROM;
+        let filters = header.request_api_version >= STATES_FILTER_VERSION;
         let states_filter = if filters { (&states).into() } else { Array::EMPTY };
         encode_request(header, &ListGroupsRequest { states_filter, ..Default::default() })
     });
@@ -72,7 +72,7 @@ pub fn list_groups(broker: i32, states: Vec<String>) -> Call {
 }
 
 /// Decodes the response to [`list_groups`].
-pub fn groups_listed(response: &Response) -> Result<(ErrorCode, Vec<ListedGroup>), DecodeError> {
+pub fn decode_list_groups(response: &Response) -> Result<(ErrorCode, Vec<ListedGroup>), DecodeError> {
     let response: ListGroupsResponse<'_> = response.decode()?;
     let group = |group: corelog_wire::api::list_groups::ListedGroup<'_>| ListedGroup {
         id: group.group_id.to_owned(),
@@ -126,7 +126,7 @@ pub fn describe_group(coordinator: i32, group: Arc<str>) -> Call {
 }
 
 /// Decodes the response to [`describe_group`]. Returns `None` if it lists no group.
-pub fn group_described(response: &Response) -> Result<Option<GroupDescription>, DecodeError> {
+pub fn decode_describe_group(response: &Response) -> Result<Option<GroupDescription>, DecodeError> {
     let response: DescribeGroupsResponse<'_> = response.decode()?;
     let Some(group) = response.groups.first() else { return Ok(None) };
     let is_consumer_group = group.protocol_type == "consumer";
@@ -159,11 +159,11 @@ pub fn delete_group(coordinator: i32, group: Arc<str>) -> Call {
 }
 
 /// Decodes the response to [`delete_group`].
-pub fn groups_deleted(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+pub fn decode_delete_group(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
     let response: DeleteGroupsResponse<'_> = response.decode()?;
-    let outcome = |one: corelog_wire::api::delete_groups::DeletableGroupResult<'_>| Outcome {
-        name: one.group_id.to_owned(),
-        result: ApiError::read(one.error_code, one.error_message),
+    let outcome = |entry: corelog_wire::api::delete_groups::DeletableGroupResult<'_>| Outcome {
+        name: entry.group_id.to_owned(),
+        result: ApiError::read(entry.error_code, entry.error_message),
     };
     Ok(response.results.iter().map(outcome).collect())
 }
@@ -219,7 +219,7 @@ pub(crate) fn encode_offset_fetch(
     topics: Option<&[TopicPartitions]>,
     waits_for_transactions: bool,
 ) -> Result<Segments, EncodeError> {
-    let require_stable = waits_for_transactions && header.request_api_version >= STABLE_FROM;
+    let require_stable = waits_for_transactions && header.request_api_version >= REQUIRE_STABLE_VERSION;
     if header.request_api_version < BATCHED_VERSION {
         let topics: Option<Vec<_>> = topics.map(|topics| topics.iter().map(TopicPartitions::to_legacy_topic).collect());
         let topics = topics.as_ref().map(Array::from);
@@ -244,9 +244,9 @@ impl TopicPartitions {
 }
 
 /// Decodes an OffsetFetch response for a single group.
-pub(crate) fn read_offset_fetch(answer: &Response) -> Result<CommittedOffsets, DecodeError> {
-    let response: OffsetFetchResponse<'_> = answer.decode()?;
-    if answer.version < BATCHED_VERSION {
+pub(crate) fn read_offset_fetch(raw_response: &Response) -> Result<CommittedOffsets, DecodeError> {
+    let response: OffsetFetchResponse<'_> = raw_response.decode()?;
+    if raw_response.version < BATCHED_VERSION {
         let entries = response.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(move |entry| CommittedOffset {
                 topic: TopicRef::Name(topic.name.to_owned()),
@@ -261,7 +261,7 @@ pub(crate) fn read_offset_fetch(answer: &Response) -> Result<CommittedOffsets, D
     }
     let Some(group) = response.groups.first() else { return Ok(CommittedOffsets::default()) };
     let entries = group.topics.iter().flat_map(|topic| {
-        let name = match answer.version > BY_NAME_MAX {
+        let name = match raw_response.version > TOPIC_NAME_VERSION_MAX {
             true => TopicRef::Id(topic.topic_id),
             false => TopicRef::Name(topic.name.to_owned()),
         };
@@ -281,12 +281,12 @@ pub(crate) fn read_offset_fetch(answer: &Response) -> Result<CommittedOffsets, D
 pub fn committed_offsets(coordinator: i32, group: Arc<str>) -> Call {
     let encode = move |header: &RequestHeader<'_>| encode_offset_fetch(header, &group, None, false);
     let mut call = Call::new(ApiKey::OffsetFetch, encode).to(Target::Broker(coordinator));
-    call.version_max = BY_NAME_MAX;
+    call.version_max = TOPIC_NAME_VERSION_MAX;
     call
 }
 
 /// Decodes the response to [`committed_offsets`]. Topics are identified by name.
-pub fn offsets_fetched(response: &Response) -> Result<CommittedOffsets, DecodeError> {
+pub fn decode_committed_offsets(response: &Response) -> Result<CommittedOffsets, DecodeError> {
     read_offset_fetch(response)
 }
 
@@ -321,12 +321,12 @@ pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<TopicEntri
         )
     });
     let mut call = call.to(Target::Broker(coordinator)).mutating();
-    call.version_max = BY_NAME_MAX;
+    call.version_max = TOPIC_NAME_VERSION_MAX;
     call
 }
 
 /// Decodes the response to [`commit_offsets`].
-pub fn offsets_committed(response: &Response) -> Result<Vec<PartitionResult>, DecodeError> {
+pub fn decode_commit_offsets(response: &Response) -> Result<Vec<PartitionResult>, DecodeError> {
     let response: OffsetCommitResponse<'_> = response.decode()?;
     let entries = response.topics.iter().flat_map(|topic| {
         topic
@@ -353,7 +353,7 @@ pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<TopicEn
 }
 
 /// Decodes the response to [`delete_offsets`] into the group-level error and per-partition results.
-pub fn offsets_deleted(response: &Response) -> Result<(ErrorCode, Vec<PartitionResult>), DecodeError> {
+pub fn decode_delete_offsets(response: &Response) -> Result<(ErrorCode, Vec<PartitionResult>), DecodeError> {
     let response: OffsetDeleteResponse<'_> = response.decode()?;
     let entries = response.topics.iter().flat_map(|topic| {
         topic
@@ -400,7 +400,7 @@ pub fn call_coordinator<T>(
         let found = read_coordinator(&response)
             .map_err(|error| CoordinatorError::Malformed(ApiKey::FindCoordinator, error.to_string()))?;
         match found {
-            CoordinatorLookup::At(id, _) => {
+            CoordinatorLookup::Found(id, _) => {
                 let call = call(id);
                 let api = call.api;
                 let response = driver.call(call).map_err(CoordinatorError::Call)?;

@@ -33,7 +33,7 @@ pub const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(2500);
 pub const METADATA_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// Interval at which queued batches are checked for delivery timeouts.
-pub const EXPIRY_CHECK: Duration = Duration::from_millis(250);
+pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum decompressed size of a fetched batch.
 pub const DECOMPRESSED_BATCH_BYTES_MAX: usize = 1 << 30;

@@ -165,9 +165,9 @@ impl Metadata {
         if self.is_in_flight {
             return None;
         }
-        let aged = self.updated_at.map_or(Duration::ZERO, |at| at + METADATA_AGE_MAX);
-        let soon = self.requested_at.map_or(Duration::ZERO, |at| at + RETRY_BACKOFF);
-        Some(if self.is_stale { soon } else { aged.max(soon) })
+        let expires_at = self.updated_at.map_or(Duration::ZERO, |at| at + METADATA_AGE_MAX);
+        let backoff_until = self.requested_at.map_or(Duration::ZERO, |at| at + RETRY_BACKOFF);
+        Some(if self.is_stale { backoff_until } else { expires_at.max(backoff_until) })
     }
 
     pub(crate) fn tracked_topics(&self) -> Vec<Arc<str>> {

@@ -24,7 +24,7 @@ use corelog_wire::record_batch::NewRecord;
 
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{ConnectionError, Response, SendError};
-use crate::limits::{EXPIRY_CHECK, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
+use crate::limits::{EXPIRY_CHECK_INTERVAL, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
 use crate::partitioner::partition_of;
 use partition_queue::{Batch, PartitionQueue};
 
@@ -73,7 +73,7 @@ pub struct ProducerConfig {
     /// acknowledges another.
     pub delivery_timeout: Duration,
     /// Time that the leader waits for replication.
-    pub replicas_timeout: Duration,
+    pub replication_timeout: Duration,
     /// Enables idempotence (KIP-98). Requires [`Acks::All`].
     pub idempotent: bool,
     /// Initial sticky partition, modulo the partition count. Randomize it to spread the records of short-lived
@@ -93,7 +93,7 @@ impl Default for ProducerConfig {
             requests_in_flight: REQUESTS_IN_FLIGHT_MAX,
             buffer_bytes: 32 << 20,
             delivery_timeout: Duration::from_secs(120),
-            replicas_timeout: Duration::from_secs(30),
+            replication_timeout: Duration::from_secs(30),
             idempotent: true,
             first_partition: 0,
         }
@@ -106,9 +106,9 @@ pub enum EnqueueError {
     /// The buffer is full. Retry after a delivery.
     Full,
     /// The topic's metadata is not yet known. Retry after a refresh.
-    Unknown,
+    MetadataUnavailable,
     /// The topic has no such partition.
-    NoPartition,
+    UnknownPartition,
 }
 
 /// The reason that a batch was not delivered.
@@ -254,12 +254,12 @@ impl Producer {
         }
         let Some(count) = cluster.metadata.partition_count(topic) else {
             cluster.metadata.track(topic);
-            return Err(EnqueueError::Unknown);
+            return Err(EnqueueError::MetadataUnavailable);
         };
         if partition
             .is_some_and(|partition| usize::try_from(partition).is_ok_and(|index| index >= count) || partition < 0)
         {
-            return Err(EnqueueError::NoPartition);
+            return Err(EnqueueError::UnknownPartition);
         }
         let partition = match (partition, record.key) {
             (Some(partition), _) => partition,
@@ -347,7 +347,7 @@ impl Producer {
             self.enqueue(cluster, index);
         }
         if now >= self.next_expiry && self.buffered_bytes > 0 {
-            self.next_expiry = now + EXPIRY_CHECK;
+            self.next_expiry = now + EXPIRY_CHECK_INTERVAL;
             self.expire(now, cluster);
         }
         if self.seen_changes != cluster.changes {
@@ -413,8 +413,8 @@ impl Producer {
         result: &Result<Response, ConnectionError>,
     ) {
         self.producer_id = ProducerIdState::Missing { not_before: now + RETRY_BACKOFF };
-        let Ok(answer) = result else { return };
-        let Ok(response) = answer.decode::<InitProducerIdResponse>() else { return };
+        let Ok(raw_response) = result else { return };
+        let Ok(response) = raw_response.decode::<InitProducerIdResponse>() else { return };
         match response.error_code {
             ErrorCode::NONE => {
                 self.producer_id = ProducerIdState::Known { id: response.producer_id, epoch: response.producer_epoch };

@@ -118,10 +118,10 @@ fn poll_returns_when_reader_closes() {
     let (reader, writer) = std::io::pipe().unwrap();
     driver.watch_reader(writer.as_fd()).unwrap();
     driver.poll(Duration::ZERO);
-    assert!(!driver.has_lost_reader());
+    assert!(!driver.is_reader_closed());
     drop(reader);
     let began = Instant::now();
-    while !driver.has_lost_reader() {
+    while !driver.is_reader_closed() {
         driver.poll(WAIT_MAX);
     }
     assert!(began.elapsed() < WAIT_MAX);

@@ -94,15 +94,15 @@ impl Bench {
         let result = match &self.verb {
             BenchCommand::Load(workload) => self.load(workload, &stop, &mut outcomes),
             BenchCommand::Machine(limits) => {
-                let say = |name: &str| drop(writeln!(std::io::stderr(), "measuring: {name}"));
-                limits.run(&stop, say, &mut outcomes).map_err(Failure::new)
+                let announce = |name: &str| drop(writeln!(std::io::stderr(), "measuring: {name}"));
+                limits.run(&stop, announce, &mut outcomes).map_err(Failure::new)
             }
             BenchCommand::Compare(compare) => return compare::run(compare, &stop, self.json, output),
             BenchCommand::Report(report) => return report.run(self.json),
         };
-        let kept = output.map_or(Ok(()), |file| outcomes.iter().try_for_each(|outcome| append(file, outcome)));
+        let saved = output.map_or(Ok(()), |file| outcomes.iter().try_for_each(|outcome| append(file, outcome)));
         let interrupted = outcomes.iter().find_map(|outcome| outcome.interrupted.clone());
-        print(outcomes, self.json).and(kept)?;
+        print(outcomes, self.json).and(saved)?;
         result?;
         match interrupted {
             None => Ok(()),

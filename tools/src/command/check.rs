@@ -39,10 +39,10 @@ impl Check {
         let findings = run_checks(&config, self.cores, self.io_backend);
         let mut out = std::io::stdout().lock();
         for finding in &findings {
-            let CheckResult { name, ok, observed: seen, remediation } = finding;
+            let CheckResult { name, ok, observed, remediation } = finding;
             let written = match ok {
-                true => writeln!(out, "ok       {name}: {seen}"),
-                false => writeln!(out, "MISSING  {name}: {seen}\n         fix: {remediation}"),
+                true => writeln!(out, "ok       {name}: {observed}"),
+                false => writeln!(out, "MISSING  {name}: {observed}\n         fix: {remediation}"),
             };
             // Ignore a closed pipe: the exit status still reports the result.
             let _ = written;
@@ -61,7 +61,7 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
     let missing: Vec<String> = run_checks(config, cores, backend)
         .into_iter()
         .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals(config, cores)))
-        .map(|CheckResult { name, observed: seen, remediation, .. }| format!("{name}: {seen} (fix: {remediation})"))
+        .map(|CheckResult { name, observed, remediation, .. }| format!("{name}: {observed} (fix: {remediation})"))
         .collect();
     match missing.as_slice() {
         [] => Ok(()),
@@ -80,9 +80,9 @@ fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice)
 /// Checks that the memory budget fits the machine or container.
 fn memory(given: u64, machine: u64) -> CheckResult {
     let ok = given <= machine;
-    let seen = format!("{} for the broker, {} total", size::show(given), size::show(machine));
+    let observed = format!("{} for the broker, {} total", size::show(given), size::show(machine));
     let remediation = if ok { String::new() } else { "lower --memory, or omit it to use the default".to_owned() };
-    CheckResult { name: "memory", ok, observed: seen, remediation }
+    CheckResult { name: "memory", ok, observed, remediation }
 }
 
 /// Returns the number of shards that the broker would start.
@@ -100,7 +100,7 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
     match nix::sys::statvfs::statvfs(at) {
         Ok(space) => {
             let free = space.blocks_available().saturating_mul(space.fragment_size());
-            let seen = format!("{}: {} free", at.display(), size::show(free));
+            let observed = format!("{}: {} free", at.display(), size::show(free));
             let ok = free >= needed;
             let remediation = if ok {
                 String::new()
@@ -112,7 +112,7 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
                     size::show(needed)
                 )
             };
-            CheckResult { name, ok, observed: seen, remediation }
+            CheckResult { name, ok, observed, remediation }
         }
         Err(errno) => CheckResult {
             name,

@@ -47,11 +47,11 @@ struct LogDirs {
 impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut driver = self.connect.connect()?;
-        let cluster = request(&mut driver, admin::describe_cluster(), admin::cluster_described)?;
+        let cluster = request(&mut driver, admin::describe_cluster(), admin::decode_describe_cluster)?;
         let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
         match &self.command {
             ClusterCommand::Info => {
-                let topics = request(&mut driver, admin::describe_topics(None), admin::topics_described)?;
+                let topics = request(&mut driver, admin::describe_topics(None), admin::decode_describe_topics)?;
                 self.show(&cluster, &topics)
             }
             ClusterCommand::LogDirs(log_dirs) => log_dirs.run(&mut driver, &cluster, self.json),
@@ -60,8 +60,8 @@ impl Cluster {
 
     fn show(&self, cluster: &ClusterDescription, topics: &[TopicDescription]) -> Result<(), Failure> {
         let partitions = || topics.iter().flat_map(|topic| &topic.partitions);
-        let led = |id: i32| partitions().filter(|partition| partition.leader == Some(id)).count();
-        let held = |id: i32| partitions().filter(|partition| partition.replicas.contains(&id)).count();
+        let leader_count = |id: i32| partitions().filter(|partition| partition.leader == Some(id)).count();
+        let replica_count = |id: i32| partitions().filter(|partition| partition.replicas.contains(&id)).count();
         let is_controller = |id: i32| cluster.controller == Some(id);
         show(|out| {
             if self.json {
@@ -75,8 +75,8 @@ impl Cluster {
                             "port": broker.address.port,
                             "rack": broker.rack,
                             "controller": is_controller(broker.id),
-                            "leaders": led(broker.id),
-                            "replicas": held(broker.id),
+                            "leaders": leader_count(broker.id),
+                            "replicas": replica_count(broker.id),
                         })
                     })
                     .collect();
@@ -102,8 +102,8 @@ impl Cluster {
                     broker.address.to_string(),
                     broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
                     if is_controller(broker.id) { "yes" } else { "no" }.to_owned(),
-                    led(broker.id).to_string(),
-                    held(broker.id).to_string(),
+                    leader_count(broker.id).to_string(),
+                    replica_count(broker.id).to_string(),
                 ]);
             }
             out.table(&table)
@@ -115,7 +115,7 @@ impl LogDirs {
     fn run(&self, driver: &mut Driver, cluster: &ClusterDescription, json: bool) -> Result<(), Failure> {
         let mut directories: Vec<(i32, LogDir)> = Vec::new();
         for broker in &cluster.brokers {
-            let found = request(driver, admin::describe_log_dirs(broker.id), admin::log_dirs_described)?;
+            let found = request(driver, admin::describe_log_dirs(broker.id), admin::decode_describe_log_dirs)?;
             let found = found.map_err(|rejected| {
                 Failure::new(format!("cannot describe the log directories of broker {}: {rejected}", broker.id))
             })?;

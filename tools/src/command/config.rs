@@ -220,7 +220,7 @@ impl Get {
         let mut found = Vec::new();
         for target in &targets {
             let call = admin::describe_configs(vec![target.resource()], None, self.docs || json);
-            let described = request(&mut driver, call.to(target.destination()), admin::configs_described)?;
+            let described = request(&mut driver, call.to(target.destination()), admin::decode_describe_configs)?;
             let (_, settings) = described
                 .into_iter()
                 .next()
@@ -240,11 +240,12 @@ impl Get {
     ) -> Result<Vec<ConfigEntry>, Failure> {
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|setting| setting.name != **key)) {
             let names = settings.iter().map(|setting| setting.name.as_str());
-            let near = nearest(key, names).map_or(String::new(), |near| format!("; did you mean {near}?"));
+            let suggestion =
+                nearest(key, names).map_or(String::new(), |suggestion| format!("; did you mean {suggestion}?"));
             return Err(Failure::new(match target {
                 // The cluster-wide resource only lists keys that were set explicitly.
                 Target::AllBrokers => format!("{key} has no cluster-wide value"),
-                _ => format!("{target} has no setting {key}{near}"),
+                _ => format!("{target} has no setting {key}{suggestion}"),
             }));
         }
         let is_set = |setting: &ConfigEntry| {
@@ -256,18 +257,18 @@ impl Get {
                     | kinds::STATIC_BROKER_SOURCE
             )
         };
-        let is_own = |setting: &ConfigEntry| match target {
+        let is_override = |setting: &ConfigEntry| match target {
             Target::Topic(_) => setting.source == kinds::TOPIC_SOURCE,
             Target::Broker(_) | Target::AllBrokers => is_set(setting),
         };
-        let is_wanted = |setting: &ConfigEntry| match keys.is_empty() {
-            true => self.all || is_own(setting),
+        let is_selected = |setting: &ConfigEntry| match keys.is_empty() {
+            true => self.all || is_override(setting),
             false => keys.contains(&setting.name),
         };
-        Ok(settings.into_iter().filter(is_wanted).collect())
+        Ok(settings.into_iter().filter(is_selected).collect())
     }
 
-    fn show(&self, found: &[(&Target, Vec<ConfigEntry>)], is_by_default: bool, json: bool) -> Result<(), Failure> {
+    fn show(&self, found: &[(&Target, Vec<ConfigEntry>)], is_unfiltered: bool, json: bool) -> Result<(), Failure> {
         show(|out| {
             if json {
                 let targets: Vec<_> = found
@@ -279,8 +280,8 @@ impl Get {
                     .collect();
                 return out.json(&targets.into());
             }
-            let nothing = found.iter().all(|(_, settings)| settings.is_empty());
-            if nothing && is_by_default && out.is_terminal() {
+            let is_empty = found.iter().all(|(_, settings)| settings.is_empty());
+            if is_empty && is_unfiltered && out.is_terminal() {
                 return out.line("no overrides; use --all to show the defaults");
             }
             let mut table = Table::new(match self.docs {
@@ -334,7 +335,7 @@ impl Set {
         let mut changed = Vec::new();
         for target in &targets {
             let call = admin::alter_configs(vec![(target.resource(), changes.clone())], self.validate_only);
-            let outcome = request(&mut driver, call.to(target.destination()), admin::configs_altered)?;
+            let outcome = request(&mut driver, call.to(target.destination()), admin::decode_alter_configs)?;
             match outcome.into_iter().next() {
                 Some((_, Ok(()))) => changed.push(target.to_string()),
                 Some((_, Err(error))) => failures.push(error_message(target, &error)),

@@ -232,7 +232,7 @@ impl Consume {
                 if self.exit && ends.is_empty() {
                     break;
                 }
-                if driver.has_lost_reader() {
+                if driver.is_reader_closed() {
                     return Err(OutputError::Closed);
                 }
                 self.follow_new_partitions(driver, &mut partition_count);
@@ -263,12 +263,15 @@ impl Consume {
             };
             let end = ends.get(&fetched.partition).copied().unwrap_or(i64::MAX);
             text.clear();
-            let shown = self.write(&fetched, end, &mut remaining, &mut text, |_, _| {});
+            let formatted = self.write(&fetched, end, &mut remaining, &mut text, |_, _| {});
             out.bytes(&text)?;
-            if let Err(fault) = shown {
+            if let Err(fault) = formatted {
                 out.flush()?;
-                let place = format!("partition {} of topic {}", fetched.partition, self.topic);
-                return Ok(Err(Failure::new(format!("{place}: {fault}; use --from {} to skip it", fault.offset + 1))));
+                let location = format!("partition {} of topic {}", fetched.partition, self.topic);
+                return Ok(Err(Failure::new(format!(
+                    "{location}: {fault}; use --from {} to skip it",
+                    fault.offset + 1
+                ))));
             }
             if fetched.next >= end {
                 ends.remove(&fetched.partition);

@@ -34,18 +34,19 @@ impl Dump {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut out = BufWriter::new(std::io::stdout().lock());
         let options = Options { records: self.records, summary: self.summary };
-        let (mut corrupt, mut unread) = (0, 0);
+        let (mut corrupt, mut unreadable) = (0, 0);
         for path in &self.files {
             let mut report = Report::new(&mut out);
-            let shown = report.line(format_args!("{}", path.display())).and_then(|()| dump(path, options, &mut report));
+            let result =
+                report.line(format_args!("{}", path.display())).and_then(|()| dump(path, options, &mut report));
             corrupt += u64::from(report.faults() > 0);
-            let problem = match shown {
+            let problem = match result {
                 Ok(()) => continue,
                 Err(DumpError::Output(error)) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
                 Err(error @ DumpError::Output(_)) => return Err(Failure::new(error)),
                 Err(error) => error,
             };
-            unread += 1;
+            unreadable += 1;
             let _ = out.flush();
             notice(format_args!("{} {problem}", path.display()));
         }
@@ -56,7 +57,7 @@ impl Dump {
             _ => {}
         }
         let files = |count: u64| if count == 1 { "1 file is".to_owned() } else { format!("{count} files are") };
-        match (corrupt, unread) {
+        match (corrupt, unreadable) {
             (0, 0) => Ok(()),
             (0, _) => Err(Failure { status: FAILED, message: String::new() }),
             _ => Err(Failure::with_status(CORRUPT, format!("{} corrupt", files(corrupt)))),

@@ -132,14 +132,14 @@ impl GroupAdmin {
 
     /// Lists the groups of all brokers, sorted by id and filtered by `states` unless that is empty.
     fn list(&mut self, states: &[String]) -> Result<Vec<ListedGroup>, Failure> {
-        let cluster = self.request(admin::describe_cluster(), admin::cluster_described)?;
+        let cluster = self.request(admin::describe_cluster(), admin::decode_describe_cluster)?;
         let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
         let deadline = Instant::now() + self.timeout;
         let mut all = Vec::new();
         for broker in cluster.brokers {
             let listed = loop {
                 let (error, listed) =
-                    self.request(groups::list_groups(broker.id, states.to_vec()), groups::groups_listed)?;
+                    self.request(groups::list_groups(broker.id, states.to_vec()), groups::decode_list_groups)?;
                 match error {
                     ErrorCode::NONE => break listed,
                     error if error.is_retriable() && Instant::now() < deadline => {
@@ -163,7 +163,7 @@ impl GroupAdmin {
         let described = self.request_coordinator(
             group,
             |broker| groups::describe_group(broker, group.clone()),
-            groups::group_described,
+            groups::decode_describe_group,
             |described| described.as_ref().map_or(ErrorCode::NONE, |described| described.error),
         )?;
         match described {
@@ -176,10 +176,10 @@ impl GroupAdmin {
             }
             _ => {
                 let listed = self.list(&[])?.into_iter().find(|listed| *listed.id == **group);
-                let is_other = |listed: &&ListedGroup| {
+                let is_non_classic = |listed: &&ListedGroup| {
                     !listed.kind.is_empty() && !listed.kind.eq_ignore_ascii_case("classic") && listed.state != "Empty"
                 };
-                if let Some(ListedGroup { kind, .. }) = listed.as_ref().filter(is_other) {
+                if let Some(ListedGroup { kind, .. }) = listed.as_ref().filter(is_non_classic) {
                     let kind = kind.to_lowercase();
                     notice(format_args!("group {group} uses the {kind} protocol; its members are not shown"));
                 }
@@ -199,9 +199,9 @@ impl GroupAdmin {
     /// Builds the error for an unknown group, suggesting a similar name.
     fn no_such_group(&mut self, group: &str) -> Failure {
         let listed = self.list(&[]).unwrap_or_default();
-        let near = nearest(group, listed.iter().map(|listed| listed.id.as_str()));
-        let near = near.map_or(String::new(), |near| format!("did you mean {near}? "));
-        Failure::new(format!("group {group} does not exist; {near}see `corelog group list`"))
+        let suggestion = nearest(group, listed.iter().map(|listed| listed.id.as_str()));
+        let suggestion = suggestion.map_or(String::new(), |suggestion| format!("did you mean {suggestion}? "));
+        Failure::new(format!("group {group} does not exist; {suggestion}see `corelog group list`"))
     }
 
     /// Fetches the committed offsets of a group, by topic.
@@ -209,16 +209,16 @@ impl GroupAdmin {
         let CommittedOffsets { error, partitions } = self.request_coordinator(
             group,
             |broker| groups::committed_offsets(broker, group.clone()),
-            groups::offsets_fetched,
+            groups::decode_committed_offsets,
             |fetched| fetched.error,
         )?;
         if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND {
             return Err(Failure::new(format!("cannot fetch offsets of group {group}: {error}")));
         }
         let mut committed: BTreeMap<String, Offsets> = BTreeMap::new();
-        for line in partitions {
-            if let (TopicRef::Name(topic), true, true) = (line.topic, line.error.is_none(), line.offset >= 0) {
-                committed.entry(topic).or_default().insert(line.partition, line.offset);
+        for entry in partitions {
+            if let (TopicRef::Name(topic), true, true) = (entry.topic, entry.error.is_none(), entry.offset >= 0) {
+                committed.entry(topic).or_default().insert(entry.partition, entry.offset);
             }
         }
         Ok(committed)
@@ -229,7 +229,7 @@ impl GroupAdmin {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let topics = self.request(admin::describe_topics(Some(names)), admin::topics_described)?;
+        let topics = self.request(admin::describe_topics(Some(names)), admin::decode_describe_topics)?;
         let existing = topics.into_iter().filter(|topic| topic.error.is_none());
         Ok(existing.map(|topic| (topic.name.clone(), topic)).collect())
     }

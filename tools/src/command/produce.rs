@@ -179,8 +179,8 @@ impl DeliveryStats {
                 };
                 *number += records;
                 let first = delivery.tokens.first().copied().unwrap_or(0);
-                let place = format!("{}, partition {}", delivery.topic, delivery.partition);
-                self.fail(first, || format!("line {first} {verb} to {place}: {error}"));
+                let location = format!("{}, partition {}", delivery.topic, delivery.partition);
+                self.fail(first, || format!("line {first} {verb} to {location}: {error}"));
             }
         }
     }
@@ -196,8 +196,8 @@ impl DeliveryStats {
     fn summary(&self) -> String {
         let verb = if self.records == 1 { "was" } else { "were" };
         let is_after = self.failure.as_ref().is_some_and(|(first, _)| self.last > *first);
-        let place = if is_after { ", some of them after it" } else { " before it" };
-        let mut message = format!("{} {verb} written{place}", count(self.records, "record"));
+        let location = if is_after { ", some of them after it" } else { " before it" };
+        let mut message = format!("{} {verb} written{location}", count(self.records, "record"));
         // A single failure is already covered by the error message.
         if self.failed + self.unknown > 1 {
             for (number, outcome) in [(self.failed, "failed"), (self.unknown, "unconfirmed")] {
@@ -235,7 +235,7 @@ fn read_lines(
             }
         };
         buffer.truncate(begin + read);
-        let whole = match buffer[begin..].iter().rposition(|byte| *byte == b'\n') {
+        let complete_len = match buffer[begin..].iter().rposition(|byte| *byte == b'\n') {
             Some(end) => begin + end + 1,
             None if read == 0 => buffer.len(),
             None if buffer.len() > LINE_BYTES_MAX => {
@@ -244,7 +244,7 @@ fn read_lines(
             }
             None => 0,
         };
-        let rest = buffer.split_off(whole);
+        let rest = buffer.split_off(complete_len);
         let block = std::mem::replace(&mut buffer, rest);
         if !block.is_empty() && lines.send(Input::Lines(block)).is_err() {
             return;
@@ -283,13 +283,13 @@ impl Produce {
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for input: {error}")))?;
         let (sender, lines) = sync_channel(BLOCKS_WAITING_MAX);
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let (interrupted, interrupting) = (is_interrupted.clone(), waker.clone());
+        let (interrupted, signal_waker) = (is_interrupted.clone(), waker.clone());
         on_interrupt(move || {
             interrupted.store(true, Ordering::Release);
-            interrupting.wake();
+            signal_waker.wake();
         })?;
-        let is_over = is_interrupted.clone();
-        std::thread::spawn(move || read_lines(source.0, &source.1, &sender, &waker, &is_over));
+        let stop_reading = is_interrupted.clone();
+        std::thread::spawn(move || read_lines(source.0, &source.1, &sender, &waker, &stop_reading));
         let mut session = Session {
             driver,
             stats: DeliveryStats::default(),
@@ -375,8 +375,8 @@ impl Produce {
                     stats.submitted += 1;
                     return;
                 }
-                Err(EnqueueError::Full | EnqueueError::Unknown) => session.poll(Duration::from_millis(100)),
-                Err(EnqueueError::NoPartition) => {
+                Err(EnqueueError::Full | EnqueueError::MetadataUnavailable) => session.poll(Duration::from_millis(100)),
+                Err(EnqueueError::UnknownPartition) => {
                     stats.failed += 1;
                     stats.fail(number, || format!("line {number} could not be written: unknown partition"));
                 }
@@ -409,16 +409,16 @@ impl Produce {
             });
             show(|out| out.json(&value))?;
         } else if std::io::stderr().is_terminal() {
-            let place = |(partition, range): (&i32, &Range)| match (range.first, range.last) {
+            let location = |(partition, range): (&i32, &Range)| match (range.first, range.last) {
                 (first, _) if first < 0 => format!("partition {partition}"),
                 (first, last) if first == last => format!("partition {partition} offset {first}"),
                 (first, last) => format!("partition {partition} offsets {first} to {last}"),
             };
-            let places: Vec<_> = stats.partitions.iter().take(4).map(place).collect();
+            let locations: Vec<_> = stats.partitions.iter().take(4).map(location).collect();
             let more = if stats.partitions.len() > 4 { ", ..." } else { "" };
-            let colon = if places.is_empty() { "" } else { ": " };
-            let (records, places) = (count(stats.records, "record"), places.join(", "));
-            let _ = writeln!(std::io::stderr(), "{records} written to {}{colon}{places}{more}", self.topic);
+            let colon = if locations.is_empty() { "" } else { ": " };
+            let (records, locations) = (count(stats.records, "record"), locations.join(", "));
+            let _ = writeln!(std::io::stderr(), "{records} written to {}{colon}{locations}{more}", self.topic);
         }
         let reason = match (sent, &stats.failure) {
             (_, Some((_, reason))) => reason.clone(),

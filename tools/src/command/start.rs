@@ -81,7 +81,7 @@ impl Metrics {
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn print_ready_line(ready: &Ready, summary: &str) {
     let Ready { address, metrics, cores, io_backend, report, recovery } = ready;
-    let found = match (report.is_new, report.was_clean) {
+    let recovery_summary = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
         (false, false) => format!("recovered in {recovery:.1?} after a crash: {} journal entries read", report.entries),
@@ -92,7 +92,7 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {summary} on {cores}; {found}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
     );
 }
 
@@ -203,9 +203,11 @@ impl Start {
             config.data_dir = text.to_owned();
         }
         let request_bytes_max = config.request_bytes_max.to_string();
-        if let Some(asked) = config.explicit("socket.request.max.bytes").filter(|asked| *asked != request_bytes_max) {
+        if let Some(configured) =
+            config.explicit("socket.request.max.bytes").filter(|configured| *configured != request_bytes_max)
+        {
             tracing::warn!(
-                "socket.request.max.bytes lowered from {asked} to {request_bytes_max}, a sixteenth of the \
+                "socket.request.max.bytes lowered from {configured} to {request_bytes_max}, a sixteenth of the \
                  memory"
             );
         }
@@ -287,7 +289,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_arguments() {
-        for (arguments, wanted) in [
+        for (arguments, expected) in [
             (&["--cores=two"][..], "expected a number of cores"),
             (&["--cores=0"], "at least 1 core is required"),
             (&["--cores=1025"], "at most 1024 cores are supported"),
@@ -303,7 +305,7 @@ mod tests {
             (&["--data-dir="], "a value is required for '--data-dir <DIR>'"),
         ] {
             let error = configuration(arguments).unwrap_err();
-            assert!(error.contains(wanted), "{arguments:?}: {error}");
+            assert!(error.contains(expected), "{arguments:?}: {error}");
         }
     }
 }

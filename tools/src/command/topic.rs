@@ -190,7 +190,7 @@ impl Create {
             configs: self.config.clone(),
         };
         let call = admin::create_topics(vec![topic], self.validate_only);
-        let created = single(request(driver, call, admin::topics_created)?, &self.name)?;
+        let created = single(request(driver, call, admin::decode_create_topics)?, &self.name)?;
         match &created.result {
             Ok(()) => show(|out| self.show(out, &created, json)),
             Err(error) if error.error == ErrorCode::TOPIC_ALREADY_EXISTS && self.if_not_exists => {
@@ -219,12 +219,12 @@ impl Create {
         let replicas = created.replication_factor.or(self.replication_factor);
         if out.is_terminal() {
             let done = if self.validate_only { "can be created" } else { "was created" };
-            let of = partitions.map_or(String::new(), |partitions| {
+            let details = partitions.map_or(String::new(), |partitions| {
                 let replicas =
                     replicas.map_or(String::new(), |replicas| format!(" of {}", count(replicas as u64, "replica")));
                 format!(": {}{replicas}", count(partitions as u64, "partition"))
             });
-            return out.line(format_args!("topic {} {done}{of}", created.name));
+            return out.line(format_args!("topic {} {done}{details}", created.name));
         }
         let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS", "ID"]);
         let number = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
@@ -240,7 +240,7 @@ impl Create {
 
 impl List {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        let mut topics = request(driver, admin::describe_topics(None), admin::topics_described)?;
+        let mut topics = request(driver, admin::describe_topics(None), admin::decode_describe_topics)?;
         topics.retain(|topic| self.internal || !topic.is_internal);
         show(|out| {
             if json {
@@ -285,7 +285,7 @@ struct TopicDetails {
 impl Describe {
     fn run(&self, driver: &mut Driver, json: bool, wait: Duration) -> Result<(), Failure> {
         let names = (!self.name.is_empty()).then(|| self.name.clone());
-        let mut topics = request(driver, admin::describe_topics(names), admin::topics_described)?;
+        let mut topics = request(driver, admin::describe_topics(names), admin::decode_describe_topics)?;
         if let Some(topic) = topics.iter().find(|topic| !topic.error.is_none() && !self.name.is_empty()) {
             return Err(topic_failure(&topic.name, "described", &ApiError { error: topic.error, message: None }));
         }
@@ -319,9 +319,10 @@ const PARTITION_HEADINGS: &[&str] =
     &["TOPIC", "PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "FIRST OFFSET", "NEXT OFFSET"];
 
 fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<TopicDetails, Failure> {
-    let led: Vec<i32> = topic.partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
+    let with_leader: Vec<i32> =
+        topic.partitions.iter().filter(|entry| entry.leader.is_some()).map(|entry| entry.index).collect();
     // Describe the topic even if its offsets are unavailable.
-    let mut list_offsets = |position| offsets(driver, &topic.name, &led, position, false, wait);
+    let mut list_offsets = |position| offsets(driver, &topic.name, &with_leader, position, false, wait);
     let known = list_offsets(Position::Beginning).and_then(|starts| Ok((starts, list_offsets(Position::End)?)));
     let (starts, ends) = known.unwrap_or_else(|error| {
         notice(format_args!("cannot list offsets of topic {}: {error}", topic.name));
@@ -329,7 +330,7 @@ fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Re
     });
     let resource = Resource { kind: TOPIC_RESOURCE, name: topic.name.clone() };
     let call = admin::describe_configs(vec![resource], None, false);
-    let (_, settings) = single(request(driver, call, admin::configs_described)?, &topic.name)?;
+    let (_, settings) = single(request(driver, call, admin::decode_describe_configs)?, &topic.name)?;
     let mut settings = settings.map_err(|error| topic_failure(&topic.name, "described", &error))?;
     settings.retain(|setting| setting.source == TOPIC_SOURCE);
     Ok(TopicDetails { topic, starts, ends, settings })
@@ -410,12 +411,12 @@ impl Alter {
         // Alter settings first: that step is atomic, whereas adding partitions cannot be undone.
         if !changes.is_empty() {
             let call = admin::alter_configs(vec![(resource, changes)], false);
-            let (_, result) = single(request(driver, call, admin::configs_altered)?, &self.name)?;
+            let (_, result) = single(request(driver, call, admin::decode_alter_configs)?, &self.name)?;
             result.map_err(|error| topic_failure(&self.name, "changed", &error))?;
         }
         if let Some(partitions) = self.partitions {
             let call = admin::create_partitions(vec![(self.name.clone(), partitions)], false);
-            let outcome = single(request(driver, call, admin::partitions_created)?, &self.name)?;
+            let outcome = single(request(driver, call, admin::decode_create_partitions)?, &self.name)?;
             outcome.result.map_err(|error| topic_failure(&self.name, "given more partitions", &error))?;
         }
         show(|out| match (json, out.is_terminal()) {
@@ -434,12 +435,12 @@ impl Alter {
 
 impl Delete {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        let outcomes = request(driver, admin::delete_topics(self.name.clone()), admin::topics_deleted)?;
+        let outcomes = request(driver, admin::delete_topics(self.name.clone()), admin::decode_delete_topics)?;
         let is_missing = |error: &ApiError| {
             matches!(error.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
         };
         let deleted: Vec<&str> =
-            outcomes.iter().filter(|one| one.result.is_ok()).map(|one| one.name.as_str()).collect();
+            outcomes.iter().filter(|entry| entry.result.is_ok()).map(|entry| entry.name.as_str()).collect();
         show(|out| {
             if json {
                 return out.json(&json!({ "deleted": deleted }));
@@ -454,7 +455,7 @@ impl Delete {
         })?;
         let failures: Vec<_> = outcomes
             .iter()
-            .filter_map(|one| Some((&one.name, one.result.as_ref().err()?)))
+            .filter_map(|entry| Some((&entry.name, entry.result.as_ref().err()?)))
             .filter(|(_, error)| !(self.if_exists && is_missing(error)))
             .map(|(name, error)| topic_failure(name, "deleted", error).message)
             .collect();

@@ -12,13 +12,13 @@ use std::path::Path;
 
 /// Returns the newest valid checkpoint in a shard directory.
 pub(super) fn newest_checkpoint(dir: &Path) -> Option<Checkpoint> {
-    Checkpoint::from_copy(&newest(&checkpoint::KIND, dir)?).ok()
+    Checkpoint::from_slot(&newest(&checkpoint::KIND, dir)?).ok()
 }
 
 /// Returns the first journal file ordinal that recovery needs, according to the directory's checkpoint or snapshot.
 pub(super) fn first_ordinal_needed(dir: &Path) -> Option<u64> {
     let kinds = [checkpoint::KIND, corelog_shard::metadata::SNAPSHOT];
-    kinds.iter().find_map(|kind| newest(kind, dir)).map(|copy| copy.first_ordinal)
+    kinds.iter().find_map(|kind| newest(kind, dir)).map(|slot| slot.first_ordinal)
 }
 
 /// Returns the valid slot with the highest generation.
@@ -27,7 +27,7 @@ fn newest(kind: &Kind, dir: &Path) -> Option<Slot> {
         let file = File::open(Path::new(&kind.path(dir.to_str()?, generation))).ok()?;
         kind.decode(&bytes(&file, file.metadata().ok()?.len()).ok()?).ok()?
     };
-    [read(0), read(1)].into_iter().flatten().max_by_key(|copy| copy.generation)
+    [read(0), read(1)].into_iter().flatten().max_by_key(|slot| slot.generation)
 }
 
 fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
@@ -41,22 +41,22 @@ fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
 fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Slot>, DumpError> {
     let bytes = bytes(file, len).map_err(DumpError::Unreadable)?;
     match kind.decode(&bytes) {
-        Ok(Some(copy)) => {
+        Ok(Some(slot)) => {
             report.line(format_args!(
                 "  generation {}, written by incarnation {}, {} bytes; journal replay starts at ordinal {}",
-                copy.generation,
-                copy.incarnation,
-                copy.content.len(),
-                copy.first_ordinal
+                slot.generation,
+                slot.incarnation,
+                slot.content.len(),
+                slot.first_ordinal
             ))?;
-            Ok(Some(copy))
+            Ok(Some(slot))
         }
         Ok(None) => {
             report.line(format_args!("  empty: never written"))?;
             Ok(None)
         }
-        Err(what) => {
-            report.fault(0, format_args!("{what}; recovery uses the other copy"))?;
+        Err(error) => {
+            report.fault(0, format_args!("{error}; recovery uses the other copy"))?;
             Ok(None)
         }
     }
@@ -68,10 +68,10 @@ pub(super) fn dump_checkpoint(
     options: Options,
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
-    let Some(copy) = header(&checkpoint::KIND, file, len, report)? else { return Ok(()) };
-    let content = match Checkpoint::from_copy(&copy) {
+    let Some(slot) = header(&checkpoint::KIND, file, len, report)? else { return Ok(()) };
+    let content = match Checkpoint::from_slot(&slot) {
         Ok(content) => content,
-        Err(what) => return report.fault(HEADER_BYTES as u64, format_args!("{what}")),
+        Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
     for p in content.partitions.iter().filter(|_| !options.summary) {
         report.line(format_args!(
@@ -117,8 +117,8 @@ pub(super) fn dump_checkpoint(
 }
 
 pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
-    let Some(copy) = header(&corelog_shard::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
-    let image = match corelog_replication::metadata::snapshot::from_bytes(&copy.content) {
+    let Some(slot) = header(&corelog_shard::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
+    let image = match corelog_replication::metadata::snapshot::from_bytes(&slot.content) {
         Ok(image) => image,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };

@@ -12,7 +12,7 @@ use std::path::Path;
 /// Larger files are not read.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 /// Size of the header before the first producer entry.
-const HEAD_BYTES: usize = 10;
+const HEADER_BYTES: usize = 10;
 const PRODUCER_BYTES: usize = 46;
 
 pub(super) fn dump(
@@ -42,7 +42,7 @@ pub(super) fn dump(
     if base.is_none() {
         report.line(format_args!("  no offset in the file name; last offsets are not checked"))?;
     }
-    let mut before = None;
+    let mut previous_id = None;
     for (number, p) in producers.iter().enumerate() {
         if !options.summary {
             report.line(format_args!(
@@ -58,17 +58,17 @@ pub(super) fn dump(
                 p.transaction_first_offset
             ))?;
         }
-        let at = (HEAD_BYTES + number * PRODUCER_BYTES) as u64;
+        let at = (HEADER_BYTES + number * PRODUCER_BYTES) as u64;
         if base.is_some_and(|base| p.last_offset >= base) {
             report.fault(
                 at,
                 format_args!("producer {} has last offset {} beyond the snapshot", p.producer_id, p.last_offset),
             )?;
         }
-        if p.producer_id < 0 || before == Some(p.producer_id) {
+        if p.producer_id < 0 || previous_id == Some(p.producer_id) {
             report.fault(at, format_args!("invalid or duplicate producer id {}", p.producer_id))?;
         }
-        before = Some(p.producer_id);
+        previous_id = Some(p.producer_id);
     }
     report.line(format_args!("  {} producers", producers.len()))
 }

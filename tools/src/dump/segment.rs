@@ -25,12 +25,12 @@ pub(super) fn read_batch(
     position: u64,
     buffer: &mut Vec<u8>,
 ) -> Result<Result<(), MalformedBatch>, DumpError> {
-    let left = usize::try_from(len - position).unwrap_or(usize::MAX);
-    buffer.resize(left.min(HEADER_LEN), 0);
+    let remaining = usize::try_from(len - position).unwrap_or(usize::MAX);
+    buffer.resize(remaining.min(HEADER_LEN), 0);
     file.read_exact_at(buffer, position).map_err(DumpError::Unreadable)?;
     let size = match RecordBatch::split_from(buffer) {
         Ok(_) => return Ok(Ok(())),
-        Err(MalformedBatch::Incomplete(size)) if size <= left && size > buffer.len() => size,
+        Err(MalformedBatch::Incomplete(size)) if size <= remaining && size > buffer.len() => size,
         Err(error) => return Ok(Err(error)),
     };
     buffer.resize(size, 0);
@@ -152,8 +152,8 @@ fn end(
     // A partial write-back ends mid-batch on a block boundary. Round up, since valid data may end in zeros: every
     // record without headers does.
     let written_end = data_end.next_multiple_of(BLOCK_BYTES_MIN);
-    let cut = written_end < position + size && (data_end < len || len.is_multiple_of(BLOCK_BYTES_MIN));
-    if cut || matches!(extent, Extent::Flushed { .. } | Extent::Unknown) {
+    let is_partial_write = written_end < position + size && (data_end < len || len.is_multiple_of(BLOCK_BYTES_MIN));
+    if is_partial_write || matches!(extent, Extent::Flushed { .. } | Extent::Unknown) {
         return report.line(format_args!(
             "  unflushed tail at byte {position} ({reason}); the remaining records are in the journal"
         ));

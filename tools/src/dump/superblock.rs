@@ -12,8 +12,8 @@ pub(super) fn dump(file: &File, len: u64, report: &mut Report<'_>) -> Result<(),
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
     let c = match inspect(&bytes) {
         Ok(contents) => contents,
-        Err(what) => {
-            return report.fault(0, format_args!("{what}; recovery uses the other copy"));
+        Err(error) => {
+            return report.fault(0, format_args!("{error}; recovery uses the other copy"));
         }
     };
     report.line(format_args!(

@@ -30,9 +30,9 @@ fn read(mut file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Str
 fn lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
     let mut position = 0;
     text.split_inclusive('\n').map(move |line| {
-        let begins = position;
+        let start = position;
         position += line.len() as u64;
-        (begins, line.trim_end())
+        (start, line.trim_end())
     })
 }
 
@@ -40,19 +40,19 @@ fn lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
 pub(super) fn dump_epochs(file: &File, len: u64, report: &mut Report<'_>) -> Result<(), DumpError> {
     let Some(text) = read(file, len, report)? else { return Ok(()) };
     let mut lines = lines(&text);
-    let mut head = |what: &str, report: &mut Report<'_>| -> Result<Option<u64>, DumpError> {
+    let mut header_field = |field: &str, report: &mut Report<'_>| -> Result<Option<u64>, DumpError> {
         let (at, line) = lines.next().unwrap_or((len, ""));
         let number = line.parse().ok();
         if number.is_none() {
-            report.fault(at, format_args!("invalid {what} \"{line}\""))?;
+            report.fault(at, format_args!("invalid {field} \"{line}\""))?;
         }
         Ok(number)
     };
-    let Some(version) = head("version", report)? else { return Ok(()) };
+    let Some(version) = header_field("version", report)? else { return Ok(()) };
     if version != 0 {
         return report.fault(0, format_args!("unsupported version {version}, expected 0"));
     }
-    let Some(count) = head("number of leader epochs", report)? else { return Ok(()) };
+    let Some(count) = header_field("number of leader epochs", report)? else { return Ok(()) };
     let mut last: Option<(i32, i64)> = None;
     let mut found = 0;
     for (at, line) in lines {

@@ -53,12 +53,12 @@ fn produce_at_rate_and_verify() {
 fn verifies_records_of_several_runs() {
     let cluster = in_memory();
     let topic = unique_name("twice");
-    let here = ["--topic", &topic, "--record-size", "20", "--batch-bytes", "1000", "--verify"];
+    let common = ["--topic", &topic, "--record-size", "20", "--batch-bytes", "1000", "--verify"];
     let written: f64 = (0..2)
-        .map(|_| cluster.bench(&[&["produce", "--rate", "1000", "--keep"], &here[..]].concat()))
+        .map(|_| cluster.bench(&[&["produce", "--rate", "1000", "--keep"], &common[..]].concat()))
         .map(|outcome| number(&outcome["input"]["records"]))
         .sum();
-    let outcome = cluster.bench(&[&["consume", "--existing"], &here[..]].concat());
+    let outcome = cluster.bench(&[&["consume", "--existing"], &common[..]].concat());
     assert!(number(&outcome["output"]["records"]) >= written && written > 0.0, "{outcome}");
     cluster.run_ok(&["topic", "delete", &topic]);
 }
@@ -134,13 +134,13 @@ fn every_workload_produces_a_result() {
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
 
-    let few = ["--topic", &topic];
-    let outcome = cluster.bench(&[&["connections", "--connections", "40", "--idle", "10"], &few[..]].concat());
+    let topic_args = ["--topic", &topic];
+    let outcome = cluster.bench(&[&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat());
     assert!(latencies(&outcome).contains(&"connect") && latencies(&outcome).contains(&"end to end"), "{outcome}");
     assert!(number(&outcome["figures"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
     let groups = ["groups", "--members", "4", "--replace", "1", "--rounds", "1", "--heartbeat", "100"];
-    assert_eq!(latencies(&cluster.bench(&[&groups, &few[..]].concat())), ["rebalance"]);
-    let outcome = cluster.bench(&[&["commits", "--commits", "200", "--groups", "3"], &few[..]].concat());
+    assert_eq!(latencies(&cluster.bench(&[&groups, &topic_args[..]].concat())), ["rebalance"]);
+    let outcome = cluster.bench(&[&["commits", "--commits", "200", "--groups", "3"], &topic_args[..]].concat());
     assert!(number(&outcome["figures"]["commits/s"]) > 0.0);
 }
 
@@ -158,15 +158,15 @@ fn saves_result_and_resource_usage() {
     let (pid, file) = (broker.process.process_id().to_string(), dir.path().join("results"));
     let file = file.to_str().unwrap();
     let log = dir.path().join("latencies.hlog");
-    let kept = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];
-    let arguments = [&["bench", "end-to-end", "--rate", "500", "--broker-pid", &pid], &kept[..]].concat();
+    let saved = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];
+    let arguments = [&["bench", "end-to-end", "--rate", "500", "--broker-pid", &pid], &saved[..]].concat();
     for runs in 1..3 {
         let table = cluster.run_ok(&[&arguments, SHORT].concat());
         let lines = rows(&table);
         assert!(lines.iter().any(|cells| cells[..3] == ["mine", "Latency of end to end, ms", "p99"]), "{table}");
-        let kept = std::fs::read_to_string(Path::new(file)).unwrap();
-        let last: Value = serde_json::from_str(kept.lines().last().unwrap()).unwrap();
-        assert_eq!((kept.lines().count(), &last["name"]), (runs, &"mine".into()));
+        let saved = std::fs::read_to_string(Path::new(file)).unwrap();
+        let last: Value = serde_json::from_str(saved.lines().last().unwrap()).unwrap();
+        assert_eq!((saved.lines().count(), &last["name"]), (runs, &"mine".into()));
         assert!(number(&last["cost"]["resident"]) > 0.0, "{last}");
         let log = std::fs::read_to_string(&log).unwrap();
         assert!(log.starts_with("#[Histogram log") && log.contains("\nTag=end-to-end,0.000,1.000,"), "{log}");
@@ -231,8 +231,8 @@ fn recovery_measures_restart() {
         dir.path().join("data").display(),
     );
     // Retry, since the killed process may briefly keep its file locks.
-    let again = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
-    let restart = format!("kill -9 {}; {again} echo $! >{}", broker.process.process_id(), restarted.0.display());
+    let restart_loop = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
+    let restart = format!("kill -9 {}; {restart_loop} echo $! >{}", broker.process.process_id(), restarted.0.display());
     let fill = ["--fill", "1000", "--batch-bytes", "8000", "--verify"];
     let outcome = cluster.bench(&[&["recovery", "--times", "1", "--restart", &restart], &fill[..]].concat());
     assert_eq!((latencies(&outcome), &outcome["interrupted"]), (vec!["recovery"], &Value::Null));

@@ -116,29 +116,30 @@ fn reset_offsets_requires_execute() {
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 10);
     assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 20);
-    let moved = |arguments: &[&str]| {
+    let reset = |arguments: &[&str]| {
         let result = cluster.run(&[&["group", "reset-offsets", &group], arguments].concat());
         assert_eq!(result.status, 0, "{arguments:?}: {}", result.err);
         let rows: Vec<String> = rows(&result.out).iter().map(|row| row[1..].join(" ")).collect();
         (rows, result.err)
     };
-    let left = || cluster.run_ok(&["consume", &topic, "--group", &group, "--exit", "--no-commit"]).lines().count();
-    let (rows, result) = moved(&["--topic", &topic, "--to", "earliest"]);
+    let unconsumed_count =
+        || cluster.run_ok(&["consume", &topic, "--group", &group, "--exit", "--no-commit"]).lines().count();
+    let (rows, result) = reset(&["--topic", &topic, "--to", "earliest"]);
     assert_eq!(rows, ["0 10 0 -10", "1 10 0 -10"]);
     assert_eq!(result, "corelog: dry run; use --execute to set 2 offsets\n");
-    assert_eq!(left(), 0, "a dry run changes nothing");
-    let (rows, result) = moved(&["--all-topics", "--to", "earliest", "--execute"]);
+    assert_eq!(unconsumed_count(), 0, "a dry run changes nothing");
+    let (rows, result) = reset(&["--all-topics", "--to", "earliest", "--execute"]);
     assert_eq!((rows.len(), result.as_str()), (2, ""));
-    assert_eq!(left(), 20);
+    assert_eq!(unconsumed_count(), 20);
     let one = format!("{topic}:1");
-    assert_eq!(moved(&["--topic", &one, "--to", "7", "--execute"]).0, ["1 0 7 7"]);
-    assert_eq!(left(), 13);
-    assert_eq!(moved(&["--topic", &one, "--to", "4711", "--execute"]).0, ["1 7 10 3"], "clamped to the log end");
-    assert_eq!(moved(&["--topic", &topic, "--to", "-2", "--execute"]).0, ["0 0 8 8", "1 10 8 -2"]);
-    assert_eq!(moved(&["--topic", &topic, "--to", "@1h"]).0, ["0 8 0 -8", "1 8 0 -8"]);
-    assert_eq!(moved(&["--topic", &topic, "--to", "@2100-01-01"]).0, ["0 8 10 2", "1 8 10 2"]);
-    assert_eq!(moved(&["--topic", &topic, "--to", "latest", "--execute"]).0, ["0 8 10 2", "1 8 10 2"]);
-    assert_eq!(left(), 0);
+    assert_eq!(reset(&["--topic", &one, "--to", "7", "--execute"]).0, ["1 0 7 7"]);
+    assert_eq!(unconsumed_count(), 13);
+    assert_eq!(reset(&["--topic", &one, "--to", "4711", "--execute"]).0, ["1 7 10 3"], "clamped to the log end");
+    assert_eq!(reset(&["--topic", &topic, "--to", "-2", "--execute"]).0, ["0 0 8 8", "1 10 8 -2"]);
+    assert_eq!(reset(&["--topic", &topic, "--to", "@1h"]).0, ["0 8 0 -8", "1 8 0 -8"]);
+    assert_eq!(reset(&["--topic", &topic, "--to", "@2100-01-01"]).0, ["0 8 10 2", "1 8 10 2"]);
+    assert_eq!(reset(&["--topic", &topic, "--to", "latest", "--execute"]).0, ["0 8 10 2", "1 8 10 2"]);
+    assert_eq!(unconsumed_count(), 0);
     let json = cluster.json(&["group", "reset-offsets", &group, "--topic", &one, "--to", "3"]);
     assert_eq!((&json["executed"], &json["offsets"][0]["new"]), (&Value::Bool(false), &3.into()));
 

@@ -212,8 +212,8 @@ fn produce_partitioning() {
     let lines: String = (0..300).map(|number| format!("{}\t{number}\n", number % 20)).collect();
     cluster.run_ok_with(&["produce", &topic, "--key-separator", "\\t"], lines.as_bytes());
     let read = cluster.run_ok(&["consume", &topic, "--exit", "--format", "%k %p\\n"]);
-    let places: std::collections::BTreeSet<&str> = read.lines().collect();
-    assert_eq!((read.lines().count(), places.len()), (300, 20), "a key has one partition");
+    let key_partitions: std::collections::BTreeSet<&str> = read.lines().collect();
+    assert_eq!((read.lines().count(), key_partitions.len()), (300, 20), "a key has one partition");
     let read = cluster.run_ok(&["produce", &topic, "--partition", "4", "--json"]);
     assert_eq!(serde_json::from_str::<Value>(&read).unwrap()["records"], 0, "the input was empty");
     let before = read_count(&cluster, &topic, "4");
@@ -255,8 +255,8 @@ fn consume_from_position() {
     cluster.run_ok(&["topic", "create", &topic]);
     let lines: String = (0..100).map(|number| format!("{number}\n")).collect();
     cluster.run_ok_with(&["produce", &topic], lines.as_bytes());
-    let from = |place: &str| {
-        let out = cluster.run_ok(&["consume", &topic, "--exit", "--from", place]);
+    let from = |position: &str| {
+        let out = cluster.run_ok(&["consume", &topic, "--exit", "--from", position]);
         out.lines().map(|line| line.parse().unwrap()).collect::<Vec<u32>>()
     };
     assert_eq!(from("beginning").len(), 100);
@@ -528,12 +528,12 @@ fn produce_fails_when_broker_dies() {
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
     // Skip stall warnings.
     let err: String = err.split_inclusive('\n').filter(|line| !line.ends_with("still trying\n")).collect();
-    let is_of_line = |line: u32| {
+    let reports_line = |line: u32| {
         ["could not be", "may or may not have been"]
             .iter()
             .any(|verb| err.starts_with(&format!("corelog: line {line} {verb} written to gone, partition 0: ")))
     };
-    assert!(is_of_line(2) || is_of_line(3), "{err}");
+    assert!(reports_line(2) || reports_line(3), "{err}");
     assert!(err.contains("connection refused") || err.contains("closed the connection"), "{err}");
     assert!(err.contains("1 record was written") || err.contains("2 records were written"), "{err}");
 }

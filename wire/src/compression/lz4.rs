@@ -23,7 +23,7 @@ const FLAGS_UNSUPPORTED: u8 = 0b0000_0011;
 /// The block size bits of the BD byte. The others are reserved.
 const BLOCK_SIZE: u8 = 0b0111_0000;
 /// Set in a block's length if the block is stored uncompressed.
-const BLOCK_IS_PLAIN: u32 = 1 << 31;
+const BLOCK_UNCOMPRESSED: u32 = 1 << 31;
 /// The assumed compression ratio, and the growth factor of the block buffer.
 const EXPANSION: usize = 4;
 
@@ -52,8 +52,8 @@ impl<'a> Decoder<'a> {
         }
         let descriptor = rest;
         let [flags, sizes] = *take(&mut rest, 2)? else { return None };
-        let is_known = flags & (FLAG_VERSION | FLAG_INDEPENDENT_BLOCKS) == VERSION | FLAG_INDEPENDENT_BLOCKS;
-        if !is_known || flags & FLAGS_UNSUPPORTED != 0 || sizes & !BLOCK_SIZE != 0 {
+        let is_supported = flags & (FLAG_VERSION | FLAG_INDEPENDENT_BLOCKS) == VERSION | FLAG_INDEPENDENT_BLOCKS;
+        if !is_supported || flags & FLAGS_UNSUPPORTED != 0 || sizes & !BLOCK_SIZE != 0 {
             return None;
         }
         let block_len_max = match sizes >> 4 {
@@ -102,7 +102,7 @@ impl<'a> Decoder<'a> {
             self.ended = true;
             return self.check_end().then_some(());
         }
-        let stored = take(&mut self.rest, (word & !BLOCK_IS_PLAIN) as usize)?;
+        let stored = take(&mut self.rest, (word & !BLOCK_UNCOMPRESSED) as usize)?;
         if stored.len() > self.block_len_max {
             return None;
         }
@@ -110,7 +110,7 @@ impl<'a> Decoder<'a> {
             return None;
         }
         self.read = 0;
-        if word & BLOCK_IS_PLAIN != 0 {
+        if word & BLOCK_UNCOMPRESSED != 0 {
             self.ensure_capacity(stored.len());
             self.block[..stored.len()].copy_from_slice(stored);
             self.len = stored.len();

@@ -100,11 +100,11 @@ impl Encoder {
         Self { raw: Box::new(raw::Encoder::new()), block: Vec::new(), out }
     }
 
-    pub(super) fn write(&mut self, mut piece: &[u8]) {
-        while !piece.is_empty() {
-            let (taken, rest) = piece.split_at(piece.len().min(BLOCK_LEN - self.block.len()));
+    pub(super) fn write(&mut self, mut chunk: &[u8]) {
+        while !chunk.is_empty() {
+            let (taken, rest) = chunk.split_at(chunk.len().min(BLOCK_LEN - self.block.len()));
             self.block.extend_from_slice(taken);
-            piece = rest;
+            chunk = rest;
             if self.block.len() == BLOCK_LEN {
                 self.end_block();
             }

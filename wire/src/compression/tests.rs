@@ -158,14 +158,14 @@ fn readers_do_not_leak_state() {
     let input = sample(300_000);
     for compression in CODECS {
         let bytes = compressed(compression, &input);
-        let is_read = || decompress(compression, &bytes, input.len()).as_deref() == Ok(&input[..]);
-        let mut begun = Reader::new(compression, &bytes, input.len());
-        assert_eq!(begun.read(&mut [0; 10]), Ok(10));
-        assert!(is_read(), "{compression}, with a concurrent reader");
-        drop(begun);
-        assert!(is_read(), "{compression}, after an abandoned reader");
+        let round_trips = || decompress(compression, &bytes, input.len()).as_deref() == Ok(&input[..]);
+        let mut partial_reader = Reader::new(compression, &bytes, input.len());
+        assert_eq!(partial_reader.read(&mut [0; 10]), Ok(10));
+        assert!(round_trips(), "{compression}, with a concurrent reader");
+        drop(partial_reader);
+        assert!(round_trips(), "{compression}, after an abandoned reader");
         assert!(decompress(compression, &bytes[..bytes.len() - 1], input.len()).is_err());
-        assert!(is_read(), "{compression}, after truncated input");
+        assert!(round_trips(), "{compression}, after truncated input");
     }
 }
 

@@ -52,19 +52,19 @@ impl Writer {
     }
 
     /// Compresses the next chunk of input.
-    pub fn write(&mut self, piece: &[u8]) {
+    pub fn write(&mut self, chunk: &[u8]) {
         match &mut self.0 {
             Encoder::Plain(out) => {
-                out.extend_from_slice(piece);
+                out.extend_from_slice(chunk);
                 Ok(())
             }
-            Encoder::Gzip(encoder) => encoder.write_all(piece),
+            Encoder::Gzip(encoder) => encoder.write_all(chunk),
             Encoder::Snappy(encoder) => {
-                encoder.write(piece);
+                encoder.write(chunk);
                 Ok(())
             }
-            Encoder::Lz4(encoder) => encoder.write_all(piece),
-            Encoder::Zstd(encoder) => encoder.write_all(piece),
+            Encoder::Lz4(encoder) => encoder.write_all(chunk),
+            Encoder::Zstd(encoder) => encoder.write_all(chunk),
         }
         .expect("writing to memory does not fail");
     }
@@ -91,15 +91,15 @@ mod tests {
     fn chunked_writes_round_trip() {
         let input: Vec<u8> = (0..200_000_u32).flat_map(|number| (number / 7).to_le_bytes()).collect();
         for compression in Compression::ALL {
-            for piece in [1_000, 32 * 1024, 100_000, input.len()] {
+            for chunk in [1_000, 32 * 1024, 100_000, input.len()] {
                 let mut writer = Writer::new(compression, None, input.len(), b"head".to_vec());
-                input.chunks(piece).for_each(|piece| writer.write(piece));
+                input.chunks(chunk).for_each(|chunk| writer.write(chunk));
                 let out = writer.finish();
                 assert_eq!(out[..4], *b"head");
                 assert_eq!(
                     decompress(compression, &out[4..], input.len()).as_ref(),
                     Ok(&input),
-                    "{compression} {piece}"
+                    "{compression} {chunk}"
                 );
             }
             let empty = Writer::new(compression, None, 0, vec![]).finish();

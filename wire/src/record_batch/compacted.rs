@@ -116,13 +116,13 @@ mod tests {
                 let payload = before.decompressed_payload(1 << 20).unwrap();
                 for horizon in [None, Some(NOW + 5_000)] {
                     let mut compacted = CompactedBatchBuilder::new(&before, horizon);
-                    let kept = |record: &Record<'_>| record.offset % 3 == 0;
-                    let wanted = before.records(&payload).map(Result::unwrap).filter(kept);
-                    wanted.for_each(|record| compacted.keep(&before, &record));
-                    let made = compacted.finish(&before);
-                    let wanted: Vec<_> = records(&source).into_iter().filter(|r| r.0 % 3 == 0).collect();
-                    assert_eq!(records(&made), wanted);
-                    let (after, _) = RecordBatch::split_from(&made).unwrap();
+                    let is_retained = |record: &Record<'_>| record.offset % 3 == 0;
+                    let expected = before.records(&payload).map(Result::unwrap).filter(is_retained);
+                    expected.for_each(|record| compacted.keep(&before, &record));
+                    let rewritten = compacted.finish(&before);
+                    let expected: Vec<_> = records(&source).into_iter().filter(|r| r.0 % 3 == 0).collect();
+                    assert_eq!(records(&rewritten), expected);
+                    let (after, _) = RecordBatch::split_from(&rewritten).unwrap();
                     assert_eq!(after.header()[..8], before.header()[..8]);
                     assert_eq!(after.header()[12..16], before.header()[12..16]);
                     assert_eq!(after.header()[23..27], before.header()[23..27], "last offset");
@@ -131,7 +131,7 @@ mod tests {
                     assert_eq!(after.attributes().has_delete_horizon(), horizon.is_some());
                     assert!(horizon.is_none_or(|ms| after.base_timestamp() == ms));
                     assert_eq!(after.attributes().timestamp_type(), before.attributes().timestamp_type());
-                    let largest = append_time.unwrap_or_else(|| wanted.iter().map(|r| r.1).max().unwrap());
+                    let largest = append_time.unwrap_or_else(|| expected.iter().map(|r| r.1).max().unwrap());
                     assert_eq!(after.max_timestamp(), largest);
                 }
             }

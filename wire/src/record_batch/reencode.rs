@@ -46,10 +46,10 @@ impl Reencoding {
     pub fn step(&mut self, batch: &RecordBatch<'_>, bytes_max: usize) -> usize {
         let records = self.plain.as_deref().unwrap_or(batch.payload());
         let rest = &records[self.at..];
-        let piece = &rest[..rest.len().min(bytes_max)];
-        self.writer.write(piece);
-        self.at += piece.len();
-        piece.len()
+        let chunk = &rest[..rest.len().min(bytes_max)];
+        self.writer.write(chunk);
+        self.at += chunk.len();
+        chunk.len()
     }
 
     /// Returns the recompressed batch. Panics if input remains.
@@ -87,9 +87,9 @@ mod tests {
 
     fn reencoded(bytes: &[u8], compression: Compression, step: usize) -> Vec<u8> {
         let (batch, _) = RecordBatch::split_from(bytes).unwrap();
-        let mut work = Reencoding::new(&batch, compression, None, 1 << 20).unwrap();
-        while work.step(&batch, step) > 0 {}
-        work.finish(&batch)
+        let mut reencoding = Reencoding::new(&batch, compression, None, 1 << 20).unwrap();
+        while reencoding.step(&batch, step) > 0 {}
+        reencoding.finish(&batch)
     }
 
     #[test]

@@ -336,8 +336,8 @@ fn check_records(
     };
 
     let bounds = TimestampBounds::new(rules);
-    if (rules.keys_required && keys_missing) || !bounds.contain(&timestamps) {
-        return Err(reject_single_records(batch, rules, &bounds, uncompressed_bytes));
+    if (rules.keys_required && keys_missing) || !bounds.contains_all(&timestamps) {
+        return Err(reject_with_record_errors(batch, rules, &bounds, uncompressed_bytes));
     }
     Ok((timestamps, uncompressed_bytes))
 }
@@ -359,7 +359,7 @@ impl TimestampBounds {
         }
     }
 
-    fn contain(&self, timestamps: &TimestampSummary) -> bool {
+    fn contains_all(&self, timestamps: &TimestampSummary) -> bool {
         self.first <= timestamps.min && timestamps.max <= self.last
     }
 
@@ -387,7 +387,7 @@ fn reject_records(error: RecordsError) -> BatchRejection {
 /// Rescans the batch to list records with a missing key or out-of-range timestamp. `scanned_bytes` is the cost of the
 /// first scan.
 #[cold]
-fn reject_single_records(
+fn reject_with_record_errors(
     batch: &RecordBatch<'_>,
     rules: &ProduceRules,
     bounds: &TimestampBounds,

@@ -78,7 +78,7 @@ impl Entry {
     }
 
     /// Whether this is a request or a response.
-    pub fn is_of_api(&self) -> bool {
+    pub fn is_api_message(&self) -> bool {
         !self.api.name.is_empty()
     }
 

@@ -93,12 +93,12 @@ fn gaps_count_toward_lengths() {
             })
             .collect();
         assert_eq!(filled.iter().filter(|bytes| bytes.as_ptr() == second.as_ptr()).count(), 1);
-        let in_one_piece = frame(Records::Slice(&second));
-        let in_one_piece: Vec<_> = in_one_piece
+        let contiguous = frame(Records::Slice(&second));
+        let contiguous: Vec<_> = contiguous
             .into_iter()
             .map(|segment| if let Segment::Bytes(bytes) = segment { bytes } else { panic!("unexpected gap") })
             .collect();
-        assert_eq!(filled.concat(), in_one_piece.concat(), "version {version}");
+        assert_eq!(filled.concat(), contiguous.concat(), "version {version}");
     }
 }
 

@@ -123,9 +123,9 @@ pub enum SegmentReads {
 }
 
 /// The journal needs one active file, one under write-back and one spare.
-const RING_FILES_MIN: u64 = 3;
+const JOURNAL_FILE_COUNT_MIN: u64 = 3;
 /// Journal files are named with four decimal digits.
-const RING_FILES_MAX: u64 = 9_999;
+const JOURNAL_FILE_COUNT_MAX: u64 = 9_999;
 const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
 const MESSAGE_MAX_BYTES: &str = "message.max.bytes";
@@ -358,11 +358,11 @@ impl BrokerConfig {
     /// # Errors
     /// Fails if a size is out of range or conflicts with other settings.
     pub fn adopt_journal_files(&mut self, file_bytes: u64, metadata_file_bytes: u64) -> Result<(), ConfigError> {
-        let possible = JOURNAL_FILE_BYTES_MIN as u64..=JOURNAL_FILE_BYTES_MAX as u64;
+        let valid_range = JOURNAL_FILE_BYTES_MIN as u64..=JOURNAL_FILE_BYTES_MAX as u64;
         for (key, bytes) in
             [("corelog.journal.file.bytes", file_bytes), ("corelog.metadata.journal.file.bytes", metadata_file_bytes)]
         {
-            if !possible.contains(&bytes) {
+            if !valid_range.contains(&bytes) {
                 return Err(ConfigError::new(key, format!("invalid file size {bytes} in the superblock")));
             }
         }
@@ -378,9 +378,9 @@ impl BrokerConfig {
         if self.memory.total >= needed {
             return Ok(());
         }
-        let (available, each, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
+        let (available, per_shard, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
         let message = format!(
-            "{available} MiB are not enough for {shards} shards at {each} MiB each; raise --memory to \
+            "{available} MiB are not enough for {shards} shards at {per_shard} MiB each; raise --memory to \
              {needed} MiB or lower --cores"
         );
         Err(ConfigError::new("corelog.memory.bytes", message))
@@ -389,8 +389,8 @@ impl BrokerConfig {
     /// Returns the default shard count: one per core, limited by the memory budget.
     #[must_use]
     pub fn shards_for(&self, cores: usize) -> u32 {
-        let enough_for = usize::try_from(self.memory.total / MEMORY_BYTES_MIN).unwrap_or(usize::MAX);
-        cores.min(enough_for).clamp(1, SHARDS_MAX as usize) as u32
+        let memory_limit = usize::try_from(self.memory.total / MEMORY_BYTES_MIN).unwrap_or(usize::MAX);
+        cores.min(memory_limit).clamp(1, SHARDS_MAX as usize) as u32
     }
 
     /// Returns the configuration of one of `shards` shards. Memory and the default journal size are divided evenly; the
@@ -478,7 +478,8 @@ impl BrokerConfig {
 
     /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
-        let files = (self.memory.ring / self.journal.file_bytes).clamp(RING_FILES_MIN, RING_FILES_MAX);
+        let files =
+            (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
         // One request must not exhaust the frame budget.
@@ -539,7 +540,7 @@ impl BrokerConfig {
 /// Returns `true` if neither the key nor any topic key that it supplies a default for has an effect.
 fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
     let is_synonym_of =
-        |of_topic: &ConfigKey<TopicConfig>| of_topic.synonyms.iter().any(|synonym| synonym.name == row.name);
+        |topic_key: &ConfigKey<TopicConfig>| topic_key.synonyms.iter().any(|synonym| synonym.name == row.name);
     match row.effect {
         Effect::Ignored => true,
         Effect::Field(_) => false,

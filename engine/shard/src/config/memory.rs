@@ -13,7 +13,7 @@
 /// Minimum memory budget per shard.
 pub const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
-const RING_BYTES_MAX: u64 = 1 << 30;
+const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 
 /// The division of a broker's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct MemoryBudget {
     /// The node's whole budget.
     pub total: u64,
     /// On-disk journal size, before rounding to whole files.
-    pub ring: u64,
+    pub journal: u64,
     /// Tail cache, dirty and clean.
     pub tail: u64,
     /// Dirty part of the tail cache at which producers are blocked.
@@ -38,16 +38,16 @@ impl MemoryBudget {
     /// Divides `total` bytes.
     #[must_use]
     pub const fn from_total(total: u64) -> Self {
-        let ring = if total / 4 < RING_BYTES_MAX { total / 4 } else { RING_BYTES_MAX };
+        let journal = if total / 4 < JOURNAL_BYTES_MAX { total / 4 } else { JOURNAL_BYTES_MAX };
         let tail = total / 2;
-        Self { total, ring, tail, dirty: tail - tail / 4, frames: total / 8, reads: total / 8, cleaner: total / 16 }
+        Self { total, journal, tail, dirty: tail - tail / 4, frames: total / 8, reads: total / 8, cleaner: total / 16 }
     }
 
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
     pub const fn per_shard(self, shards: u64) -> Self {
-        let (ring, tail, reads) = (self.ring / shards, self.tail / shards, self.reads / shards);
-        Self { ring, tail, dirty: tail - tail / 4, reads, cleaner: self.cleaner / shards, ..self }
+        let (journal, tail, reads) = (self.journal / shards, self.tail / shards, self.reads / shards);
+        Self { journal, tail, dirty: tail - tail / 4, reads, cleaner: self.cleaner / shards, ..self }
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
             let budget = MemoryBudget::from_total(total);
             assert!(budget.tail + budget.frames + budget.reads <= total - total / 4);
             assert!(budget.dirty < budget.tail);
-            assert!(budget.ring <= RING_BYTES_MAX && budget.ring <= total / 4);
+            assert!(budget.journal <= JOURNAL_BYTES_MAX && budget.journal <= total / 4);
         }
     }
 }

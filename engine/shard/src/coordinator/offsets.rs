@@ -106,7 +106,9 @@ impl Offsets {
 
     /// Iterates in topic and partition order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetAndMetadata)> {
-        self.topics.iter().flat_map(|(topic, of)| of.iter().map(move |(partition, it)| (topic, *partition, it)))
+        self.topics
+            .iter()
+            .flat_map(|(topic, partitions)| partitions.iter().map(move |(partition, it)| (topic, *partition, it)))
     }
 
     pub(crate) fn of_topic(&self, topic: &str) -> Option<(&Arc<str>, &BTreeMap<i32, OffsetAndMetadata>)> {

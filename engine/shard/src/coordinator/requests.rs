@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::group::classic::{Described, Effect, GroupState, JoinParams, LeavingMember, MemberSuffix, SyncParams};
+use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
@@ -34,7 +34,7 @@ pub(crate) struct Committer<'a> {
     /// Negative for a non-member.
     pub(crate) generation: i32,
     /// The error for an unknown group, which depends on the request version.
-    pub(crate) no_such_group: ErrorCode,
+    pub(crate) unknown_group_error: ErrorCode,
 }
 
 /// Whether an operation must wait for a write.
@@ -86,7 +86,7 @@ impl Coordinator {
 
     /// Generates the random suffix of a member id.
     pub(crate) fn generate_member_id(&mut self) -> MemberSuffix {
-        MemberSuffix(random_topic_id(&mut self.random).0)
+        MemberSuffix(random_topic_id(&mut self.rng_state).0)
     }
 
     /// Handles JoinGroup. On `Ok`, the response follows as a [`super::Reply::Join`].
@@ -95,30 +95,30 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        joining: JoinParams<'_>,
+        params: JoinParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let is_new = self.entry(index, group).is_none();
-        if is_new && !joining.member_id.is_empty() {
+        if is_new && !params.member_id.is_empty() {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
-        let metadata = joining.protocols.iter().map(|(_, metadata)| metadata.len());
-        if metadata.clone().any(|bytes| bytes > self.record_bytes_max(cx, index)) {
+        let metadata = params.protocols.iter().map(|(_, metadata)| metadata.len());
+        if metadata.clone().any(|bytes| bytes > self.batch_bytes_max(cx, index)) {
             // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         let known = self.entry(index, group).map(|entry| &entry.group);
-        let before = known.map_or(0, |group| group.member_memory(joining.member_id, joining.instance_id));
+        let before = known.map_or(0, |group| group.member_memory(params.member_id, params.instance_id));
         if !self.has_memory_for_member(cx, before, metadata.sum()) || is_new && self.is_offset_memory_full(cx) {
             self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        let name = self.entry_or_new(cx, index, group)?;
+        let name = self.get_or_create_group(cx, index, group)?;
         let settings = settings(cx.config);
         let entry =
             self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(&name)).expect("created above");
         let mut effects = Vec::new();
-        entry.group.join(cx.now, &settings, joining, waiter, &mut effects);
+        entry.group.join(cx.now, &settings, params, waiter, &mut effects);
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
         self.apply_effects(cx, index, &name, effects);
         if is_new && !is_stored {
@@ -139,12 +139,12 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        syncing: SyncParams<'_>,
+        params: SyncParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let mut effects = Vec::new();
-        entry.group.sync(cx.now, syncing, waiter, &mut effects);
+        entry.group.sync(cx.now, params, waiter, &mut effects);
         self.apply_effects(cx, index, &name, effects);
         Ok(())
     }
@@ -192,9 +192,9 @@ impl Coordinator {
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
         if self.entry(index, group).is_none() && committer.generation >= 0 {
-            return Err(committer.no_such_group);
+            return Err(committer.unknown_group_error);
         }
-        let name = self.entry_or_new(cx, index, group)?;
+        let name = self.get_or_create_group(cx, index, group)?;
         let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
         self.set_timer(index, &name);
         self.remove_if_unused(index, &name);
@@ -306,13 +306,13 @@ impl Coordinator {
         let mut keys: Vec<(Arc<str>, i32)> =
             entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
         if entry.pending > 0 {
-            let of_group = self.writes.pending(index).filter_map(|change| match change {
+            let pending_keys = self.writes.pending(index).filter_map(|change| match change {
                 Change::Offset { group, topic, partition, committed: Some(_) } if *group == name => {
                     Some((Arc::clone(topic), *partition))
                 }
                 _ => None,
             });
-            keys.extend(of_group);
+            keys.extend(pending_keys);
             keys.sort_unstable();
             keys.dedup();
         }
@@ -325,7 +325,7 @@ impl Coordinator {
             }
             set.offset(&name, topic, partition, None).map_err(failed)?;
         }
-        set.deleted(&name).map_err(failed)?;
+        set.removed(&name).map_err(failed)?;
         self.write(cx, index, set, Some(waiter))?;
         let (_, entry) = self.named_entry(index, group).expect("checked above");
         let deleted = entry.group.delete();
@@ -334,9 +334,9 @@ impl Coordinator {
     }
 
     /// Describes a group, if it durably exists.
-    pub(crate) fn describe(&self, index: i32, group: &str) -> Option<Described<'_>> {
+    pub(crate) fn describe(&self, index: i32, group: &str) -> Option<GroupSummary<'_>> {
         let entry = self.entry(index, group).filter(|entry| entry.is_stored)?;
-        Some(Described { state: entry.state(), ..entry.group.describe() })
+        Some(GroupSummary { state: entry.state(), ..entry.group.describe() })
     }
 
     /// Lists this shard's groups. Fails during loading and shutdown.

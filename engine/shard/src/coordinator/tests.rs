@@ -400,15 +400,15 @@ fn deletes_only_empty_groups() {
         let expected =
             [("a", none), ("g", ErrorCode::NON_EMPTY_GROUP), ("nobody", ErrorCode::GROUP_ID_NOT_FOUND), ("b", none)];
         assert_eq!(returned, expected);
-        let gone = |host: &mut TestBroker, id| {
+        let assert_deleted = |host: &mut TestBroker, id| {
             assert_eq!(list(host, id, &[], &[]), Ok(vec![("g".to_string(), "Stable".to_string())]));
             assert_eq!(offsets(host, id, "a"), []);
         };
-        gone(&mut host, id);
+        assert_deleted(&mut host, id);
         host.restart_with(1);
         host.commit();
         let id = host.open(1);
-        gone(&mut host, id);
+        assert_deleted(&mut host, id);
         assert_eq!(commit(&mut host, id, "a", 1, 1), ErrorCode::NONE, "group id is reusable");
     }
 }
@@ -635,9 +635,9 @@ fn metrics_count_but_omit_long_group_ids() {
         host.commit();
         assert_eq!(commit_errors(7, &host.reply(id)), [ErrorCode::NONE]);
     }
-    let figures = host.shard().metrics();
-    let shown: Vec<_> = figures.groups.iter().map(|group| (&*group.group, group.committed.len())).collect();
-    assert_eq!((figures.group_count, shown), (2, vec![("g", 1)]));
+    let metrics = host.shard().metrics();
+    let reported: Vec<_> = metrics.groups.iter().map(|group| (&*group.group, group.committed.len())).collect();
+    assert_eq!((metrics.group_count, reported), (2, vec![("g", 1)]));
 }
 
 #[test]

@@ -122,6 +122,6 @@ impl Frame {
 /// Whether `throttle_time_ms` is the first field of `M` in `version`.
 fn starts_with_throttle_time<'a, M: Message<'a>>(version: i16) -> bool {
     let FieldType::Struct { fields, .. } = M::TYPE else { return false };
-    let mut plain = fields.iter().filter(|field| field.tag.is_none() && field.versions.contains(version));
-    plain.next().is_some_and(|first| first.name.ends_with(THROTTLE_TIME))
+    let mut untagged = fields.iter().filter(|field| field.tag.is_none() && field.versions.contains(version));
+    untagged.next().is_some_and(|first| first.name.ends_with(THROTTLE_TIME))
 }

@@ -9,7 +9,7 @@ use super::RequestContext;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, Trigger};
 use super::messages::{Body, Outbox, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
-use super::topics::metadata::TopicCreation;
+use super::topics::metadata::TopicCreator;
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::coordinator::{Coordinator, Reply};
@@ -31,7 +31,7 @@ pub(crate) struct Services {
     pub(crate) identity: Identity,
     pub(crate) sessions: FetchSessions,
     pub(crate) producer_ids: ProducerIds,
-    pub(crate) creation: TopicCreation,
+    pub(crate) topic_creator: TopicCreator,
     pub(crate) coordinator: Coordinator,
     pub(crate) telemetry: Telemetry,
     pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
@@ -45,7 +45,7 @@ impl Services {
             identity,
             sessions: FetchSessions::new(config.fetch_sessions_max, seed),
             producer_ids: ProducerIds::default(),
-            creation: TopicCreation::new(seed),
+            topic_creator: TopicCreator::new(seed),
             coordinator: Coordinator::new(seed),
             telemetry: Telemetry::new(seed),
             clients: BTreeMap::new(),

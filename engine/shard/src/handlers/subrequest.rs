@@ -26,7 +26,7 @@ pub(crate) enum Location {
 }
 
 /// Locates a partition.
-pub(crate) fn place(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
+pub(crate) fn locate_partition(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
     let index = assignment.index.0;
     match cx.logs.find(topic.id(), index) {
         Some(id) => Location::Local(id),
@@ -43,7 +43,7 @@ pub(crate) struct PerPartition<R> {
     results: Vec<R>,
     /// Location of each partition; `None` if it does not exist.
     locations: Vec<Option<Location>>,
-    awaits: Vec<ShardId>,
+    pending_shards: Vec<ShardId>,
 }
 
 impl<R> PerPartition<R> {
@@ -54,7 +54,7 @@ impl<R> PerPartition<R> {
             topics: Vec::with_capacity(topics),
             results: Vec::with_capacity(partitions),
             locations: Vec::with_capacity(partitions),
-            awaits: Vec::new(),
+            pending_shards: Vec::new(),
         }
     }
 
@@ -62,9 +62,9 @@ impl<R> PerPartition<R> {
     pub(crate) fn push(&mut self, location: Option<Location>, result: R) {
         if let Some(Location::Remote(shard)) = location
             && !self.is_subrequest
-            && !self.awaits.contains(&shard)
+            && !self.pending_shards.contains(&shard)
         {
-            self.awaits.push(shard);
+            self.pending_shards.push(shard);
         }
         self.locations.push(location);
         self.results.push(result);
@@ -81,8 +81,8 @@ impl<R> PerPartition<R> {
     }
 
     /// Returns the shards that have not responded.
-    pub(crate) fn awaits(&self) -> &[ShardId] {
-        &self.awaits
+    pub(crate) fn pending_shards(&self) -> &[ShardId] {
+        &self.pending_shards
     }
 
     pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
@@ -95,14 +95,14 @@ impl<R> PerPartition<R> {
 
     /// Merges the results of another shard. `mark_missing` sets the result of partitions that it omitted because their
     /// topic was deleted.
-    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>, gone: impl Fn(&mut R)) {
-        self.awaits.retain(|shard| *shard != from);
+    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>, mark_missing: impl Fn(&mut R)) {
+        self.pending_shards.retain(|shard| *shard != from);
         let remote = self
             .locations
             .iter()
             .zip(&mut self.results)
             .filter(|(location, _)| **location == Some(Location::Remote(from)));
-        remote.for_each(|(_, result)| gone(result));
+        remote.for_each(|(_, result)| mark_missing(result));
         for (entry, result) in results {
             self.results[entry] = result;
         }

@@ -24,8 +24,8 @@ use bytes::Bytes;
 /// An I/O error, after which the partition must be discarded.
 pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids: &mut Ids) -> Result<(), IoError> {
     let block = block as u64;
-    let gone = p.advance_log_start(p.log_start, 0, &mut ChunkPool::default());
-    run_chain(disk, removal_steps(p, &gone))?;
+    let deleted = p.advance_log_start(p.log_start, 0, &mut ChunkPool::default());
+    run_chain(disk, removal_steps(p, &deleted))?;
     if !p.active().len.is_multiple_of(block) {
         p.roll(0);
     }
@@ -81,9 +81,9 @@ mod tests {
             crc: 0,
             producer: None,
         };
-        let place =
+        let placement =
             JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
-        p.append(&new, place, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
+        p.append(&new, placement, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 
     /// Builds a partition flushed up to `position`, inside a batch that starts at `offset_position`.

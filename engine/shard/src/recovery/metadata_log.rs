@@ -52,15 +52,15 @@ impl Recovery<'_> {
         ids: &mut Ids,
     ) -> Result<(Metadata, MetadataImage), StartError> {
         files.set_expected_count(superblock.contents().metadata_files);
-        let saved = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
+        let recovery_point = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
         let mut log = RecoveredLog::default();
         let mut first_error = None;
-        let recovered = files.scan(self.disk, saved.first_ordinal, &mut |found| {
+        let recovered = files.scan(self.disk, recovery_point.first_ordinal, &mut |found| {
             if let Err(error) = log.add_entry(found.header.kind, &found.payload) {
                 first_error.get_or_insert(error);
             }
         })?;
-        saved.check(&recovered, self)?;
+        recovery_point.check(&recovered, self)?;
         if recovered.is_torn {
             self.report.events.insert(RecoveryEvent::TornJournal);
         }
@@ -76,8 +76,9 @@ impl Recovery<'_> {
         let journal = Journal::start(self.disk, recovered, incarnation, ids)?;
         let mut lost = Vec::new();
         let loss = self.options.accept_loss.then_some(&mut lost);
-        let recovered = Metadata::recover(node, self.options.seed, saved.copy, log, journal, incarnation, block, loss)
-            .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR)))?;
+        let recovered =
+            Metadata::recover(node, self.options.seed, recovery_point.slot, log, journal, incarnation, block, loss)
+                .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR)))?;
         self.is_metadata_lost |= !lost.is_empty();
         lost.into_iter().try_for_each(|line| self.accept_loss(line))?;
         Ok(recovered)

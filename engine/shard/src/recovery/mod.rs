@@ -147,7 +147,7 @@ pub fn recover(
 ) -> Result<(RecoveredNode, StartReport), StartError> {
     let mut ids: Vec<Ids> =
         ShardTopology::all(options.shards).map(|topology| Ids::of_shard(topology.shard_id)).collect();
-    let mut run = Recovery {
+    let mut recovery = Recovery {
         disk,
         options,
         ids: Ids::of_shard(NO_SHARD),
@@ -156,7 +156,7 @@ pub fn recover(
         is_metadata_lost: false,
         has_stale_shard: false,
     };
-    let superblock = run.open_superblock(&config)?;
+    let superblock = recovery.open_superblock(&config)?;
     let contents = *superblock.contents();
     let layout = Layout::of(&contents)?;
     let lens = (contents.journal_file_len, contents.metadata_file_len);
@@ -166,68 +166,68 @@ pub fn recover(
     let mut config = config.for_shard(options.shards);
 
     let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
-    let metadata_files = Files::open(run.disk, metadata_geometry, &mut ids[0])?;
+    let metadata_files = Files::open(recovery.disk, metadata_geometry, &mut ids[0])?;
     let mut files = Vec::new();
     let needs_relayout = layout.shards != options.shards;
     for topology in layout.topologies() {
         // Files of a layout being replaced are closed before recovery ends.
-        let ids = if needs_relayout { &mut run.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
-        files.push(ShardFiles::open(run.disk, &superblock, layout, topology, &config, ids)?);
+        let ids = if needs_relayout { &mut recovery.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
+        files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
     }
     // Re-read the superblock now that the journals are locked.
-    let lines = core::mem::take(&mut run.report.lines);
-    let mut superblock = run.open_superblock(&config)?;
-    run.report.lines = lines;
+    let lines = core::mem::take(&mut recovery.report.lines);
+    let mut superblock = recovery.open_superblock(&config)?;
+    recovery.report.lines = lines;
     if Layout::of(superblock.contents())? != layout {
         let message = String::from("another process changed the shard count during startup; try again");
         return Err(StartError { message, kind: StartErrorKind::Locked });
     }
     // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
-    metadata_files.check_incarnation(run.disk, superblock.contents().incarnation)?;
-    run.check_other_layouts(layout, &superblock)?;
-    let was_clean = superblock.begin_incarnation(run.disk, &mut run.ids).map_err(start_error)?;
-    run.report.was_clean = was_clean || run.report.is_new;
-    run.incarnation = superblock.contents().incarnation;
-    if run.remove_other_layouts(layout)? {
-        run.report.events.insert(RecoveryEvent::OrphanedLayout);
+    metadata_files.check_incarnation(recovery.disk, superblock.contents().incarnation)?;
+    recovery.check_other_layouts(layout, &superblock)?;
+    let was_clean = superblock.begin_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
+    recovery.report.was_clean = was_clean || recovery.report.is_new;
+    recovery.incarnation = superblock.contents().incarnation;
+    if recovery.remove_other_layouts(layout)? {
+        recovery.report.events.insert(RecoveryEvent::OrphanedLayout);
     }
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
-    let (mut metadata, image) = run.read_metadata(metadata_files, &config, &superblock, &mut ids[0])?;
+    let (mut metadata, image) = recovery.read_metadata(metadata_files, &config, &superblock, &mut ids[0])?;
     let node = BrokerId(config.node_id);
     let rejected = set_dynamic(&mut config, &image, node);
-    rejected.into_iter().for_each(|line| run.report.warn(line));
+    rejected.into_iter().for_each(|line| recovery.report.warn(line));
 
     let mut layout = layout;
     if needs_relayout {
-        run.report.events.insert(RecoveryEvent::ShardCountChanged);
-        layout = run.change_layout(files, layout, &mut superblock, &image, &config)?;
+        recovery.report.events.insert(RecoveryEvent::ShardCountChanged);
+        layout = recovery.change_layout(files, layout, &mut superblock, &image, &config)?;
         files = Vec::new();
         for (topology, ids) in layout.topologies().zip(&mut ids) {
-            files.push(ShardFiles::open(run.disk, &superblock, layout, topology, &config, ids)?);
+            files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
         }
     }
-    let shards = run.read_shards(files, layout, &superblock, &image)?;
-    if run.has_stale_shard {
-        superblock.clear_clean_incarnation(run.disk, &mut run.ids).map_err(start_error)?;
+    let shards = recovery.read_shards(files, layout, &superblock, &image)?;
+    if recovery.has_stale_shard {
+        superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     }
-    let mut unclaimed = UnclaimedDirs::list(run.disk)?;
+    let mut unclaimed = UnclaimedDirs::list(recovery.disk)?;
     let mut logs = Vec::new();
     for (shard, ids) in shards.into_iter().zip(ids) {
-        logs.push(run.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
+        logs.push(recovery.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
     }
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
-    unclaimed.finish(&mut run)?;
-    run.register(&mut metadata, &config, &superblock)?;
+    unclaimed.finish(&mut recovery)?;
+    recovery.register(&mut metadata, &config, &superblock)?;
     apply_leader_epochs(metadata.image(), &mut logs);
-    run.raise_epochs(&mut metadata, &mut logs, node)?;
+    recovery.raise_epochs(&mut metadata, &mut logs, node)?;
     let journal_files = logs.iter().map(|(_, logs)| logs.journal_files()).min().unwrap_or(0);
     superblock
-        .record_file_counts(run.disk, &mut run.ids, journal_files, metadata.journal_files())
+        .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal_files())
         .map_err(start_error)?;
-    run.remove_orphaned_files(&mut logs)?;
+    recovery.remove_orphaned_files(&mut logs)?;
     metadata.take_applied();
-    run.report.cluster_id = TopicId(contents.cluster_id).to_string();
-    Ok((RecoveredNode { logs, metadata, superblock, config }, run.report))
+    recovery.report.cluster_id = TopicId(contents.cluster_id).to_string();
+    Ok((RecoveredNode { logs, metadata, superblock, config }, recovery.report))
 }
 
 /// Owner of files that are closed before recovery ends.

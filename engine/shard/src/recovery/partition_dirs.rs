@@ -54,20 +54,20 @@ impl UnclaimedDirs {
     ///
     /// Call only after all journals and checkpoints have been validated. Returns whether the log start offset moved
     /// past lost segments; the caller must journal it before any append.
-    pub(super) fn claim(&mut self, run: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<bool, StartError> {
+    pub(super) fn claim(&mut self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<bool, StartError> {
         let path = paths::partition_dir(&p.topic, p.index);
         let exists = self.paths.remove(&path);
         if p.has_dir {
             // A symlink is not listed as a directory.
-            let exists = exists || !list(run.disk, &path)?.is_empty();
-            if exists && has_active_segment(run, p, &path)? {
+            let exists = exists || !list(recovery.disk, &path)?.is_empty();
+            if exists && has_active_segment(recovery, p, &path)? {
                 return Ok(false);
             }
             p.has_partial_dir = exists;
-            let log_start_moved = skip_lost_segments(run, p, &path, self.missing)?;
+            let log_start_moved = skip_lost_segments(recovery, p, &path, self.missing)?;
             if log_start_moved && exists {
                 // Preserve the intact earlier segments for the operator.
-                self.quarantine(run, path)?;
+                self.quarantine(recovery, path)?;
                 p.has_partial_dir = false;
             }
             return Ok(log_start_moved);
@@ -75,72 +75,72 @@ impl UnclaimedDirs {
         if !exists {
             return Ok(false);
         }
-        if read_topic_id(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
-            self.discard(run, path, p.deleted_dir())?;
-        } else if p.log_end == Offset(0) && has_records(run.disk, &path)? {
+        if read_topic_id(recovery.disk, &path, &mut recovery.ids)? != Some(p.topic_id) {
+            self.discard(recovery, path, p.deleted_dir())?;
+        } else if p.log_end == Offset(0) && has_records(recovery.disk, &path)? {
             // An accepted loss took the record of how much of these segments is valid.
-            self.quarantine(run, path)?;
+            self.quarantine(recovery, path)?;
         } else {
             // The previous process may have died before syncing it.
             self.needs_sync = true;
             p.has_dir = true;
-            run.report.events.insert(RecoveryEvent::UnknownDir);
+            recovery.report.events.insert(RecoveryEvent::UnknownDir);
         }
         Ok(false)
     }
 
     /// Discards unclaimed directories and makes all changes durable. Call after claiming every partition of the node.
-    pub(super) fn finish(mut self, run: &mut Recovery<'_>) -> Result<(), StartError> {
+    pub(super) fn finish(mut self, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
         for path in core::mem::take(&mut self.paths) {
             let deletion_path = path.clone();
-            self.discard(run, path, deletion_path)?;
+            self.discard(recovery, path, deletion_path)?;
         }
         if self.strays > 0 {
-            run.report.warn(format!(
+            recovery.report.warn(format!(
                 "moved {} partition directories with untracked data to {}",
                 self.strays,
-                run.stray_dir()
+                recovery.stray_dir()
             ));
         }
         if self.needs_sync {
-            run.disk.run(Step::SyncAll).map_err(start_error)?;
+            recovery.disk.run(Step::SyncAll).map_err(start_error)?;
         }
         Ok(())
     }
 
     /// Renames a directory to its deletion path and removes it, or quarantines it if metadata was lost.
-    fn discard(&mut self, run: &mut Recovery<'_>, path: String, deletion_path: String) -> Result<(), StartError> {
-        if run.is_metadata_lost && !path.ends_with(DELETED_SUFFIX) {
-            return self.quarantine(run, path);
+    fn discard(&mut self, recovery: &mut Recovery<'_>, path: String, deletion_path: String) -> Result<(), StartError> {
+        if recovery.is_metadata_lost && !path.ends_with(DELETED_SUFFIX) {
+            return self.quarantine(recovery, path);
         }
         self.needs_sync = true;
-        run.report.events.insert(RecoveryEvent::DeletedDir);
+        recovery.report.events.insert(RecoveryEvent::DeletedDir);
         let mut steps = Vec::new();
         if path != deletion_path {
             steps.push(Step::Rename { from: path, to: deletion_path.clone() });
         }
         steps.push(Step::RemoveDir { path: deletion_path });
-        run_chain(run.disk, steps).map(|_| ()).map_err(start_error)
+        run_chain(recovery.disk, steps).map(|_| ()).map_err(start_error)
     }
 
     /// Moves a directory into the stray directory.
-    fn quarantine(&mut self, run: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
+    fn quarantine(&mut self, recovery: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
         self.needs_sync = true;
         self.strays += 1;
-        let to = path.replacen(TOPICS, &run.stray_dir(), 1);
-        let steps = [Step::CreateDir { path: run.stray_dir(), is_new: false }, Step::Rename { from: path, to }];
-        run_chain(run.disk, steps).map(|_| ()).map_err(start_error)
+        let to = path.replacen(TOPICS, &recovery.stray_dir(), 1);
+        let steps = [Step::CreateDir { path: recovery.stray_dir(), is_new: false }, Step::Rename { from: path, to }];
+        run_chain(recovery.disk, steps).map(|_| ()).map_err(start_error)
     }
 }
 
 /// Checks that the segment that write-back will append to exists. Its absence would be fatal later.
-fn has_active_segment(run: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
+fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
     }
-    let (file, path) = (run.ids.file(), paths::file(dir, p.flushed.segment, "log"));
+    let (file, path) = (recovery.ids.file(), paths::file(dir, p.flushed.segment, "log"));
     let open = Step::Open { file, path, mode: OpenMode { create: false, ..OpenMode::WRITE } };
-    match run_chain(run.disk, [open, Step::Close { file }]) {
+    match run_chain(recovery.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(true),
         Err(error) if error.errno == ENOENT => Ok(false),
         Err(error) => Err(start_error(error)),
@@ -158,7 +158,7 @@ fn written_end(p: &PartitionLog) -> Offset {
 /// Handles a missing directory or active segment by advancing the log start offset. Segments held entirely by the
 /// journal survive. Returns whether the offset moved.
 fn skip_lost_segments(
-    run: &mut Recovery<'_>,
+    recovery: &mut Recovery<'_>,
     p: &mut PartitionLog,
     path: &str,
     missing: usize,
@@ -178,9 +178,9 @@ fn skip_lost_segments(
         0 | 1 => String::new(),
         _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
     };
-    run.accept_loss(format!("{line}{hint}"))?;
-    run.report.warn(format!("{path} now starts at offset {lost_end}"));
-    p.advance_log_start(lost_end, run.options.now.wall_ms, &mut ChunkPool::default());
+    recovery.accept_loss(format!("{line}{hint}"))?;
+    recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
+    p.advance_log_start(lost_end, recovery.options.now.wall_ms, &mut ChunkPool::default());
     Ok(true)
 }
 

@@ -17,7 +17,7 @@ pub(super) struct RecoveryPoint {
     kind: &'static Kind,
     dir: String,
     /// The newest valid slot.
-    pub(super) copy: Option<Slot>,
+    pub(super) slot: Option<Slot>,
     /// Its generation, 0 without one.
     pub(super) generation: u64,
     /// First journal file to replay.
@@ -29,17 +29,17 @@ pub(super) struct RecoveryPoint {
 
 impl RecoveryPoint {
     /// Reads both slots. The journal must already be locked against other processes.
-    pub(super) fn read(run: &mut Recovery<'_>, kind: &'static Kind, dir: &str) -> Result<Self, StartError> {
-        let read = kind.read(run.disk, dir, &mut run.ids);
-        let (copy, slot_errors) = read.map_err(|error| start_error(format!("{error}; {RESTORE_ADVICE}")))?;
-        let (generation, first_ordinal) = copy.as_ref().map_or((0, 1), |c| (c.generation, c.first_ordinal.max(1)));
-        let incarnation = copy.as_ref().map_or(0, |c| c.incarnation);
-        Ok(Self { kind, dir: String::from(dir), copy, generation, first_ordinal, incarnation, slot_errors })
+    pub(super) fn read(recovery: &mut Recovery<'_>, kind: &'static Kind, dir: &str) -> Result<Self, StartError> {
+        let read = kind.read(recovery.disk, dir, &mut recovery.ids);
+        let (slot, slot_errors) = read.map_err(|error| start_error(format!("{error}; {RESTORE_ADVICE}")))?;
+        let (generation, first_ordinal) = slot.as_ref().map_or((0, 1), |c| (c.generation, c.first_ordinal.max(1)));
+        let incarnation = slot.as_ref().map_or(0, |c| c.incarnation);
+        Ok(Self { kind, dir: String::from(dir), slot, generation, first_ordinal, incarnation, slot_errors })
     }
 
     /// Fails if there is no valid slot. For callers that know that the journal alone is insufficient.
     pub(super) fn require(&self) -> Result<(), StartError> {
-        if self.copy.is_some() {
+        if self.slot.is_some() {
             return Ok(());
         }
         let (a, b) = (self.kind.path(&self.dir, 0), self.kind.path(&self.dir, 1));
@@ -48,14 +48,14 @@ impl RecoveryPoint {
 
     /// Fails if the journal refers to a newer generation and no longer has the files that this one needs. Otherwise
     /// logs any slot errors.
-    pub(super) fn check(&self, recovered: &RecoveredJournal, run: &mut Recovery<'_>) -> Result<(), StartError> {
+    pub(super) fn check(&self, recovered: &RecoveredJournal, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
         let newest = u64::from(recovered.checkpoint_generation);
         let journal_is_complete = recovered.contains_ordinal(self.first_ordinal) && recovered.corruption.is_empty();
         if self.generation >= newest || journal_is_complete {
             if !self.slot_errors.is_empty() {
-                run.report.events.insert(RecoveryEvent::InvalidSlot);
+                recovery.report.events.insert(RecoveryEvent::InvalidSlot);
             }
-            self.slot_errors.iter().for_each(|error| run.report.warn(error.to_string()));
+            self.slot_errors.iter().for_each(|error| recovery.report.warn(error.to_string()));
             return Ok(());
         }
         let missing = self.kind.path(&self.dir, newest);
@@ -71,8 +71,8 @@ impl RecoveryPoint {
 
     /// Detects a shard directory restored from an older backup. A clean shutdown checkpoints every shard, so no
     /// checkpoint can predate it.
-    pub(super) fn check_age(&self, clean_incarnation: u64, run: &mut Recovery<'_>) -> Result<(), StartError> {
-        if self.incarnation >= clean_incarnation || self.copy.is_none() || !self.slot_errors.is_empty() {
+    pub(super) fn check_age(&self, clean_incarnation: u64, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+        if self.incarnation >= clean_incarnation || self.slot.is_none() || !self.slot_errors.is_empty() {
             return Ok(());
         }
         let line = format!(
@@ -80,8 +80,8 @@ impl RecoveryPoint {
              {clean_incarnation} shut down cleanly",
             self.dir, self.incarnation
         );
-        run.accept_loss(line)?;
-        run.has_stale_shard = true;
+        recovery.accept_loss(line)?;
+        recovery.has_stale_shard = true;
         Ok(())
     }
 

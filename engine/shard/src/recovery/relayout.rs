@@ -119,8 +119,8 @@ impl Recovery<'_> {
         let content = checkpoint.to_bytes();
         for generation in FIRST_CHECKPOINTS {
             let (version, incarnation) = (checkpoint::KIND.version, contents.incarnation);
-            let copy = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
-            run_chain(self.disk, checkpoint::KIND.write(&dir, &copy, contents.block as usize, &mut self.ids))?;
+            let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
+            run_chain(self.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut self.ids))?;
         }
         let journal = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
         let file = self.ids.file();

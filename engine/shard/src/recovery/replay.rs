@@ -96,22 +96,26 @@ impl Replay {
     }
 
     /// Restores a newly constructed partition.
-    pub(super) fn restore(&mut self, partition: &mut PartitionLog, run: &mut Recovery<'_>) -> Result<(), StartError> {
+    pub(super) fn restore(
+        &mut self,
+        partition: &mut PartitionLog,
+        recovery: &mut Recovery<'_>,
+    ) -> Result<(), StartError> {
         let key = (partition.topic_id, partition.index);
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
         for (number, payload) in self.replacements.remove(&key).unwrap_or_default() {
             if number > partition.compaction.cleanings {
-                run.report.events.insert(RecoveryEvent::Replacement);
-                replay_replacement(partition, &payload, run)?;
+                recovery.report.events.insert(RecoveryEvent::Replacement);
+                replay_replacement(partition, &payload, recovery)?;
             }
         }
         let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start);
         if log_start > partition.log_start {
-            run.report.events.insert(RecoveryEvent::LogStart);
+            recovery.report.events.insert(RecoveryEvent::LogStart);
         }
-        let wall_ms = run.options.now.wall_ms;
+        let wall_ms = recovery.options.now.wall_ms;
         partition.appended_ms = wall_ms;
         for (base_offset, entry) in self.records.remove(&key).unwrap_or_default() {
             if base_offset < partition.log_end {
@@ -119,7 +123,7 @@ impl Replay {
             }
             if base_offset > partition.log_end {
                 if log_start < base_offset {
-                    handle_gap(partition, base_offset, run)?;
+                    handle_gap(partition, base_offset, recovery)?;
                 }
                 partition.restart_at(base_offset, wall_ms);
             }
@@ -129,8 +133,8 @@ impl Replay {
                     partition.topic, partition.index
                 ))
             })?;
-            run.report.replayed_bytes += entry.payload.len() as u64;
-            run.report.events.insert(match entry.header.kind {
+            recovery.report.replayed_bytes += entry.payload.len() as u64;
+            recovery.report.events.insert(match entry.header.kind {
                 EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
                 _ => RecoveryEvent::Records,
             });
@@ -144,16 +148,20 @@ impl Replay {
 }
 
 /// Applies a segment replacement that is newer than the checkpoint.
-fn replay_replacement(partition: &mut PartitionLog, payload: &[u8], run: &mut Recovery<'_>) -> Result<(), StartError> {
+fn replay_replacement(
+    partition: &mut PartitionLog,
+    payload: &[u8],
+    recovery: &mut Recovery<'_>,
+) -> Result<(), StartError> {
     let replaced = Replacement::decode(payload).and_then(|replacement| partition.replace_segments(&replacement));
     let Err(error) = replaced else { return Ok(()) };
-    run.accept_loss(format!("{}-{}: {error}", partition.topic, partition.index))
+    recovery.accept_loss(format!("{}-{}: {error}", partition.topic, partition.index))
 }
 
 /// Handles missing acknowledged records before `base_offset`.
-fn handle_gap(partition: &PartitionLog, base_offset: Offset, run: &mut Recovery<'_>) -> Result<(), StartError> {
+fn handle_gap(partition: &PartitionLog, base_offset: Offset, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
     let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
-    run.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
+    recovery.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
 }
 
 fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
@@ -186,7 +194,7 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
         producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, batch.last_offset_delta()),
     };
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
-    let place = JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch };
-    partition.append(&new, place, &[&entry.payload], now_ms, &mut ChunkPool::default());
+    let placement = JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch };
+    partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());
     Ok(())
 }

@@ -90,33 +90,33 @@ impl ShardFiles {
     /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted.
     pub(super) fn read(
         mut self,
-        run: &mut Recovery<'_>,
+        recovery: &mut Recovery<'_>,
         layout: Layout,
         superblock: &Superblock,
         image: &MetadataImage,
     ) -> Result<RecoveredShard, StartError> {
         self.files.set_expected_count(superblock.contents().journal_files);
-        let recovery_point = RecoveryPoint::read(run, &checkpoint::KIND, &self.dir)?;
+        let recovery_point = RecoveryPoint::read(recovery, &checkpoint::KIND, &self.dir)?;
         if layout.generation > 0 {
             recovery_point.require()?;
         }
-        let checkpoint = match &recovery_point.copy {
-            Some(copy) => Checkpoint::from_copy(copy).map_err(start_error)?,
+        let checkpoint = match &recovery_point.slot {
+            Some(slot) => Checkpoint::from_slot(slot).map_err(start_error)?,
             None => Checkpoint::default(),
         };
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint);
-        let journal = self.files.scan(run.disk, recovery_point.first_ordinal, &mut |found| {
+        let journal = self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |found| {
             replay.add_entry(found.header, found.payload, found.ordinal);
         })?;
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         if superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1) {
             recovery_point.require()?;
         }
-        recovery_point.check(&journal, run)?;
-        recovery_point.check_age(superblock.contents().clean_incarnation, run)?;
+        recovery_point.check(&journal, recovery)?;
+        recovery_point.check_age(superblock.contents().clean_incarnation, recovery)?;
         if journal.is_torn {
-            run.report.events.insert(RecoveryEvent::TornJournal);
+            recovery.report.events.insert(RecoveryEvent::TornJournal);
         }
         // After an accepted loss, a later incarnation can have a lower metadata offset.
         let applied = match recovery_point.incarnation.cmp(&journal.end_incarnation) {
@@ -124,9 +124,9 @@ impl ShardFiles {
             Ordering::Equal => journal.metadata_offset.max(checkpoint_offset),
             Ordering::Greater => checkpoint_offset,
         };
-        check_metadata_offset(&self.dir, applied, image, run)?;
-        check_corruption(&journal.corruption, &replay, &recovery_point, image, run)?;
-        run.report.entries += replay.entries;
+        check_metadata_offset(&self.dir, applied, image, recovery)?;
+        check_corruption(&journal.corruption, &replay, &recovery_point, image, recovery)?;
+        recovery.report.entries += replay.entries;
         Ok(RecoveredShard {
             topology: self.topology,
             dir: self.dir,
@@ -141,7 +141,7 @@ fn check_metadata_offset(
     dir: &str,
     applied: u64,
     image: &MetadataImage,
-    run: &mut Recovery<'_>,
+    recovery: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
     if applied <= image.offset().0 {
         return Ok(());
@@ -151,8 +151,8 @@ fn check_metadata_offset(
          {applied}",
         image.offset().0
     );
-    run.accept_loss(line)?;
-    run.is_metadata_lost = true;
+    recovery.accept_loss(line)?;
+    recovery.is_metadata_lost = true;
     Ok(())
 }
 
@@ -162,7 +162,7 @@ fn check_corruption(
     replay: &Replay,
     recovery_point: &RecoveryPoint,
     image: &MetadataImage,
-    run: &mut Recovery<'_>,
+    recovery: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
     let is_redundant = |entry: &EntryHeader| {
         let written_back = replay.checkpointed(entry).is_some_and(|p| match entry.kind {
@@ -174,11 +174,11 @@ fn check_corruption(
     };
     for d in corruption {
         if d.complete && d.lost.iter().all(is_redundant) {
-            run.report.warn(format!("journal is corrupt, but no data is lost: {d}"));
+            recovery.report.warn(format!("journal is corrupt, but no data is lost: {d}"));
             continue;
         }
         // The real cause may be an unreadable newer checkpoint that had released these files.
-        run.accept_loss(format!(
+        recovery.accept_loss(format!(
             "{}journal is corrupt and acknowledged records are lost: {d}",
             recovery_point.error_prefix()
         ))?;

@@ -557,8 +557,8 @@ impl TestBroker {
         let defaults =
             controller::TopicDefaults { num_partitions: 1, replication_factor: 1, partitions_max: 1_000_000 };
         let next = self.image().topics().len() as u8 + 1;
-        let draw = &mut || TopicId([next; 16]);
-        let created = controller::create_topics(self.image(), &[topic], &defaults, draw, &|_| Ok(()), false);
+        let next_topic_id = &mut || TopicId([next; 16]);
+        let created = controller::create_topics(self.image(), &[topic], &defaults, next_topic_id, &|_| Ok(()), false);
         let created = created.into_iter().next().unwrap().outcome.unwrap();
         self.propose(&created.records);
         self.apply_metadata();

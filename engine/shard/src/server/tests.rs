@@ -269,8 +269,8 @@ fn large_responses_wait_while_clients_do_not_read() {
             }
         }
         // Twice the read memory, plus one response, plus the uncounted bytes of each connection.
-        let most = 600_000 + CLIENTS as usize * limits::RESPONSE_COUNTED_BYTES_MIN;
-        assert!(held > 200_000 && held < most, "{held} bytes wait for clients that do not read");
+        let bytes_max = 600_000 + CLIENTS as usize * limits::RESPONSE_COUNTED_BYTES_MIN;
+        assert!(held > 200_000 && held < bytes_max, "{held} bytes wait for clients that do not read");
         let other = host.open(CLIENTS);
         host.round_trip(other, 3, &ApiVersionsRequest::default());
         // All clients drain, in reverse order.

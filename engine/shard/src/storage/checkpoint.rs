@@ -302,9 +302,9 @@ impl Checkpoint {
     ///
     /// # Errors
     /// The archive is malformed or inconsistent.
-    pub fn from_copy(copy: &Slot) -> Result<Self, CheckpointError> {
-        let mut body = rkyv::util::AlignedVec::<16>::with_capacity(copy.content.len());
-        body.extend_from_slice(&copy.content);
+    pub fn from_slot(slot: &Slot) -> Result<Self, CheckpointError> {
+        let mut body = rkyv::util::AlignedVec::<16>::with_capacity(slot.content.len());
+        body.extend_from_slice(&slot.content);
         let checkpoint = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
         for p in &checkpoint.partitions {
             p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))?;
@@ -367,7 +367,7 @@ mod tests {
         Checkpoint { metadata_offset: 12, partitions: vec![partition] }
     }
 
-    fn copy(version: u16, content: &[u8]) -> Slot {
+    fn slot(version: u16, content: &[u8]) -> Slot {
         let content = Bytes::copy_from_slice(content);
         Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content }
     }
@@ -376,9 +376,9 @@ mod tests {
     fn round_trips_and_rejects_garbage() {
         let checkpoint = sample();
         let bytes = checkpoint.to_bytes();
-        assert_eq!(Checkpoint::from_copy(&copy(2, &bytes)), Ok(checkpoint));
-        assert!(Checkpoint::from_copy(&copy(2, &bytes[..bytes.len() / 2])).is_err());
-        assert!(Checkpoint::from_copy(&copy(2, &[0xff; 200])).is_err());
+        assert_eq!(Checkpoint::from_slot(&slot(2, &bytes)), Ok(checkpoint));
+        assert!(Checkpoint::from_slot(&slot(2, &bytes[..bytes.len() / 2])).is_err());
+        assert!(Checkpoint::from_slot(&slot(2, &[0xff; 200])).is_err());
     }
 
     #[test]
@@ -397,7 +397,7 @@ mod tests {
         for (number, change) in changes.into_iter().enumerate() {
             let mut checkpoint = sample();
             change(&mut checkpoint.partitions[0]);
-            let read = Checkpoint::from_copy(&copy(2, &checkpoint.to_bytes()));
+            let read = Checkpoint::from_slot(&slot(2, &checkpoint.to_bytes()));
             assert!(
                 matches!(read, Err(CheckpointError::Inconsistent(topic, 3, _)) if topic == "orders"),
                 "change {number}"

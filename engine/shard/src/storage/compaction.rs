@@ -231,9 +231,9 @@ impl Compactor {
             scan.cleanable += 1;
             let ready = selection::log_to_clean(partition, bound(partition), checkpointed, now.wall_ms);
             scan.needs_checkpoint |= ready.is_none_or(|ready| ready.bound < all.bound);
-            let parts = if partition.compaction.ran_out_of_space { 1 } else { OPTIMISTIC_SPACE_DIVISOR };
+            let divisor = if partition.compaction.ran_out_of_space { 1 } else { OPTIMISTIC_SPACE_DIVISOR };
             if let Some(ready) =
-                ready.filter(|ready| ready.is_due && selection::group_bytes_max(partition) / parts <= available)
+                ready.filter(|ready| ready.is_due && selection::group_bytes_max(partition) / divisor <= available)
                 && scan.best.is_none_or(|(ratio, _)| ratio < ready.ratio)
             {
                 scan.best = Some((ready.ratio, partition.id));
@@ -274,7 +274,7 @@ impl Compactor {
         let config = self.pacer.config;
         let bytes = config.offset_map_bytes.min(self.map_bytes_max);
         let offsets = (range.bound - range.first_dirty).unsigned_abs();
-        let keys = OffsetMap::new(offsets, bytes, config.load_factor.parts(), range.first_dirty, self.secret);
+        let offset_map = OffsetMap::new(offsets, bytes, config.load_factor.parts(), range.first_dirty, self.secret);
         let first = (p.segments.iter()).find(|s| s.next_offset > range.first_dirty).expect("something is dirty");
         let job = Job {
             id,
@@ -282,7 +282,7 @@ impl Compactor {
             delete_retention_ms: p.config.delete_retention_ms,
             first_dirty: range.first_dirty,
             bound: range.bound,
-            keys,
+            offset_map,
             // Transactions are not implemented, so none are aborted.
             transactions: Transactions::new(Vec::new()),
             source: Source::new(first.base_offset),
@@ -319,7 +319,7 @@ impl Compactor {
         match end {
             StepResult::Complete => {
                 p.compaction.ran_out_of_space = false;
-                p.compaction.first_dirty = p.compaction.first_dirty.max(job.keys.latest() + 1);
+                p.compaction.first_dirty = p.compaction.first_dirty.max(job.offset_map.latest() + 1);
                 let stats = &mut self.pacer.stats;
                 stats.cleanings += 1;
                 stats.last_cleaned_ms = now.wall_ms;
@@ -327,13 +327,13 @@ impl Compactor {
                 self.due_at = now.monotonic;
                 let message = format!(
                     "cleaned {}-{} up to offset {}: {:?}, {} bytes read, {} written",
-                    p.topic, p.index, p.compaction.first_dirty, job.keys, job.bytes_read, job.bytes_written
+                    p.topic, p.index, p.compaction.first_dirty, job.offset_map, job.bytes_read, job.bytes_written
                 );
                 cx.io.log(LogLevel::Debug, message);
             }
-            StepResult::Failed(what) => {
+            StepResult::Failed(reason) => {
                 p.compaction.is_uncleanable = true;
-                let message = format!("{}-{} is uncleanable until the next restart: {what}", p.topic, p.index);
+                let message = format!("{}-{} is uncleanable until the next restart: {reason}", p.topic, p.index);
                 cx.io.log(LogLevel::Error, message);
             }
             // Back off, since the cause of the abort may persist.
@@ -361,16 +361,16 @@ mod tests {
             }
             host.produce("t", 1, &builder.build());
         }
-        let mut given_up_and_cleaned = |available| {
+        let mut postponed_and_cleaned = |available| {
             host.logs().set_available_disk_bytes(available);
             for _ in 0..20 {
                 host.advance_ms(16_000);
                 host.commit();
             }
-            let given_up = host.messages.iter().filter(|(_, text)| text.contains("postponed")).count();
-            (given_up, host.logs().cleaner_stats().cleanings > 0)
+            let postponed = host.messages.iter().filter(|(_, text)| text.contains("postponed")).count();
+            (postponed, host.logs().cleaner_stats().cleanings > 0)
         };
-        assert_eq!(given_up_and_cleaned(16_000), (1, false));
-        assert_eq!(given_up_and_cleaned(1 << 30), (1, true));
+        assert_eq!(postponed_and_cleaned(16_000), (1, false));
+        assert_eq!(postponed_and_cleaned(1 << 30), (1, true));
     }
 }

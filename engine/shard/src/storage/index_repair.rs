@@ -292,14 +292,16 @@ mod tests {
     }
 
     /// Rebuilds with reads of `read_bytes`, doubled for larger batches. Also returns the read count.
-    fn rebuild(target: &Segment, bytes: &[u8], most: usize) -> (Segment, Next, usize) {
+    fn rebuild(target: &Segment, bytes: &[u8], read_bytes: usize) -> (Segment, Next, usize) {
         let mut rebuilt = Segment::new(target.base_offset, 0);
-        let (mut requested, mut reads) = (most as u64, 0);
+        let (mut requested, mut reads) = (read_bytes as u64, 0);
         loop {
             let begin = rebuilt.len as usize;
             let end = bytes.len().min(begin + requested as usize);
             match index_chunk(&mut rebuilt, target, &bytes[begin..end], requested, LIMITS) {
-                Next::Read(_) => requested = if rebuilt.len as usize == begin { requested * 2 } else { most as u64 },
+                Next::Read(_) => {
+                    requested = if rebuilt.len as usize == begin { requested * 2 } else { read_bytes as u64 }
+                }
                 next => return (rebuilt, next, reads),
             }
             reads += 1;
@@ -310,10 +312,10 @@ mod tests {
     fn rebuild_is_independent_of_read_size() {
         let (target, bytes) = segment(400);
         assert!(target.index.offsets_from(0).len() > 50 && target.index.times_from(0).len() > 2);
-        for most in [100, 1_000, 5_000, 1 << 20] {
-            let (rebuilt, next, reads) = rebuild(&target, &bytes, most);
-            assert_eq!((next, &rebuilt.index), (Next::Complete, &target.index), "{most} bytes a read");
-            assert!(reads >= bytes.len() / most.max(5_000), "{reads} reads");
+        for read_bytes in [100, 1_000, 5_000, 1 << 20] {
+            let (rebuilt, next, reads) = rebuild(&target, &bytes, read_bytes);
+            assert_eq!((next, &rebuilt.index), (Next::Complete, &target.index), "{read_bytes} bytes a read");
+            assert!(reads >= bytes.len() / read_bytes.max(5_000), "{reads} reads");
         }
     }
 

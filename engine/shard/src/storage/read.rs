@@ -145,7 +145,7 @@ pub(super) struct Reads {
     abandoned: BTreeMap<OpId, Abandoned>,
     waiting: VecDeque<Job>,
     /// Jobs waiting for a compaction swap to finish.
-    held: Vec<Job>,
+    awaiting_swap: Vec<Job>,
     cache: ReadCache,
     /// Index reads in flight whose files have since been written.
     outdated: BTreeSet<OpId>,
@@ -191,7 +191,7 @@ impl Reads {
         match self.cache.take_cursor(partition.id, from) {
             Some((base, position)) if base == base_offset && !is_zero_copy => {
                 job.expected = Some(from);
-                job.stage = Stage::Data { position, len: wanted_len(&purpose, cx.io.block), trusted: true };
+                job.stage = Stage::Data { position, len: read_len(&purpose, cx.io.block), trusted: true };
             }
             _ => self.set_first_stage(partition, &mut job, cx.io.block),
         }
@@ -307,7 +307,7 @@ impl Reads {
         job.stage = if job.is_zero_copy {
             Stage::Headers { position, len: zero_copy::FIRST_READ_BYTES, reads: 1 }
         } else {
-            Stage::Data { position, len: wanted_len(&job.purpose, block), trusted: position == 0 }
+            Stage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 }
         };
     }
 
@@ -315,9 +315,9 @@ impl Reads {
     /// the files must be loaded first.
     fn indexed_position(&self, p: &PartitionLog, base_offset: Offset, purpose: &Purpose) -> Option<IndexHint> {
         let segment = &p.segments[p.segment_of(base_offset)];
-        let nothing = SegmentIndex::default();
+        let empty = SegmentIndex::default();
         let in_files = !segment.index_loaded || segment.index_written != (0, 0);
-        let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&nothing) };
+        let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&empty) };
         let (relative, time_hint) = match *purpose {
             Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => {
                 (u32::try_from(from.max(base_offset) - base_offset).unwrap_or(u32::MAX), None)
@@ -327,8 +327,8 @@ impl Reads {
                     Some(entry) => Some(entry),
                     None => files?.entry_before_time(at_ms),
                 };
-                let claim = |entry: TimeEntry| (base_offset + i64::from(entry.relative_offset), entry.timestamp_ms);
-                (entry.map_or(0, |entry| entry.relative_offset), entry.map(claim))
+                let to_hint = |entry: TimeEntry| (base_offset + i64::from(entry.relative_offset), entry.timestamp_ms);
+                (entry.map_or(0, |entry| entry.relative_offset), entry.map(to_hint))
             }
         };
         let entry = match segment.index.entry_before_offset(relative) {
@@ -346,20 +346,20 @@ impl Reads {
 
     fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         if p.compaction.is_swapping {
-            return self.held.push(job);
+            return self.awaiting_swap.push(job);
         }
         let dir = p.dir();
         let segment = &p.segments[p.segment_of(job.segment)];
-        let mut kept = job.file;
+        let mut retained = job.file;
         let steps = match job.stage {
             Stage::Index => index_files::read_steps(&dir, segment, cx.io.ids),
             Stage::Headers { position, len, .. } => {
                 let mut steps = Vec::with_capacity(2);
-                let file = kept.unwrap_or_else(|| cx.io.ids.file());
-                if kept.is_none() {
+                let file = retained.unwrap_or_else(|| cx.io.ids.file());
+                if retained.is_none() {
                     let path = paths::file(&dir, job.segment, "log");
                     steps.push(Step::Open { file, path, mode: OpenMode::READ_BUFFERED });
-                    kept = Some(file);
+                    retained = Some(file);
                 }
                 let len = len.min(segment.len.saturating_sub(position)) as usize;
                 steps.push(Step::Read { file, offset: position, len });
@@ -375,7 +375,7 @@ impl Reads {
                 let end = (position + len).min(on_disk).next_multiple_of(block);
                 let path = paths::file(&dir, job.segment, "log");
                 let mut steps = Vec::with_capacity(4);
-                steps.extend(kept.take().map(|file| Step::Close { file }));
+                steps.extend(retained.take().map(|file| Step::Close { file }));
                 steps.push(Step::Open { file, path, mode: OpenMode::READ });
                 steps.push(Step::Read { file, offset, len: (end - offset) as usize });
                 steps.push(Step::Close { file });
@@ -390,7 +390,7 @@ impl Reads {
             (false, _) => return self.waiting.push_back(job),
         }
         self.reserved_bytes += job.reserved;
-        job.file = kept;
+        job.file = retained;
         job.opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
     }
@@ -426,11 +426,11 @@ impl Reads {
 
     /// Restarts the jobs that waited for a compaction swap.
     pub(super) fn segments_replaced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let held = core::mem::take(&mut self.held);
-        let (ours, others) = held.into_iter().partition(|job| job.partition == p.id);
-        self.held = others;
-        let ours: Vec<Job> = ours;
-        ours.into_iter().for_each(|job| self.restart(p, job, cx));
+        let awaiting_swap = core::mem::take(&mut self.awaiting_swap);
+        let (unblocked, others) = awaiting_swap.into_iter().partition(|job| job.partition == p.id);
+        self.awaiting_swap = others;
+        let unblocked: Vec<Job> = unblocked;
+        unblocked.into_iter().for_each(|job| self.restart(p, job, cx));
     }
 
     /// Restarts a job whose segment may have been replaced by compaction.
@@ -551,7 +551,7 @@ impl Reads {
             Next::Restart => {
                 self.suspects.push((partition.id, job.segment));
                 self.cache.remove_segment(partition.id, job.segment);
-                let len = wanted_len(&job.purpose, cx.io.block);
+                let len = read_len(&job.purpose, cx.io.block);
                 (job.expected, job.time_hint) = (None, None);
                 job.stage = Stage::Data { position: 0, len, trusted: true };
                 self.submit(partition, job, cx);
@@ -682,15 +682,17 @@ impl Reads {
                 finish(&job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress);
             }
         }
-        let (gone, kept) = core::mem::take(&mut self.waiting).into_iter().partition(|j| j.partition == partition);
-        self.waiting = kept;
-        let mut gone: VecDeque<Job> = gone;
-        let (held, others) = core::mem::take(&mut self.held).into_iter().partition(|j| j.partition == partition);
-        self.held = others;
-        let held: Vec<Job> = held;
-        gone.extend(held);
-        cx.io.close(gone.iter().filter_map(|job| job.file));
-        gone.iter().for_each(|job| finish(job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress));
+        let (cancelled, retained) =
+            core::mem::take(&mut self.waiting).into_iter().partition(|j| j.partition == partition);
+        self.waiting = retained;
+        let mut cancelled: VecDeque<Job> = cancelled;
+        let (awaiting_swap, others) =
+            core::mem::take(&mut self.awaiting_swap).into_iter().partition(|j| j.partition == partition);
+        self.awaiting_swap = others;
+        let awaiting_swap: Vec<Job> = awaiting_swap;
+        cancelled.extend(awaiting_swap);
+        cx.io.close(cancelled.iter().filter_map(|job| job.file));
+        cancelled.iter().for_each(|job| finish(job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress));
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
             cx.progress.lookups.push((*id, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
         }
@@ -705,7 +707,7 @@ impl Reads {
             && self.jobs.is_empty()
             && self.abandoned.is_empty()
             && self.waiting.is_empty()
-            && self.held.is_empty()
+            && self.awaiting_swap.is_empty()
     }
 }
 
@@ -730,7 +732,7 @@ fn finish(job: &Job, found: Result<Found, ErrorCode>, progress: &mut LogEvents) 
     }
 }
 
-fn wanted_len(purpose: &Purpose, block: usize) -> u64 {
+fn read_len(purpose: &Purpose, block: usize) -> u64 {
     let wanted = match *purpose {
         Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
         Purpose::Time { .. } => READ_BYTES_MIN,

@@ -393,7 +393,7 @@ impl LogStore {
             self.tails.closed_chunks.push(id, 1);
             self.tails.dirty_bytes += partition.tail.segment_memory();
         }
-        let level = partition.level_of(validated.record_count.unsigned_abs().into());
+        let level = partition.next_durability(validated.record_count.unsigned_abs().into());
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
             let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
             self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
@@ -416,10 +416,10 @@ impl LogStore {
             self.journal.append(entry, &pieces)
         };
         let memory = partition.tail.memory();
-        let place = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
+        let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
         let position = partition.active().len;
         let producers = partition.producers.len();
-        let closed = partition.append(&new, place, &pieces, now.wall_ms, &mut self.tails.pool);
+        let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut self.tails.pool);
         if is_zero_copy {
             // The journal writes large batches straight from the tail cache, avoiding a copy.
             let end = position + validated.size as u64;
@@ -438,8 +438,8 @@ impl LogStore {
         partition.counts.bytes_in += validated.size as u64;
         partition.counts.records_in += validated.record_count.unsigned_abs() as u64;
         self.disk.available -= validated.size as u64;
-        if partition.listed_ordinal != placed.ordinal {
-            partition.listed_ordinal = placed.ordinal;
+        if partition.tracked_ordinal != placed.ordinal {
+            partition.tracked_ordinal = placed.ordinal;
             self.write_back.track(placed.ordinal, id);
         }
         let appended = Appended {
@@ -471,7 +471,7 @@ impl LogStore {
 
     /// Reads whole batches from the tail cache, or starts a disk read.
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch: whole_first, .. } = request;
+        let ReadRequest { from, end, max_bytes, min_one_batch, .. } = request;
         let partition = &mut self.partitions[id];
         partition.counts.fetch_requests += 1;
         assert!(end <= partition.log_end, "the read bound does not exceed the log end");
@@ -484,7 +484,7 @@ impl LogStore {
         }
         // Skip segments that compaction emptied.
         let at = crate::storage::read::segment_for(partition, from).base_offset.max(from);
-        if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, whole_first) {
+        if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
             partition.counts.bytes_out += bytes as u64;
             self.counts.tail_hits += 1;
             return Read::Records { segments, bytes };

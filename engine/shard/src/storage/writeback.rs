@@ -33,7 +33,7 @@ use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::steps::{
     apply_index_files, apply_write_back, finalize_steps, preallocation, strip_syncs, write_back_steps,
 };
-use crate::storage::writeback::syncfs::{SyncfsBatch, Written};
+use crate::storage::writeback::syncfs::{SegmentWrite, SyncfsBatch};
 use crate::storage::{Durability, PartitionId, StorageError, checkpoint};
 use crate::types::{Instant, Micros, Now, Offset};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -62,11 +62,11 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 enum Job {
     /// With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
     WriteBack {
-        write: Written,
+        write: SegmentWrite,
         syncfs: bool,
     },
     Syncfs {
-        written: Vec<Written>,
+        written: Vec<SegmentWrite>,
     },
     LoadIndex {
         id: PartitionId,
@@ -84,7 +84,7 @@ impl Job {
     /// Maximum bytes this job has queued at the device at any time.
     fn bytes_at_device(&self) -> u64 {
         match self {
-            Self::WriteBack { write: Written { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
+            Self::WriteBack { write: SegmentWrite { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
             _ => 0,
         }
     }
@@ -297,9 +297,9 @@ impl WriteBack {
         match self.stop {
             Shutdown::Running => {
                 let used = cx.journal.files_in_use();
-                let frees = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
+                let can_release = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
                 let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_low_on_files();
-                used >= 2 && frees && is_full()
+                used >= 2 && can_release && is_full()
                     || cx.tails.dirty_bytes > self.dirty_trigger
                     || self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0
                     || self.checkpoint_wanted
@@ -313,11 +313,11 @@ impl WriteBack {
         self.last_target = target;
         self.checkpoint_wanted = false;
         // With more dirty data than this, the normal rules free enough memory.
-        let little = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
+        let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
         // The previous pass may already have freed enough.
         let wanted = core::mem::take(&mut self.blocked_bytes);
         let is_blocked = wanted > 0 && cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
-        self.writes_all = is_blocked && little;
+        self.writes_all = is_blocked && is_mostly_clean;
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
         let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
         let mut seen = BTreeSet::new();
@@ -326,9 +326,9 @@ impl WriteBack {
         queue.extend(self.by_journal_file.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
         let syncfs = queue.len() >= self.syncfs_partitions_min;
         // Writing whole blocks leaves less than one block per partition.
-        let kept = queue.len() * cx.io.block;
-        self.has_many_partitions = kept > cx.tails.limit / 4;
-        self.seals_all = self.writes_all && kept + wanted > cx.tails.dirty_bytes_max();
+        let partial_block_bytes = queue.len() * cx.io.block;
+        self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
+        self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
         self.syncfs.begin_pass(syncfs, cx.tails.limit);
         self.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
     }
@@ -339,13 +339,13 @@ impl WriteBack {
         };
         let file_len = cx.journal.geometry().file_len;
         let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
-        let mut later = VecDeque::new();
+        let mut skipped = VecDeque::new();
         if carried_sequence <= cx.journal.durable_sequence() {
             carried_durable = carried_bytes;
         }
         // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
         while cx.slots.has_capacity()
-            && later.len() < SKIPPED_MAX
+            && skipped.len() < SKIPPED_MAX
             && carried_bytes - carried_durable < CARRY_IN_FLIGHT_BYTES
         {
             // Many small tails can fill the dirty budget. Then write each of them, and if necessary seal segments
@@ -356,7 +356,7 @@ impl WriteBack {
             let durable = cx.journal.durable_sequence();
             let Some(p) = cx.partitions.get_mut(id) else { continue };
             if p.busy || cx.removals.dirs.contains(&p.dir()) {
-                later.push_back(id);
+                skipped.push_back(id);
                 continue;
             }
             let plan = match p.plan_write_back(durable, cx.io.block as u64) {
@@ -392,7 +392,7 @@ impl WriteBack {
                 None if p.unflushed().any(|b| b.sequence > durable) => {
                     // Below the fsync durability level, nothing else may request this sync.
                     cx.journal.request_sync(cx.io.ids, cx.io.actions);
-                    later.push_back(id);
+                    skipped.push_back(id);
                 }
                 None => {
                     // A partial block remains that cannot be carried: roll, so that the segment gets sealed.
@@ -403,7 +403,7 @@ impl WriteBack {
                 }
             }
         }
-        self.queue.append(&mut later);
+        self.queue.append(&mut skipped);
         if let Some(written) = self.syncfs.take_due() {
             self.submit(Job::Syncfs { written }, vec![Step::SyncAll], cx);
         }
@@ -460,7 +460,7 @@ impl WriteBack {
         if syncfs {
             strip_syncs(&mut steps);
         }
-        let write = Written { id, plan, indexed: indexed.unwrap_or_default() };
+        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
         self.submit(Job::WriteBack { write, syncfs }, steps, cx);
     }
 
@@ -529,10 +529,12 @@ impl WriteBack {
         cx.io.close(opened);
         self.out_of_space |= is_full(error);
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
-        if let (true, Job::WriteBack { write: Written { id, .. }, .. } | Job::Finalize { id }) = (is_path_taken, &job) {
+        if let (true, Job::WriteBack { write: SegmentWrite { id, .. }, .. } | Job::Finalize { id }) =
+            (is_path_taken, &job)
+        {
             cx.removals.dirs.cancel(*id);
-            let is_over = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_dir);
-            if self.foreign_dir.record_conflict(*id, now.monotonic, is_over) {
+            let is_resolved = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_dir);
+            if self.foreign_dir.record_conflict(*id, now.monotonic, is_resolved) {
                 cx.io.log(
                     LogLevel::Error,
                     format!("{error}: the path exists and does not belong to this broker; move it away"),
@@ -584,7 +586,7 @@ impl WriteBack {
     }
 
     /// Advances a partition's flush point after its write-back became durable.
-    fn written_back(&mut self, Written { id, plan, indexed }: Written, cx: &mut WriteBackContext<'_>) {
+    fn written_back(&mut self, SegmentWrite { id, plan, indexed }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
         self.out_of_space = false;
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
@@ -614,8 +616,8 @@ impl WriteBack {
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let content = Checkpoint { metadata_offset: status.metadata_offset, partitions }.to_bytes();
         let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
-        let copy = Slot { version, generation, first_ordinal, incarnation, content };
-        let steps = checkpoint::KIND.write(&self.dir, &copy, cx.io.block, cx.io.ids);
+        let slot = Slot { version, generation, first_ordinal, incarnation, content };
+        let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
         self.pass = Pass::Checkpointing;
         self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
     }

@@ -54,8 +54,8 @@ fn page(aggregator: &mut Aggregator) -> String {
 fn broker_metrics_are_summed_over_shards() {
     let mut aggregator = Aggregator::new(2);
     aggregator.begin_scrape();
-    for (reactor, figures) in snapshots().into_iter().enumerate() {
-        aggregator.record(reactor, figures);
+    for (reactor, snapshot) in snapshots().into_iter().enumerate() {
+        aggregator.record(reactor, snapshot);
     }
     assert!(aggregator.is_complete());
     let page = page(&mut aggregator);
@@ -116,7 +116,7 @@ fn unresponsive_shard_keeps_last_snapshot() {
 #[test]
 fn families_are_contiguous_and_samples_unique() {
     let mut aggregator = Aggregator::new(2);
-    snapshots().into_iter().enumerate().for_each(|(reactor, figures)| aggregator.record(reactor, figures));
+    snapshots().into_iter().enumerate().for_each(|(reactor, snapshot)| aggregator.record(reactor, snapshot));
     let page = page(&mut aggregator);
     let (mut families, mut samples, mut family) = (BTreeSet::new(), BTreeSet::new(), "");
     for line in page.lines().filter(|line| *line != "# EOF") {

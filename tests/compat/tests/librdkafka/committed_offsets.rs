@@ -21,14 +21,14 @@ fn client(broker: &Broker) -> ClientConfig {
     config
 }
 
-fn member(broker: &Broker, group: &str, change: &[(&str, &str)]) -> BaseConsumer {
+fn member(broker: &Broker, group: &str, overrides: &[(&str, &str)]) -> BaseConsumer {
     let mut config = client(broker);
     config
         .set("group.id", group)
         .set("auto.offset.reset", "earliest")
         .set("enable.auto.commit", "false")
         .set("session.timeout.ms", "6000");
-    for (key, value) in change {
+    for (key, value) in overrides {
         config.set(*key, *value);
     }
     config.create().expect("valid config")

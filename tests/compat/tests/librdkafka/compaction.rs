@@ -25,7 +25,7 @@ fn create(broker: &Broker) {
     let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let new = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), configs, ..Default::default() };
     let response = driver.call(admin::create_topics(vec![new], false)).expect("response");
-    assert_eq!(admin::topics_created(&response).expect("decode response")[0].result, Ok(()));
+    assert_eq!(admin::decode_create_topics(&response).expect("decode response")[0].result, Ok(()));
 }
 
 /// The latest value of each live key.

@@ -35,7 +35,7 @@ struct Fixture {
     /// How many dynamic members were started.
     members: usize,
     event_sender: Sender<MemberEvent>,
-    reports: Receiver<MemberEvent>,
+    events: Receiver<MemberEvent>,
     consumed: [BTreeSet<i64>; PARTITIONS],
     /// Highest commit acknowledged to a member, per partition.
     acknowledged: [i64; PARTITIONS],
@@ -59,14 +59,14 @@ impl Fixture {
         let partitions = i32::try_from(PARTITIONS).expect("in range");
         assert_eq!(client.create_topic(TOPIC, partitions).expect("response"), ErrorCode::NONE);
         client.await_coordinator(GROUP).expect("a coordinator");
-        let (event_sender, reports) = mpsc::channel();
+        let (event_sender, events) = mpsc::channel();
         Self {
             broker,
             client: Some(client),
             strategy,
             members: 0,
             event_sender,
-            reports,
+            events,
             consumed: [const { BTreeSet::new() }; PARTITIONS],
             acknowledged: [-1; PARTITIONS],
             committed: [-1; PARTITIONS],
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     fn start_member(&self, name: &str, is_static: bool) -> Member {
-        let role = MemberConfig {
+        let config = MemberConfig {
             bootstrap: self.broker.bootstrap(),
             group: GROUP.to_owned(),
             topic: TOPIC.to_owned(),
@@ -83,7 +83,7 @@ impl Fixture {
             name: name.to_owned(),
             is_static,
         };
-        Member::start(&role, self.event_sender.clone())
+        Member::start(&config, self.event_sender.clone())
     }
 
     /// Starts a dynamic member.
@@ -105,11 +105,11 @@ impl Fixture {
 
     /// Drains member events, refreshes the group state and checks the committed offsets.
     fn poll(&mut self) {
-        let first = self.reports.recv_timeout(Duration::from_millis(20));
-        for event in first.into_iter().chain(self.reports.try_iter()) {
+        let first = self.events.recv_timeout(Duration::from_millis(20));
+        for event in first.into_iter().chain(self.events.try_iter()) {
             match event {
                 MemberEvent::Record(partition, offset) => _ = self.consumed[index(partition)].insert(offset),
-                MemberEvent::Failed(why) => panic!("member failed: {why}"),
+                MemberEvent::Failed(reason) => panic!("member failed: {reason}"),
                 MemberEvent::Committed(partition, offset) => {
                     let highest = &mut self.acknowledged[index(partition)];
                     *highest = offset.max(*highest);
@@ -161,10 +161,10 @@ impl Fixture {
         let began = Instant::now();
         self.group = None;
         self.wait_until(step, |fixture| fixture.has_state("Stable", &clients));
-        let settled = began.elapsed();
+        let stable_after = began.elapsed();
         let goal = self.committed.iter().sum::<i64>() + PROGRESS;
         self.wait_until(step, |fixture| fixture.committed.iter().sum::<i64>() >= goal);
-        println!("{step}: stable after {settled:?}, progress after {:?}", began.elapsed());
+        println!("{step}: stable after {stable_after:?}, progress after {:?}", began.elapsed());
     }
 }
 

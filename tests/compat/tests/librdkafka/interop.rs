@@ -37,10 +37,10 @@ fn now_ms() -> i64 {
         .expect("in range")
 }
 
-fn new_topic_name(what: &str) -> String {
+fn new_topic_name(label: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = now_ms();
-    format!("interop-{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("interop-{label}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Runs the CLI against `broker` and returns its stdout.
@@ -133,7 +133,7 @@ fn driver(broker: &Broker, change: impl FnOnce(&mut CorelogConfig)) -> Driver {
 fn create_topic(driver: &mut Driver, topic: &str, partitions: i32) {
     let new = NewTopic { name: topic.to_owned(), partitions: Some(partitions), ..Default::default() };
     let response = driver.call(admin::create_topics(vec![new], false)).expect("response");
-    let created = admin::topics_created(&response).expect("decode response");
+    let created = admin::decode_create_topics(&response).expect("decode response");
     assert_eq!((created.len(), created[0].result.clone()), (1, Ok(())));
 }
 
@@ -297,8 +297,8 @@ fn write(
             let (client, now) = driver.client_mut();
             match client.produce(now, topic, Some(number % partitions), &record, number as u64) {
                 Ok(()) => break,
-                Err(EnqueueError::NoPartition) => panic!("{topic} has {partitions} partitions"),
-                Err(EnqueueError::Full | EnqueueError::Unknown) => driver.poll(Duration::from_millis(50)),
+                Err(EnqueueError::UnknownPartition) => panic!("{topic} has {partitions} partitions"),
+                Err(EnqueueError::Full | EnqueueError::MetadataUnavailable) => driver.poll(Duration::from_millis(50)),
             }
             take(driver);
         }
@@ -468,10 +468,10 @@ fn partitions_of_librdkafka(consumer: &BaseConsumer) -> Vec<i32> {
 }
 
 /// Calls `done` until it returns `true`. Panics on timeout.
-fn until(what: &str, mut done: impl FnMut() -> bool) {
+fn poll_until(label: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_MAX;
     while !done() {
-        assert!(Instant::now() < deadline, "timed out after {WAIT_MAX:?}: {what}");
+        assert!(Instant::now() < deadline, "timed out after {WAIT_MAX:?}: {label}");
     }
 }
 
@@ -499,44 +499,44 @@ fn mixed_group_rebalances() {
         let mut ours = Member::join(&broker, &group, &topic, &[assignor]);
         let theirs = join_librdkafka(&broker, &group, &topic, assignor);
         let mut seen = Vec::new();
-        until("both have partitions", || {
+        poll_until("both have partitions", || {
             ours.poll();
             poll_librdkafka(&theirs, &mut seen);
             is_complete_assignment(&[ours.partitions(), partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
         write(&mut writer, &topic, GROUP_PARTITIONS, 600..1200, |_, _| {});
-        until("both together have read everything", || {
+        poll_until("both together have read everything", || {
             ours.poll();
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours.seen, &seen], 1200)
         });
         // The librdkafka member leaves, and ours resumes from its offsets.
         theirs.unsubscribe();
-        until("ours has all partitions", || {
+        poll_until("ours has all partitions", || {
             ours.poll();
             poll_librdkafka(&theirs, &mut seen);
             is_complete_assignment(&[ours.partitions()], GROUP_PARTITIONS)
         });
         drop(theirs);
         write(&mut writer, &topic, GROUP_PARTITIONS, 1200..1300, |_, _| {});
-        until("our member has caught up", || {
+        poll_until("our member has caught up", || {
             ours.poll();
             has_all(&[&ours.seen, &seen], 1300)
         });
         // A new librdkafka member joins, then ours leaves.
         let theirs = join_librdkafka(&broker, &group, &topic, assignor);
-        until("the new one has partitions", || {
+        poll_until("the new one has partitions", || {
             ours.poll();
             poll_librdkafka(&theirs, &mut seen);
             is_complete_assignment(&[ours.partitions(), partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
         let ours = ours.leave();
-        until("theirs has all partitions", || {
+        poll_until("theirs has all partitions", || {
             poll_librdkafka(&theirs, &mut seen);
             is_complete_assignment(&[partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
         write(&mut writer, &topic, GROUP_PARTITIONS, 1300..1400, |_, _| {});
-        until("librdkafka has caught up", || {
+        poll_until("librdkafka has caught up", || {
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours, &seen], 1400)
         });
@@ -554,14 +554,14 @@ fn graceful_rebalances_deliver_exactly_once() {
         write(&mut writer, &topic, GROUP_PARTITIONS, 0..500, |_, _| {});
         let mut one = Member::join(&broker, &group, &topic, assignors);
         let mut two = Member::join(&broker, &group, &topic, assignors);
-        until("two members are assigned", || {
+        poll_until("two members are assigned", || {
             one.poll();
             two.poll();
             is_complete_assignment(&[one.partitions(), two.partitions()], GROUP_PARTITIONS)
         });
         let mut three = Member::join(&broker, &group, &topic, assignors);
         write(&mut writer, &topic, GROUP_PARTITIONS, 500..1000, |_, _| {});
-        until("three members are assigned", || {
+        poll_until("three members are assigned", || {
             one.poll();
             two.poll();
             three.poll();
@@ -569,7 +569,7 @@ fn graceful_rebalances_deliver_exactly_once() {
         });
         let mut seen = one.leave();
         write(&mut writer, &topic, GROUP_PARTITIONS, 1000..1500, |_, _| {});
-        until("the remaining members have caught up", || {
+        poll_until("the remaining members have caught up", || {
             two.poll();
             three.poll();
             let is_read = has_all(&[&seen, &two.seen, &three.seen], 1500);
@@ -592,7 +592,7 @@ fn failed_member_partitions_are_reassigned() {
     write(&mut writer, &topic, GROUP_PARTITIONS, 0..400, |_, _| {});
     let mut one = Member::join(&broker, &group, &topic, &[Assignor::Range]);
     let mut two = Member::join(&broker, &group, &topic, &[Assignor::Range]);
-    until("two members are assigned", || {
+    poll_until("two members are assigned", || {
         one.poll();
         two.poll();
         is_complete_assignment(&[one.partitions(), two.partitions()], GROUP_PARTITIONS)
@@ -600,7 +600,7 @@ fn failed_member_partitions_are_reassigned() {
     let seen = std::mem::take(&mut one.seen);
     drop(one);
     write(&mut writer, &topic, GROUP_PARTITIONS, 400..800, |_, _| {});
-    until("the other one takes over", || {
+    poll_until("the other one takes over", || {
         two.poll();
         is_complete_assignment(&[two.partitions()], GROUP_PARTITIONS) && has_all(&[&seen, &two.seen], 800)
     });
@@ -618,14 +618,14 @@ fn member_survives_broker_kill() {
     let mut member = Member::join(&broker, &group, &topic, &[Assignor::CooperativeSticky]);
     for round in 0..3 {
         write(&mut writer, &topic, GROUP_PARTITIONS, round * 200..(round + 1) * 200, |_, _| {});
-        until("all records are committed", || {
+        poll_until("all records are committed", || {
             member.poll();
             has_all(&[&member.seen], (round + 1) * 200) && member.driver.client().is_group_committed()
         });
         broker.kill();
         broker.restart_at(address);
     }
-    until("the member has rejoined", || {
+    poll_until("the member has rejoined", || {
         member.poll();
         member.partitions().len() == GROUP_PARTITIONS as usize
     });

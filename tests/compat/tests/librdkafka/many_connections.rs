@@ -21,14 +21,14 @@ const ROUNDS: usize = 4;
 const RECORDS: usize = 2;
 const RECORDS_PER_PARTITION: i64 = (CONNECTIONS / 2 / PARTITIONS * ROUNDS * RECORDS) as i64;
 /// Number of librdkafka producer/consumer pairs, one per partition.
-const LIBRDKAFKA: i32 = 10;
+const LIBRDKAFKA_PAIRS: i32 = 10;
 const LIBRDKAFKA_RECORDS: usize = 50;
 /// Resident bytes per connection in a debug build, including in-flight data. About twice the typical value.
 const MEMORY_PER_CONNECTION_MAX: u64 = 32 << 10;
 
 fn raise_open_files() {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("setrlimit");
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit).expect("setrlimit");
 }
 
 fn connect(broker: &Broker) -> Client {
@@ -62,8 +62,8 @@ fn produce(clients: &mut [Client]) {
 fn consume(clients: &mut [Client]) {
     let mut next = vec![0_i64; clients.len()];
     loop {
-        let lacks = |(consumer, _): &(usize, &mut Client)| next[*consumer] < RECORDS_PER_PARTITION;
-        let mut waiting: Vec<_> = clients.iter_mut().enumerate().filter(lacks).collect();
+        let is_behind = |(consumer, _): &(usize, &mut Client)| next[*consumer] < RECORDS_PER_PARTITION;
+        let mut waiting: Vec<_> = clients.iter_mut().enumerate().filter(is_behind).collect();
         if waiting.is_empty() {
             return;
         }
@@ -114,7 +114,7 @@ fn two_thousand_concurrent_connections() {
     let mut broker = Options::new().cores(2).argument("--memory").argument("256M").start();
     let mut first = connect(&broker);
     assert!(first.create_topic(TOPIC, PARTITIONS as i32).expect("response").is_none());
-    assert!(first.create_topic("librdkafka", LIBRDKAFKA).expect("response").is_none());
+    assert!(first.create_topic("librdkafka", LIBRDKAFKA_PAIRS).expect("response").is_none());
     // Warm up the partitions so that their memory is part of the baseline.
     for partition in 0..PARTITIONS as i32 {
         let fetched = first.fetch(TOPIC, partition, 0, 1 << 20).expect("response");
@@ -127,14 +127,14 @@ fn two_thousand_concurrent_connections() {
     std::thread::scope(|scope| {
         scope.spawn(|| consume(&mut consumers));
         scope.spawn(|| produce(&mut producers));
-        for partition in 0..LIBRDKAFKA {
+        for partition in 0..LIBRDKAFKA_PAIRS {
             let bootstrap = &bootstrap;
             scope.spawn(move || librdkafka(bootstrap, partition));
         }
     });
-    let each = broker.resident_bytes().saturating_sub(before) / CONNECTIONS as u64;
-    println!("{each} bytes for each connection");
-    assert!(each <= MEMORY_PER_CONNECTION_MAX, "{each} bytes for each connection");
+    let per_connection = broker.resident_bytes().saturating_sub(before) / CONNECTIONS as u64;
+    println!("{per_connection} bytes for each connection");
+    assert!(per_connection <= MEMORY_PER_CONNECTION_MAX, "{per_connection} bytes for each connection");
     drop((producers, consumers));
     assert_eq!(first.fetch(TOPIC, 0, 0, 1 << 20).expect("response").high_watermark, RECORDS_PER_PARTITION);
     assert!(broker.stop().success());

@@ -57,10 +57,10 @@ fn write_messages(dir: &Path) -> std::io::Result<()> {
             let bytes = generate(&entry, version, &choices, number == 1);
             let target = snake_case(&entry.name());
             write(dir, &target, &format!("v{version}-{number}"), &[&[version as u8], &bytes[..]].concat())?;
-            if !entry.is_of_api() {
+            if !entry.is_api_message() {
                 // Keys are prefixed with their record type, everything else with its version.
-                let front = if target.ends_with("_key") { entry.api.key } else { version };
-                let bytes = [&front.to_be_bytes()[..], &bytes].concat();
+                let prefix = if target.ends_with("_key") { entry.api.key } else { version };
+                let bytes = [&prefix.to_be_bytes()[..], &bytes].concat();
                 write(dir, "version_prefixed", &format!("{target}-v{version}-{number}"), &bytes)?;
                 if target.starts_with("consumer_protocol_") {
                     write(dir, "group_member", &format!("{target}-v{version}-{number}"), &bytes)?;

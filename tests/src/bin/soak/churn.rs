@@ -73,7 +73,7 @@ fn cycle_topic(address: &str, name: &str) -> Result<(), String> {
     }
     leave(&mut driver);
     let response = driver.call(admin::delete_topics(vec![name.to_owned()])).map_err(|error| error.to_string())?;
-    let deleted = admin::topics_deleted(&response).map_err(|error| error.to_string())?;
+    let deleted = admin::decode_delete_topics(&response).map_err(|error| error.to_string())?;
     deleted.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| rejected.to_string()))
 }
 

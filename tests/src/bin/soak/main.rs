@@ -80,7 +80,7 @@ fn soak(length: Duration) -> Result<bool, String> {
         .set("offsets.retention.minutes", "1");
     let mut broker = options
         .try_start(new_work_dir(), ANY_PORT)
-        .map_err(|rejection| format!("broker failed to start: {rejection:?}"))?;
+        .map_err(|failure| format!("broker failed to start: {failure:?}"))?;
     let topics = topics();
     let mut driver = connect(&broker.bootstrap(), |_| {})?;
     for topic in &topics {

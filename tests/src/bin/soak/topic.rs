@@ -175,7 +175,7 @@ pub(crate) fn create(driver: &mut Driver, name: &str, partitions: u64, configs: 
     let partitions = Some(partitions as i32);
     let new = NewTopic { name: name.to_owned(), partitions, configs, ..Default::default() };
     let response = driver.call(admin::create_topics(vec![new], false)).map_err(|error| error.to_string())?;
-    let created = admin::topics_created(&response).map_err(|error| error.to_string())?;
+    let created = admin::decode_create_topics(&response).map_err(|error| error.to_string())?;
     created.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| format!("{name}: {rejected}")))
 }
 

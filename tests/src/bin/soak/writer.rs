@@ -63,8 +63,8 @@ fn try_produce(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, 
     let (client, now) = driver.client_mut();
     match client.produce(now, topic.name, Some(topic.partition(number)), &record, number) {
         Ok(()) => Ok(true),
-        Err(EnqueueError::Full | EnqueueError::Unknown) => Ok(false),
-        Err(EnqueueError::NoPartition) => Err(format!("{} has lost partitions", topic.name)),
+        Err(EnqueueError::Full | EnqueueError::MetadataUnavailable) => Ok(false),
+        Err(EnqueueError::UnknownPartition) => Err(format!("{} has lost partitions", topic.name)),
     }
 }
 

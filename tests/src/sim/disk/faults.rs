@@ -281,8 +281,8 @@ impl FaultDisk {
         });
         let candidates: Vec<usize> = candidates.filter(|other| self.files[*other].len() >= len as u64).collect();
         let other = *candidates.get(self.faults.random.below(candidates.len().max(1)))?;
-        let places = (self.files[other].len() - len as u64) / self.block as u64 + 1;
-        let at = self.faults.random.below(places as usize) as u64 * self.block as u64;
+        let positions = (self.files[other].len() - len as u64) / self.block as u64 + 1;
+        let at = self.faults.random.below(positions as usize) as u64 * self.block as u64;
         ((other, at) != (inode, offset)).then_some((other, at))
     }
 }

@@ -256,6 +256,7 @@ impl FaultDisk {
 
 /// Rejects paths that could escape the data directory.
 fn check_name(path: &str) -> Result<(), i32> {
-    let stays = path.split('/').all(|name| !name.is_empty() && name != "." && name != ".." && !name.contains('\0'));
-    if stays { Ok(()) } else { Err(EINVAL) }
+    let is_contained =
+        path.split('/').all(|name| !name.is_empty() && name != "." && name != ".." && !name.contains('\0'));
+    if is_contained { Ok(()) } else { Err(EINVAL) }
 }

@@ -228,13 +228,13 @@ fn power_cuts_lose_tear_and_reorder_writes() {
             write(&mut disk, file, block * 2, bytes(2, seed as u8), false).unwrap();
         }
     }
-    for (what, least) in [
+    for (label, min_count) in [
         ("power cut", 50),
         ("write lost by a power cut", 30),
         ("write torn by a power cut", 15),
         ("write reordered before a power cut", 15),
         ("stale block after a power cut", 100),
     ] {
-        assert!(disk.counts()[what] >= least, "{what}: {}", disk.counts()[what]);
+        assert!(disk.counts()[label] >= min_count, "{label}: {}", disk.counts()[label]);
     }
 }

@@ -93,8 +93,8 @@ impl Admin {
         }
         if self.next_at.is_some_and(|at| at <= cx.now) {
             self.send_random_request(cx);
-            let mean = 2 * self.interval.as_micros() as usize;
-            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(mean) as u64));
+            let delay_max_us = 2 * self.interval.as_micros() as usize;
+            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(delay_max_us) as u64));
         }
     }
 
@@ -128,7 +128,7 @@ impl Admin {
                 let resource = Resource { kind: TOPIC_RESOURCE, name };
                 self.send(Operation::ConfigureTopic, admin::alter_configs(vec![(resource, vec![change])], false), cx);
             }
-            (5, _) => self.remove_records(cx),
+            (5, _) => self.delete_records(cx),
             (7, _) => {
                 let (name, values) = cx.random.one_of(&BROKER_CONFIGS);
                 let value = Some((*cx.random.one_of(values)).to_owned());
@@ -165,7 +165,7 @@ impl Admin {
         self.calls.insert(id, operation);
     }
 
-    fn remove_records(&mut self, cx: &mut WorkloadContext<'_>) {
+    fn delete_records(&mut self, cx: &mut WorkloadContext<'_>) {
         let Some((topic, partitions)) = &self.trimmed else { return };
         let partition = cx.random.below(*partitions as usize) as i32;
         // Usually advance the log start offset only slightly.
@@ -213,19 +213,19 @@ impl Admin {
         };
         let outcome = match &operation {
             Operation::Create(..) => {
-                admin::topics_created(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
+                admin::decode_create_topics(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
             }
             Operation::Delete(_) => {
-                admin::topics_deleted(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
+                admin::decode_delete_topics(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
             }
             Operation::CreatePartitions(..) => {
-                admin::partitions_created(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
+                admin::decode_create_partitions(&response).map(|all| rejection(all.into_iter().map(|one| one.result)))
             }
             Operation::ConfigureTopic | Operation::ConfigureBroker => {
-                admin::configs_altered(&response).map(|all| rejection(all.into_iter().map(|(_, result)| result)))
+                admin::decode_alter_configs(&response).map(|all| rejection(all.into_iter().map(|(_, result)| result)))
             }
             Operation::DeleteRecords(partition, offset) => {
-                admin::records_deleted(&response).map(|result| match result {
+                admin::decode_delete_records(&response).map(|result| match result {
                     Ok(low) => {
                         let topic = self.trimmed.as_ref().map_or("", |(topic, _)| topic);
                         if low < *offset {
@@ -239,7 +239,7 @@ impl Admin {
                     Err(error) => Some(ApiError { error, message: None }),
                 })
             }
-            Operation::ListTopics(expected) => admin::topics_described(&response).map(|topics| {
+            Operation::ListTopics(expected) => admin::decode_describe_topics(&response).map(|topics| {
                 let exists = |name: &String| topics.iter().any(|topic| topic.name == *name);
                 let lost = expected.iter().find(|name| !exists(name) && !cx.history.may_be_deleted(name));
                 lost.map(|name| ApiError { error: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message: Some(name.clone()) })

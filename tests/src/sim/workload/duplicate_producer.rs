@@ -112,15 +112,15 @@ impl DuplicateProducer {
     fn handle_response(
         &mut self,
         operation: Operation,
-        answer: &Response,
+        raw_response: &Response,
         cx: &mut WorkloadContext<'_>,
     ) -> Result<(), DecodeError> {
         match operation {
             Operation::InitProducerId => {
-                let response: InitProducerIdResponse = answer.decode()?;
+                let response: InitProducerIdResponse = raw_response.decode()?;
                 self.id = response.error_code.is_none().then_some((response.producer_id, response.producer_epoch));
             }
-            Operation::Write(batch) => match parse_produce_response(answer)? {
+            Operation::Write(batch) => match parse_produce_response(raw_response)? {
                 (ErrorCode::NONE, first) => {
                     cx.history.acknowledged(&self.topic, 0, first, &batch.records);
                     self.sequence += batch.records.len() as i32;
@@ -136,7 +136,7 @@ impl DuplicateProducer {
                 }
             },
             Operation::WriteAfterGap => {
-                let (error, first) = parse_produce_response(answer)?;
+                let (error, first) = parse_produce_response(raw_response)?;
                 if error.is_none() {
                     let message = format!("{}-0: batch accepted at offset {first}", self.topic);
                     cx.history.fail(format!("{message} despite a sequence gap of {GAP}"));

@@ -57,10 +57,10 @@ impl PipelinedProducer {
         if self.next_at().is_some_and(|at| at <= cx.now) {
             let count = 1 + cx.random.below(8);
             let batch = Batch::new(cx, self.sender, count, None);
-            let mean = 2 * self.interval.as_micros() as usize;
+            let delay_max_us = 2 * self.interval.as_micros() as usize;
             let call = batch.produce(&self.topic, self.partition, false);
             self.calls.push_back((cx.client.call(cx.now, call), batch));
-            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(mean) as u64));
+            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(delay_max_us) as u64));
         }
     }
 

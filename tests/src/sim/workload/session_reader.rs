@@ -110,14 +110,14 @@ impl SessionReader {
         self.changed = self.positions.keys().copied().collect();
     }
 
-    fn handle_response(&mut self, answer: &Response, cx: &mut WorkloadContext<'_>) -> Result<(), DecodeError> {
-        let response: FetchResponse<'_> = answer.decode()?;
+    fn handle_response(&mut self, raw_response: &Response, cx: &mut WorkloadContext<'_>) -> Result<(), DecodeError> {
+        let response: FetchResponse<'_> = raw_response.decode()?;
         if !response.error_code.is_none() {
             self.reset_session();
             return Ok(());
         }
         for data in response.responses.iter().flat_map(|topic| topic.partitions) {
-            self.read(answer, &data, cx);
+            self.read(raw_response, &data, cx);
         }
         match response.session_id {
             0 => self.reset_session(),

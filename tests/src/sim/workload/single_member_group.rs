@@ -174,7 +174,7 @@ impl SingleMemberGroup {
 
     fn handle_response(
         &mut self,
-        answer: &Response,
+        raw_response: &Response,
         sent_at: Duration,
         cx: &mut WorkloadContext<'_>,
     ) -> Result<(), DecodeError> {
@@ -184,7 +184,7 @@ impl SingleMemberGroup {
                 return Ok(());
             }
             Stage::Join => {
-                let response: JoinGroupResponse<'_> = answer.decode()?;
+                let response: JoinGroupResponse<'_> = raw_response.decode()?;
                 match response.error_code {
                     ErrorCode::MEMBER_ID_REQUIRED => {
                         response.member_id.clone_into(&mut self.member);
@@ -201,7 +201,7 @@ impl SingleMemberGroup {
                 response.error_code
             }
             Stage::Sync => {
-                let error = answer.decode::<SyncGroupResponse<'_>>()?.error_code;
+                let error = raw_response.decode::<SyncGroupResponse<'_>>()?.error_code;
                 if error.is_none() {
                     let is_later = self
                         .previous_generation
@@ -212,7 +212,7 @@ impl SingleMemberGroup {
                 error
             }
             Stage::StaleCommit => {
-                let response: OffsetCommitResponse<'_> = answer.decode()?;
+                let response: OffsetCommitResponse<'_> = raw_response.decode()?;
                 let error = response.topics.iter().flat_map(|topic| topic.partitions).next().map(|one| one.error_code);
                 if error == Some(ErrorCode::NONE) {
                     let (group, previous_generation, generation) =
@@ -225,7 +225,7 @@ impl SingleMemberGroup {
                 return Ok(());
             }
             Stage::Heartbeat(left) => {
-                let error = answer.decode::<HeartbeatResponse>()?.error_code;
+                let error = raw_response.decode::<HeartbeatResponse>()?.error_code;
                 if error.is_none() {
                     // A loading coordinator accepts all heartbeats, so success does not revive an expired session.
                     self.is_member &= cx.now - self.last_heartbeat_at < SESSION_TIMEOUT;

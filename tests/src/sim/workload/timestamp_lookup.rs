@@ -74,8 +74,8 @@ impl TimestampLookup {
         self.lookup = Some(Lookup { id, partition, at_ms, visible });
     }
 
-    fn handle_response(&self, lookup: &Lookup, answer: &Response, cx: &mut WorkloadContext<'_>) {
-        let Ok(response) = answer.decode::<ListOffsetsResponse<'_>>() else {
+    fn handle_response(&self, lookup: &Lookup, raw_response: &Response, cx: &mut WorkloadContext<'_>) {
+        let Ok(response) = raw_response.decode::<ListOffsetsResponse<'_>>() else {
             return cx.history.fail(format!("malformed ListOffsets response for {}", self.topic));
         };
         let found = response.topics.first().and_then(|topic| topic.partitions.first());

@@ -54,7 +54,7 @@ impl TopicCreationRacer {
 
     /// Sends ListOffsets for the first topic that exists.
     fn handle_metadata(&mut self, response: &Response, cx: &mut WorkloadContext<'_>) -> Result<(), DecodeError> {
-        let topics = admin::topics_described(response)?;
+        let topics = admin::decode_describe_topics(response)?;
         if let Some(topic) = topics.into_iter().find(|topic| topic.error.is_none()) {
             let partitions = topic.partitions.iter().map(|partition| partition.index).collect();
             let call = list_offsets(0, &topic.name.as_str().into(), partitions, LATEST_TIMESTAMP, false);

@@ -36,7 +36,7 @@ impl TopicSetup {
             self.call = None;
             let created = result.map_err(|error| error.to_string());
             let created =
-                created.and_then(|response| admin::topics_created(&response).map_err(|error| error.to_string()));
+                created.and_then(|response| admin::decode_create_topics(&response).map_err(|error| error.to_string()));
             match created.map(|all| all.into_iter().find_map(|one| one.result.err())) {
                 Ok(None) => {
                     let topic = self.topics.pop().expect("a request was in flight");

@@ -78,25 +78,25 @@ impl World {
         let machine = &mut self.nodes[node];
         machine.incarnations += 1;
         machine.disk = Some(disk);
-        let (incarnation, ended) = (machine.incarnations, machine.last_shutdown);
+        let (incarnation, last_shutdown) = (machine.incarnations, machine.last_shutdown);
         let mut process = Process::new(shards, incarnation);
         process.cores.iter_mut().for_each(|core| core.stalled_until = ready_at);
         let cores = process.cores.len();
         machine.process = Some(process);
         // A faulty disk may have failed the write of the clean shutdown marker.
-        if !report.was_clean && ended == ShutdownKind::Stopped && self.plan.disk == DiskPlan::Healthy {
+        if !report.was_clean && last_shutdown == ShutdownKind::Stopped && self.plan.disk == DiskPlan::Healthy {
             self.history.fail("recovery did not detect a clean shutdown".to_owned());
         }
         for (level, line) in report.lines {
             trace::record(self.now_us, || format!("{level:?}: {line}"));
         }
-        for finding in report.events {
-            self.report.increment(&format!("recovery: {finding}"));
+        for event in report.events {
+            self.report.increment(&format!("recovery: {event}"));
         }
-        if let Err(message) = self.check_recovered_state(node, ended) {
-            self.history.fail(format!("{message} after {ended:?}"));
+        if let Err(message) = self.check_recovered_state(node, last_shutdown) {
+            self.history.fail(format!("{message} after {last_shutdown:?}"));
         }
-        if ended == ShutdownKind::Killed {
+        if last_shutdown == ShutdownKind::Killed {
             // Recovery exposes the killed process's unsynced writes, so they must be durable now.
             self.probe_if_enabled(node);
         }
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Checks a recovered node against the history.
-    fn check_recovered_state(&mut self, node: usize, ended: ShutdownKind) -> Result<(), String> {
+    fn check_recovered_state(&mut self, node: usize, last_shutdown: ShutdownKind) -> Result<(), String> {
         let process = self.nodes[node].process.as_ref().expect("process is running");
         let first = &process.cores[0].shard;
         let mut found = Vec::new();
@@ -174,7 +174,7 @@ impl World {
             }
         }
         for (topic, partition, (log_start, high_watermark), leader_epoch) in found {
-            self.history.recovered(&topic, partition, ended, log_start, high_watermark, leader_epoch);
+            self.history.recovered(&topic, partition, last_shutdown, log_start, high_watermark, leader_epoch);
         }
         Ok(())
     }
@@ -317,13 +317,13 @@ impl World {
     fn schedule_disk(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
         let next = machine.disk.as_ref().and_then(FaultDisk::next_completion_us);
-        if let Some(at) = next.and_then(|at| machine.disk_alarm.wake_at(at.max(self.now_us))) {
+        if let Some(at) = next.and_then(|at| machine.disk_timer.wake_at(at.max(self.now_us))) {
             self.schedule_at(at, SimEvent::Disk { node });
         }
     }
 
     pub(super) fn handle_disk_timer(&mut self, node: usize) {
-        if let Err(again) = self.nodes[node].disk_alarm.fire(self.now_us) {
+        if let Err(again) = self.nodes[node].disk_timer.fire(self.now_us) {
             return again.into_iter().for_each(|at| self.schedule_at(at, SimEvent::Disk { node }));
         }
         if self.nodes[node].process.is_none() {
@@ -348,7 +348,7 @@ impl World {
 
     pub(super) fn deliver_shard_message(&mut self, node: usize, incarnation: u32, from: ShardId, to: ShardId) {
         let Some(process) = self.process(node, incarnation) else { return };
-        let message = process.shard_messages.get_mut(&(from, to)).and_then(|mail| mail.pop_front());
+        let message = process.shard_messages.get_mut(&(from, to)).and_then(|queue| queue.pop_front());
         let message = message.expect("one event per queued message");
         self.deliver(node, core_of(to), Event::Message { from, message });
     }

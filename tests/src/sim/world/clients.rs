@@ -198,13 +198,13 @@ impl World {
                 random: &mut actor.random,
             };
             actor.role.step(&mut cx);
-            let news = actor.client.event_count();
+            let events_before = actor.client.event_count();
             actor.client.poll(now, &mut actions);
-            let is_quiet = actor.client.event_count() == news;
+            let is_idle = actor.client.event_count() == events_before;
             for action in actions.drain(..) {
                 self.apply_client_action(client, action);
             }
-            if is_quiet {
+            if is_idle {
                 break;
             }
         }

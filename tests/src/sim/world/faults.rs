@@ -71,8 +71,8 @@ impl World {
     }
 
     /// Arms the trigger of a restart fault.
-    fn schedule_shutdown(&mut self, moment: Trigger, index: usize) {
-        match moment {
+    fn schedule_shutdown(&mut self, trigger: Trigger, index: usize) {
+        match trigger {
             Trigger::Now => self.restart(index),
             Trigger::Writing(path) => self.nodes[0].crash_trigger = Some((path, index)),
             Trigger::AfterDiskStall(duration) => {
@@ -173,8 +173,8 @@ impl World {
         self.request_stop(0);
         let incarnations = self.nodes[0].incarnations;
         let until = self.now_us + 60_000_000;
-        let is_back = self.run_until(until, |world| world.nodes[0].incarnations > incarnations);
-        if !is_back && self.history.violation().is_none() {
+        let has_restarted = self.run_until(until, |world| world.nodes[0].incarnations > incarnations);
+        if !has_restarted && self.history.violation().is_none() {
             self.history.fail("clean restart did not complete within 60 s".to_owned());
         }
     }
@@ -184,7 +184,7 @@ impl World {
         self.history.allows_data_loss = self.plan.disk == DiskPlan::SilentCorruption;
         self.history.is_zero_copy = self.plan.config.segment_reads == SegmentReads::Splice;
         if let Some(disk) = &mut self.nodes[0].disk {
-            self.plan.fault_rates.iter().for_each(|hazard| disk.add_fault_rate(hazard.clone()));
+            self.plan.fault_rates.iter().for_each(|rate| disk.add_fault_rate(rate.clone()));
         }
     }
 
@@ -210,8 +210,8 @@ impl World {
         (self.nodes[0].full_until, self.nodes[0].crash_trigger) = (self.nodes[0].full_until.min(self.now_us), None);
         if let Some(disk) = &mut self.nodes[0].disk {
             disk.heal();
-            for (what, times) in disk.counts() {
-                self.report.count(&format!("disk: {what}"), *times);
+            for (label, times) in disk.counts() {
+                self.report.count(&format!("disk: {label}"), *times);
             }
         }
         self.restore_disk_space(0);

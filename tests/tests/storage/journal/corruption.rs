@@ -283,7 +283,7 @@ fn full_disk_only_stops_growth() {
     // Allocation is retried after ten seconds.
     for iteration in 0..10 {
         now_us += 2_000_000;
-        let placed = journal.append(entry, &[]);
+        let location = journal.append(entry, &[]);
         let mut actions = Vec::new();
         journal.submit_pending(Instant(now_us), 0, &mut ids, &mut actions);
         while !actions.is_empty() || disk.in_flight() > 0 {
@@ -301,7 +301,7 @@ fn full_disk_only_stops_growth() {
                 assert_eq!(journal.completed(op, &result, &mut ids, &mut actions), Ok(true));
             }
         }
-        assert!(journal.reached(placed.sequence, Durability::Fsync));
+        assert!(journal.reached(location.sequence, Durability::Fsync));
         assert_eq!(disk.paths().len() > 2, iteration >= 6, "iteration {iteration}");
     }
     assert_eq!(warnings, 1);
@@ -333,7 +333,7 @@ fn io_error_stops_acknowledgements() {
             }
             if let corelog_tests::sim::disk::Advance::Done(op, result) = world.disk.advance() {
                 match world.journal.completed(op, &result, &mut ids, &mut actions) {
-                    Ok(ours) => assert!(ours),
+                    Ok(handled) => assert!(handled),
                     Err(error) => failure = Some(error),
                 }
             }
@@ -346,8 +346,8 @@ fn io_error_stops_acknowledgements() {
         assert!(failure.to_string().contains("errno 5") && failure.path.starts_with("shard-0/journal-"), "{failure}");
         let durable = world.journal.durable_sequence();
         assert!(!world.journal.has_capacity(1) && !world.journal.has_reserve(1));
-        let placed = world.append(Durability::Fsync, 100);
-        assert_eq!(placed, None);
+        let location = world.append(Durability::Fsync, 100);
+        assert_eq!(location, None);
         assert!(durable <= before + 1, "the durable sequence advanced after the failure");
         assert!(actions.is_empty(), "nothing is retried");
     }

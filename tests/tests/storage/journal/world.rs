@@ -195,23 +195,23 @@ impl World {
             segment_base_offset: Offset(0),
             payload_crc,
         };
-        let placed = if kind == EntryKind::Records && self.journal.is_zero_copy(payload.len()) {
+        let location = if kind == EntryKind::Records && self.journal.is_zero_copy(payload.len()) {
             let position = self.random.below(1 << 20) as u64;
-            let placed = self.journal.reserve_zero_copy(payload.len());
+            let location = self.journal.reserve_zero_copy(payload.len());
             self.journal.push_zero_copy(&entry, position, &tail_chunks(&payload, position));
-            placed
+            location
         } else {
             let (head, tail) = payload.split_at(payload.len().min(16));
             self.journal.append(entry, &[head, tail])
         };
-        let EntryLocation { sequence, ordinal } = placed;
+        let EntryLocation { sequence, ordinal } = location;
         let topic_id = entry.topic_id;
         self.appended.push(ModelEntry { kind, level, topic_id, partition, base_offset, payload, sequence, ordinal });
-        Some(placed)
+        Some(location)
     }
 
     /// Submits the pending entries as a commit.
-    pub(crate) fn cut(&mut self) {
+    pub(crate) fn submit_pending(&mut self) {
         let mut actions = Vec::new();
         self.metadata_offset += 1;
         self.journal.submit_pending(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
@@ -253,8 +253,8 @@ impl World {
             Advance::PowerOff => panic!("unexpected power loss"),
             Advance::Done(op, result) => {
                 let mut actions = Vec::new();
-                let ours = self.journal.completed(op, &result, &mut self.ids, &mut actions);
-                assert_eq!(ours, Ok(true), "{result:?}");
+                let handled = self.journal.completed(op, &result, &mut self.ids, &mut actions);
+                assert_eq!(handled, Ok(true), "{result:?}");
                 self.submit(actions);
             }
         }
@@ -263,7 +263,7 @@ impl World {
 
     pub(crate) fn run_until_idle(&mut self) {
         loop {
-            self.cut();
+            self.submit_pending();
             if !self.advance() {
                 if self.journal.is_idle() {
                     return;
@@ -293,7 +293,7 @@ impl World {
                 let len_max = if self.random.chance(25) { 20_000 } else { 3000 };
                 self.append(level, len_max);
             }
-            self.cut();
+            self.submit_pending();
             if self.random.chance(3) {
                 self.request_sync();
             }
@@ -314,7 +314,7 @@ impl World {
                 while self.disk.in_flight() > 0 {
                     probe(self);
                     self.advance();
-                    self.cut();
+                    self.submit_pending();
                 }
                 self.now_us += 1_000_000;
                 self.close_if_idle();

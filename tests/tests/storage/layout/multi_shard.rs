@@ -6,14 +6,14 @@ use corelog_shard::recovery::recover;
 use corelog_shard::types::ShardTopology;
 use corelog_tests::sim::disk::FaultDisk;
 
-use crate::layout::world::{BLOCK, TrackingDisk, config, options, parts};
+use crate::layout::world::{BLOCK, TrackingDisk, config, options, recover_shards};
 
 #[test]
 fn each_shard_owns_its_files() {
     let mut disk = FaultDisk::new(BLOCK, 1);
     for started in 1..3 {
-        let mut watched = TrackingDisk { disk: &mut disk, open: BTreeMap::new() };
-        let (parts, report) = recover(&mut watched, config(), &options(3)).unwrap();
+        let mut tracked = TrackingDisk { disk: &mut disk, open: BTreeMap::new() };
+        let (parts, report) = recover(&mut tracked, config(), &options(3)).unwrap();
         assert_eq!(report.is_new, started == 1);
         let topologies: Vec<ShardTopology> = parts.logs.iter().map(|(topology, _)| *topology).collect();
         assert_eq!(topologies, ShardTopology::all(3).collect::<Vec<_>>());
@@ -21,7 +21,7 @@ fn each_shard_owns_its_files() {
         assert_eq!(parts.superblock.contents().incarnation, started, "the incarnation is per node");
         assert!(parts.superblock.contents().journal_files >= 2);
         let mut count = BTreeMap::<String, u32>::new();
-        for (file, path) in watched.open {
+        for (file, path) in tracked.open {
             let (dir, name) = path.rsplit_once('/').unwrap();
             assert!(name.starts_with("journal-"), "{path} was left open");
             let shard = dir.strip_prefix("shard-").map_or(0, |shard| shard.parse().unwrap());
@@ -37,14 +37,14 @@ fn each_shard_owns_its_files() {
 #[test]
 fn errors_name_the_shard_directory() {
     let mut disk = FaultDisk::new(BLOCK, 1);
-    parts(&mut disk, 2).unwrap();
+    recover_shards(&mut disk, 2).unwrap();
     let mut disk = disk.kill(1);
     disk.erase("shard-1/journal-0000");
-    let error = parts(&mut disk, 2).err().unwrap();
+    let error = recover_shards(&mut disk, 2).err().unwrap();
     assert!(error.message.contains("shard-1/journal-0000"), "{}", error.message);
     let mut locked = disk.kill(2);
     locked.lock("shard-1/journal-0001");
-    let error = parts(&mut locked, 2).err().unwrap();
+    let error = recover_shards(&mut locked, 2).err().unwrap();
     assert!(error.message.contains("in use by another process"), "{}", error.message);
     assert!(error.message.contains("shard-1/journal-0001"), "{}", error.message);
 }

@@ -36,7 +36,7 @@ pub(crate) fn options(shards: u32) -> StartOptions {
 }
 
 /// Recovers `disk` with `shards` shards.
-pub(crate) fn parts(disk: &mut FaultDisk, shards: u32) -> Result<(RecoveredNode, StartReport), StartError> {
+pub(crate) fn recover_shards(disk: &mut FaultDisk, shards: u32) -> Result<(RecoveredNode, StartReport), StartError> {
     recover(disk, config(), &options(shards))
 }
 

@@ -43,7 +43,7 @@ fn run_producers(memory: u64, producers: usize, seed: u64) {
             }
         }
         // Let retention run.
-        world.pass_us(300_000);
+        world.advance_time_us(300_000);
         world.run_until_idle(&mut |_, _| {});
     }
     // Partially filled chunks are not part of the budget.

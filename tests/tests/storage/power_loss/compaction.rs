@@ -102,7 +102,7 @@ fn power_loss_during_segment_swap() {
                 let rare = disk.kinds_in_flight().iter().any(|kind| {
                     // Only compaction renames or removes files in this workload.
                     let changes_directory = matches!(kind, StepKind::Rename | StepKind::Remove);
-                    let times = report.while_cleaned.entry(*kind).or_default();
+                    let times = report.steps_during_compaction.entry(*kind).or_default();
                     *times += u64::from(cleaned || changes_directory);
                     cleaned && *times < by_tier(3, 6, 12) || changes_directory && *times < by_tier(8, 24, 60)
                 });
@@ -120,7 +120,7 @@ fn power_loss_during_segment_swap() {
         assert!(failures.is_empty(), "history {seed}, {report:?}:\n{}", failures.join("\n"));
         assert!(seen.replaced > 5 && report.boundaries > 3_000, "{seen:?} {report:?}");
         for kind in [StepKind::Write, StepKind::Sync, StepKind::SyncDir, StepKind::Rename, StepKind::Remove] {
-            let times = report.while_cleaned.get(&kind).copied().unwrap_or(0);
+            let times = report.steps_during_compaction.get(&kind).copied().unwrap_or(0);
             assert!(only.is_some() || times > 5, "{kind:?} was interrupted {times} times while something was cleaned");
         }
     }
@@ -131,7 +131,7 @@ struct Report {
     boundaries: u64,
     cuts: u64,
     /// In-flight steps by kind, counted during compaction.
-    while_cleaned: BTreeMap<StepKind, u64>,
+    steps_during_compaction: BTreeMap<StepKind, u64>,
 }
 
 fn check_cuts(cuts: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) {
@@ -180,7 +180,7 @@ fn has_cleaned_file(broker: &Broker) -> bool {
 
 fn run_until_cleaned_file(broker: &mut Broker) {
     for _ in 0..200 {
-        broker.pass_ms(100);
+        broker.advance_time_ms(100);
         for _ in 0..2_000 {
             if has_cleaned_file(broker) {
                 return;
@@ -231,7 +231,7 @@ fn cleaner_is_throttled_without_blocking_produce() {
     for second in 1..=5 {
         for _ in 0..10 {
             broker.write(0, 10, &mut |_, _| {});
-            broker.pass_ms(100);
+            broker.advance_time_ms(100);
             broker.node.run_until_idle();
         }
         let stats = broker.node.shard().logs().cleaner_stats();
@@ -271,7 +271,7 @@ fn tombstones_honor_delete_retention() {
         }
     }
     assert!(broker.node.shard().logs().cleaner_stats().cleanings > before + 3, "too few compaction passes");
-    broker.pass_ms(61_000);
+    broker.advance_time_ms(61_000);
     broker.run(150, 60, &mut |_, _| {});
     broker.clean(&mut |_, _| {});
     broker.check();
@@ -293,7 +293,7 @@ fn topic_deletion_during_compaction() {
         broker.node.propose(&[MetadataRecord::RemoveTopic { topic_id: TOPIC }]);
         for _ in 0..3 {
             while broker.advance(&mut |_, _| {}) {}
-            broker.pass_ms(1_100);
+            broker.advance_time_ms(1_100);
         }
         let left: Vec<_> = broker.node.disk.paths().into_iter().filter(|path| path.starts_with("topics/")).collect();
         assert!(left.is_empty(), "after {steps} steps: {left:?}");

@@ -42,7 +42,7 @@ pub(crate) fn idle_disk(seed: u64, (shards, next_shards): (u32, u32)) -> (FaultD
     let mut world = busy_world(seed, shards);
     for _ in 0..3 {
         world.run_until_idle(&mut |_, _| {});
-        world.pass_us(150_000);
+        world.advance_time_us(150_000);
     }
     world.run_until_idle(&mut |_, _| {});
     world.model.shards = next_shards;
@@ -132,7 +132,7 @@ fn transient_enospc_loses_nothing() {
                 for index in 0..16 {
                     for _ in 0..16 {
                         world.run_until_idle(&mut |_, _| {});
-                        world.pass_us(1_100_000);
+                        world.advance_time_us(1_100_000);
                     }
                     world.create(&format!("more-{index}"), 1, Durability::Fsync, JOURNAL_FILE, None);
                 }
@@ -399,19 +399,19 @@ fn checkpoint_bit_flips_are_reported_or_harmless() {
         for seed in 0..4 * scale() {
             let (disk, model) = idle_disk(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
             let mut random = Random::new(seed);
-            let copies: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with(name)).collect();
-            assert_eq!(copies.len(), 2, "both copies of {name} were written");
-            for path in &copies {
+            let slots: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with(name)).collect();
+            assert_eq!(slots.len(), 2, "both copies of {name} were written");
+            for path in &slots {
                 flips(&disk, &model, path, 3, &mut random);
             }
             let mut both = disk.clone();
-            for path in &copies {
+            for path in &slots {
                 both = flip(&both, path, 8 * 60);
             }
             let message = recover_or_fail(&both, &model, "both copies").expect("startup fails without a valid slot");
-            assert!(copies.iter().all(|path| message.contains(path)), "{message}");
+            assert!(slots.iter().all(|path| message.contains(path)), "{message}");
             // A missing slot looks like one that was never written.
-            for path in &copies {
+            for path in &slots {
                 let mut without = disk.clone();
                 without.erase(path);
                 recover_or_fail(&without, &model, &format!("without {path}"));

@@ -28,7 +28,7 @@ pub(crate) enum Shutdown {
 }
 
 impl Shutdown {
-    fn keeps(self, level: Durability) -> bool {
+    fn preserves(self, level: Durability) -> bool {
         match self {
             Self::Clean => true,
             Self::Killed => level != Durability::Memory,
@@ -270,19 +270,19 @@ impl NodeModel {
     /// Completes pending topic creations and deletions that every shard has applied.
     pub(crate) fn sync_topics(&mut self, node: &Node) {
         let image = node.shard().metadata().image();
-        let mut gone = vec![];
+        let mut deleted_ids = vec![];
         for (id, topic) in &mut self.topics {
             let shards_with_topic =
                 node.shards().iter().filter(|shard| shard.metadata().image().topic_by_id(*id).is_some());
             let shards_with_topic = shards_with_topic.count();
             match topic.state {
                 State::Creating if shards_with_topic == node.shards().len() => topic.state = State::Live,
-                State::Deleting if shards_with_topic == 0 => gone.push(*id),
+                State::Deleting if shards_with_topic == 0 => deleted_ids.push(*id),
                 State::Live => assert!(shards_with_topic == node.shards().len(), "topic {} is gone", topic.name),
                 _ => {}
             }
         }
-        for id in gone {
+        for id in deleted_ids {
             let topic = self.topics.remove(&id).unwrap();
             self.deleted.insert((id, topic.name));
         }
@@ -326,7 +326,7 @@ impl NodeModel {
                     "{context}: {log_start} {high_watermark} {log_end}"
                 );
                 assert!(log_start == 0 || topic.retention_bytes.is_some(), "{context}: it begins at {log_start}");
-                if end.keeps(topic.level) {
+                if end.preserves(topic.level) {
                     assert!(
                         log_start >= partition.log_start,
                         "{context}: log start {log_start}, was {}",
@@ -508,15 +508,18 @@ impl Topic {
             "{context}: {next:?} is not {}",
             partition.high_watermark
         );
-        if end.keeps(self.level) {
+        if end.preserves(self.level) {
             let first = found.first_key_value().map_or(partition.high_watermark, |(base, _)| *base);
             assert!(first <= partition.log_start, "{context}: begins at {first}");
             for (base, crc) in partition.observed.range(first..) {
                 assert_eq!(found.get(base), Some(crc), "{context}: acknowledged offset {base}");
             }
-            if let Some(least) = self.retention_bytes.filter(|_| partition.log_start > 0) {
+            if let Some(retention_bytes) = self.retention_bytes.filter(|_| partition.log_start > 0) {
                 let bytes: usize = all.iter().map(|(.., batch)| batch.len()).sum();
-                assert!(bytes as u64 >= least, "{context}: retention left {bytes} bytes of {least}");
+                assert!(
+                    bytes as u64 >= retention_bytes,
+                    "{context}: retention left {bytes} bytes of {retention_bytes}"
+                );
             }
         }
         partition.observed = found;

@@ -166,18 +166,18 @@ fn new_layout_needs_one_checkpoint_slot() {
     let logged = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
     assert!(report.lines.iter().any(logged), "{:?}", report.lines);
     let disk = node.disk.kill(1);
-    let copies = ["shard-1.1/checkpoint-a", "shard-1.1/checkpoint-b"];
-    for copy in copies {
+    let slots = ["shard-1.1/checkpoint-a", "shard-1.1/checkpoint-b"];
+    for slot in slots {
         let mut without = disk.clone();
-        without.erase(copy);
+        without.erase(slot);
         model.clone().restart(without, Shutdown::PowerCut);
     }
     let mut neither = disk.clone();
-    copies.iter().for_each(|copy| neither.erase(copy));
+    slots.iter().for_each(|slot| neither.erase(slot));
     for shards in [1, 2, 3] {
         let rejected = Node::start_with(neither.clone(), &model.config, model.now, true, shards);
         let Err((_, error)) = rejected else { panic!("startup succeeded without a checkpoint") };
-        assert!(copies.iter().all(|copy| error.message.contains(copy)), "{}", error.message);
+        assert!(slots.iter().all(|slot| error.message.contains(slot)), "{}", error.message);
     }
     model.shards = 1;
     let mut node = model.restart(disk, Shutdown::PowerCut);

@@ -38,7 +38,7 @@ fn write_back_waits_for_stale_directory() {
     assert_eq!(world.node.disk.list(DIR).unwrap().len(), 0, "wrote to the stale directory");
     let renamed = "topics/old-0-delete".to_owned();
     world.node.disk.run(Step::Rename { from: DIR.to_owned(), to: renamed.clone() }).unwrap();
-    world.pass_us(1_000_000);
+    world.advance_time_us(1_000_000);
     world.node.run_until_idle();
     let reply = world.node.reply(connection).expect("the producer is unblocked");
     world.model.handle_response(pending, &reply);

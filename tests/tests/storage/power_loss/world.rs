@@ -147,7 +147,7 @@ impl World {
             if self.clients.iter().all(|(_, pending)| pending.is_empty()) {
                 return;
             }
-            self.pass_us(1_000_000);
+            self.advance_time_us(1_000_000);
         }
         panic!("node is idle with pending requests: {:?}", self.node.messages);
     }
@@ -164,7 +164,7 @@ impl World {
         self.coverage.max_in_flight = self.coverage.max_in_flight.max(self.node.max_in_flight());
     }
 
-    pub(crate) fn pass_us(&mut self, us: u64) {
+    pub(crate) fn advance_time_us(&mut self, us: u64) {
         self.node.advance_time_us(us);
         self.model.now = self.node.now;
         self.take_responses();
@@ -201,7 +201,7 @@ impl World {
                 _ if quiet => 150_000,
                 _ => 500,
             };
-            self.pass_us(us);
+            self.advance_time_us(us);
             if iteration % 10 == 0 {
                 self.update_coverage();
             }

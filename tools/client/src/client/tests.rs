@@ -173,7 +173,7 @@ impl MockCluster {
                 self.open.insert(id, address);
                 self.client.handle_connected(self.now, id);
             }
-            let mut left = VecDeque::new();
+            let mut unhandled = VecDeque::new();
             while let Some(sent) = self.sent.pop_front() {
                 match sent.api {
                     ApiKey::ApiVersions => {
@@ -188,10 +188,10 @@ impl MockCluster {
                         is_idle = false;
                         self.respond_metadata(&sent);
                     }
-                    _ => left.push_back(sent),
+                    _ => unhandled.push_back(sent),
                 }
             }
-            self.sent = left;
+            self.sent = unhandled;
             if is_idle {
                 let next = self.client.deadline(self.now);
                 assert!(next.is_none_or(|at| at > self.now), "the client would busy-loop");

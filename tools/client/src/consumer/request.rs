@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, Tag};
 use crate::connection::{ConnectionError, Response};
 
 /// First Fetch version that identifies topics by id.
-const FETCH_BY_ID: i16 = 13;
+const FETCH_TOPIC_ID_VERSION: i16 = 13;
 
 /// Rotation of the partition order per request. Prime, so that every partition eventually comes first.
 const ROTATION_STEP: usize = 7_919;
@@ -157,7 +157,8 @@ impl Consumer {
             topics: (&topics).into(),
             ..Default::default()
         };
-        let version_max = if topics.iter().all(|topic| !topic.topic_id.is_zero()) { i16::MAX } else { FETCH_BY_ID - 1 };
+        let version_max =
+            if topics.iter().all(|topic| !topic.topic_id.is_zero()) { i16::MAX } else { FETCH_TOPIC_ID_VERSION - 1 };
         let deadline = Some(cluster.request_deadline(now) + self.config.wait_max);
         let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, version_max, deadline, Tag::Fetch(self.next_serial));
@@ -196,18 +197,20 @@ impl Consumer {
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
-        let response = result.as_ref().ok().and_then(|answer| answer.decode::<ListOffsetsResponse<'_>>().ok());
+        let response =
+            result.as_ref().ok().and_then(|raw_response| raw_response.decode::<ListOffsetsResponse<'_>>().ok());
         let mut responses: BTreeMap<&str, BTreeMap<i32, _>> = BTreeMap::new();
         for topic in response.iter().flat_map(|response| response.topics) {
             responses
                 .entry(topic.name)
                 .or_default()
-                .extend(topic.partitions.iter().map(|one| (one.partition_index, one)));
+                .extend(topic.partitions.iter().map(|entry| (entry.partition_index, entry)));
         }
         for assignment_id in request.partitions {
             let Some(assignment) = self.assignments.get_mut(&assignment_id) else { continue };
             let State::Resolving(position) = assignment.state else { continue };
-            let response = responses.get(&*assignment.topic).and_then(|of_topic| of_topic.get(&assignment.partition));
+            let response =
+                responses.get(&*assignment.topic).and_then(|by_partition| by_partition.get(&assignment.partition));
             match response {
                 Some(response) if response.error_code.is_none() && response.offset >= 0 => {
                     (assignment.state, assignment.not_before) = (State::At(response.offset), Duration::ZERO);
@@ -238,7 +241,7 @@ impl Consumer {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
         let frame = result.as_ref().ok().map(|response| &response.frame);
-        let response = result.as_ref().ok().and_then(|answer| answer.decode::<FetchResponse<'_>>().ok());
+        let response = result.as_ref().ok().and_then(|raw_response| raw_response.decode::<FetchResponse<'_>>().ok());
         let error = response.as_ref().map(|response| response.error_code).filter(|error| !error.is_none());
         let response = response.filter(|response| response.error_code.is_none());
         // A response has either topic names or ids, in any order.

@@ -53,7 +53,7 @@ pub(super) fn classify(error: ErrorCode) -> ErrorAction {
 /// The result of FindCoordinator.
 pub(crate) enum CoordinatorLookup {
     /// The coordinator's broker id and address.
-    At(i32, Address),
+    Found(i32, Address),
     /// The broker's error code and message.
     Unavailable(ErrorCode, Option<String>),
 }
@@ -70,13 +70,13 @@ pub(crate) enum LookupError {
 }
 
 /// Decodes a FindCoordinator response for a single key.
-pub(crate) fn read_coordinator(answer: &Response) -> Result<CoordinatorLookup, LookupError> {
-    let response: FindCoordinatorResponse<'_> = answer.decode()?;
+pub(crate) fn read_coordinator(raw_response: &Response) -> Result<CoordinatorLookup, LookupError> {
+    let response: FindCoordinatorResponse<'_> = raw_response.decode()?;
     let (error, message, id, host, port) = match response.coordinators.first() {
-        Some(one) if answer.version >= BATCHED_VERSION => {
-            (one.error_code, one.error_message, one.node_id, one.host, one.port)
+        Some(entry) if raw_response.version >= BATCHED_VERSION => {
+            (entry.error_code, entry.error_message, entry.node_id, entry.host, entry.port)
         }
-        None if answer.version >= BATCHED_VERSION => return Err(LookupError::Empty),
+        None if raw_response.version >= BATCHED_VERSION => return Err(LookupError::Empty),
         _ => (response.error_code, response.error_message, response.node_id, response.host, response.port),
     };
     if !error.is_none() {
@@ -86,7 +86,9 @@ pub(crate) fn read_coordinator(answer: &Response) -> Result<CoordinatorLookup, L
         ));
     }
     match u16::try_from(port) {
-        Ok(port) if port > 0 && !host.is_empty() && id >= 0 => Ok(CoordinatorLookup::At(id, Address::new(host, port))),
+        Ok(port) if port > 0 && !host.is_empty() && id >= 0 => {
+            Ok(CoordinatorLookup::Found(id, Address::new(host, port)))
+        }
         _ => Err(LookupError::Invalid { id, host: host.to_owned(), port }),
     }
 }
@@ -106,8 +108,8 @@ pub(crate) fn find_coordinator(header: &RequestHeader<'_>, group: &str) -> Resul
 impl GroupMember {
     /// Returns whether a usable coordinator is known, and otherwise starts discovery.
     pub(super) fn has_coordinator(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) -> bool {
-        let lost_until = self.coordinator.as_ref().and_then(|address| cluster.coordinator_lost_until(address));
-        if lost_until.is_some_and(|until| until > now) {
+        let backoff_until = self.coordinator.as_ref().and_then(|address| cluster.coordinator_backoff_until(address));
+        if backoff_until.is_some_and(|until| until > now) {
             self.lose_coordinator(now, cluster);
         }
         if self.coordinator.is_some() {
@@ -140,7 +142,7 @@ impl GroupMember {
     ) {
         let Ok(response) = result else { return self.back_off(now) };
         match read_coordinator(response) {
-            Ok(CoordinatorLookup::At(_, address)) => {
+            Ok(CoordinatorLookup::Found(_, address)) => {
                 if let Some(lost) = self.lost_coordinator.take().filter(|lost| *lost != address) {
                     cluster.forget_coordinator(&lost);
                 }
@@ -164,7 +166,7 @@ impl GroupMember {
         }
         if let Some(address) = self.coordinator.take() {
             // Discovery usually returns the same broker, so also wait out its reconnect backoff.
-            self.not_before = self.not_before.max(cluster.coordinator_lost_until(&address).unwrap_or_default());
+            self.not_before = self.not_before.max(cluster.coordinator_backoff_until(&address).unwrap_or_default());
             cluster.disconnect_coordinator(&address);
             self.lost_coordinator = Some(address);
         }

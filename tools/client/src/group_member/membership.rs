@@ -35,7 +35,7 @@ impl GroupMember {
     /// Sends the request that the current phase requires.
     pub(super) fn advance(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         if let Phase::Assigning { until, .. } = self.phase
-            && (until <= now || self.knows_topics(cluster))
+            && (until <= now || self.has_topic_metadata(cluster))
         {
             self.assign(cluster);
         }
@@ -46,7 +46,7 @@ impl GroupMember {
             Phase::Leaving { has_committed, .. } if !is_in_flight && (*has_committed || self.is_committed()) => {
                 self.send_leave(now, cluster)
             }
-            Phase::Stable => return self.keep_alive(now, cluster, consumer),
+            Phase::Stable => return self.poll_heartbeat(now, cluster, consumer),
             _ => return,
         };
         match sent {
@@ -68,12 +68,12 @@ impl GroupMember {
         let subscription = Subscription {
             topics: self.topics.clone(),
             owned: self.owned.keys().cloned().collect(),
-            generation: self.assigned_by,
+            generation: self.assignment_generation,
         };
         let metadata = subscription.encode();
-        let named =
+        let to_protocol =
             |assignor: &super::Assignor| JoinGroupRequestProtocol { name: assignor.name(), metadata: &metadata };
-        let protocols: Vec<_> = self.config.assignors.iter().map(named).collect();
+        let protocols: Vec<_> = self.config.assignors.iter().map(to_protocol).collect();
         let request = JoinGroupRequest {
             group_id: &self.config.group_id,
             session_timeout_ms: millis(self.config.session_timeout),
@@ -138,7 +138,7 @@ impl GroupMember {
     }
 
     /// Returns whether every subscribed topic has metadata or an error.
-    fn knows_topics(&self, cluster: &Cluster) -> bool {
+    fn has_topic_metadata(&self, cluster: &Cluster) -> bool {
         let is_known = |topic: &Arc<str>| cluster.metadata.topic(topic).is_some_and(|topic| topic.error.is_some());
         self.leader_state.as_ref().is_none_or(|leader_state| leader_state.topics.iter().all(is_known))
     }
@@ -147,9 +147,9 @@ impl GroupMember {
     fn counts(leader_state: &LeaderState, cluster: &Cluster) -> PartitionCounts {
         let count = |topic: &Arc<str>| {
             let known = cluster.metadata.topic(topic)?;
-            let is_gone = known.error == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+            let is_deleted = known.error == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
             let count = i32::try_from(known.partitions.len()).unwrap_or(i32::MAX);
-            (count > 0 && !is_gone).then(|| (topic.clone(), count))
+            (count > 0 && !is_deleted).then(|| (topic.clone(), count))
         };
         leader_state.topics.iter().filter_map(count).collect()
     }
@@ -177,9 +177,9 @@ impl GroupMember {
         cluster: &mut Cluster,
         assignments: &[(String, Vec<u8>)],
     ) -> Result<Option<u64>, GroupError> {
-        let lines =
+        let entries =
             assignments.iter().map(|(member_id, assignment)| SyncGroupRequestAssignment { member_id, assignment });
-        let assignments: Vec<_> = lines.collect();
+        let assignments: Vec<_> = entries.collect();
         let request = SyncGroupRequest {
             group_id: &self.config.group_id,
             generation_id: self.generation,
@@ -204,7 +204,7 @@ impl GroupMember {
             // A static member that restarts with a new subscription first receives its old assignment.
             return Ok(ErrorCode::REBALANCE_IN_PROGRESS);
         }
-        self.assigned_by = Some(self.generation);
+        self.assignment_generation = Some(self.generation);
         self.heartbeat_at = now + self.config.heartbeat_interval;
         self.commit_at = now + self.config.commit_interval.unwrap_or_default();
         let revoked: Partitions = self.owned.keys().filter(|key| !assigned.contains(*key)).cloned().collect();
@@ -222,7 +222,7 @@ impl GroupMember {
     }
 
     /// Sends heartbeats. The leader also rejoins when partition counts change.
-    fn keep_alive(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
+    fn poll_heartbeat(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         if let Some(leader_state) = &mut self.leader_state
             && leader_state.seen_changes != cluster.changes
         {

@@ -20,7 +20,7 @@ use crate::consumer::{Consumer, Position};
 use crate::groups::{self, TopicPartitions, TopicRef};
 
 /// Last OffsetCommit and OffsetFetch version that identifies topics by name.
-const BY_NAME_MAX: i16 = 9;
+const TOPIC_NAME_VERSION_MAX: i16 = 9;
 
 impl GroupMember {
     /// Returns whether the member has a generation and no blocking request is in flight.
@@ -35,8 +35,8 @@ impl GroupMember {
         if self.fetch.is_some() || !self.can_send_offset_requests() || matches!(self.phase, Phase::Leaving { .. }) {
             return;
         }
-        let wanted = self.owned.iter().filter(|(_, owned)| !owned.has_position).map(|(key, _)| key);
-        let (topics, version_max) = group_by_topic(cluster, wanted);
+        let unresolved = self.owned.iter().filter(|(_, owned)| !owned.has_position).map(|(key, _)| key);
+        let (topics, version_max) = group_by_topic(cluster, unresolved);
         if topics.is_empty() {
             return;
         }
@@ -62,7 +62,7 @@ impl GroupMember {
         if !fetched.error.is_none() {
             return Ok(fetched.error);
         }
-        let mut worst = ErrorCode::NONE;
+        let mut last_error = ErrorCode::NONE;
         for entry in fetched.partitions {
             let topic: Option<Arc<str>> = match &entry.topic {
                 TopicRef::Name(name) => Some(name.as_str().into()),
@@ -73,7 +73,7 @@ impl GroupMember {
             let Some(key) = topic.map(|topic| (topic, entry.partition)) else { continue };
             let Some(owned) = self.owned.get_mut(&key).filter(|owned| !owned.has_position) else { continue };
             if !entry.error.is_none() {
-                worst = entry.error;
+                last_error = entry.error;
                 continue;
             }
             owned.has_position = true;
@@ -82,14 +82,14 @@ impl GroupMember {
             let position = owned.committed.map_or(self.config.reset, Position::Offset);
             consumer.assign(cluster, &key.0, key.1, position);
         }
-        if self.owned.values().any(|owned| !owned.has_position) && worst.is_none() {
+        if self.owned.values().any(|owned| !owned.has_position) && last_error.is_none() {
             // Retry the partitions that the response omitted.
-            worst = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+            last_error = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         }
-        if worst == ErrorCode::UNKNOWN_TOPIC_ID || worst == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
+        if last_error == ErrorCode::UNKNOWN_TOPIC_ID || last_error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
             cluster.metadata.mark_stale();
         }
-        Ok(worst)
+        Ok(last_error)
     }
 
     /// Commits the processed offsets if a commit is due.
@@ -100,7 +100,7 @@ impl GroupMember {
             }
             _ => self.config.commit_interval.is_some() && self.commit_at <= now,
         };
-        if self.commit.is_some() || !(is_due || self.is_commit_wanted) || !self.can_send_offset_requests() {
+        if self.commit.is_some() || !(is_due || self.is_commit_requested) || !self.can_send_offset_requests() {
             return;
         }
         for ((topic, _), owned) in &mut self.owned {
@@ -114,7 +114,7 @@ impl GroupMember {
         let uncommitted: BTreeMap<(Arc<str>, i32), (i64, i32)> =
             self.owned.iter().filter_map(|(key, owned)| Some((key.clone(), owned.uncommitted()?))).collect();
         if uncommitted.is_empty() {
-            (self.commit_at, self.is_commit_wanted) = (next_at, false);
+            (self.commit_at, self.is_commit_requested) = (next_at, false);
             return;
         }
         let (topics, version_max) = group_by_topic(cluster, uncommitted.keys());
@@ -156,13 +156,13 @@ impl GroupMember {
         match sent {
             Ok(Some(serial)) => {
                 self.next_serial += 1;
-                (self.commit_at, self.is_commit_wanted) = (next_at, false);
+                (self.commit_at, self.is_commit_requested) = (next_at, false);
                 let offsets = uncommitted.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
                 self.commit = Some((serial, offsets));
             }
             Ok(None) => {}
             Err(error) => {
-                (self.commit_at, self.is_commit_wanted) = (next_at, false);
+                (self.commit_at, self.is_commit_requested) = (next_at, false);
                 self.abandon_commit();
                 self.emit(GroupEvent::CommitFailed(error));
             }
@@ -185,8 +185,8 @@ impl GroupMember {
                 }
             }
             // A cooperative member keeps consuming, so stop after one commit.
-            if let Phase::Revoking { revoked: what, has_committed, .. } = &mut self.phase
-                && what.is_empty()
+            if let Phase::Revoking { revoked, has_committed, .. } = &mut self.phase
+                && revoked.is_empty()
             {
                 *has_committed = true;
             }
@@ -202,7 +202,7 @@ impl GroupMember {
         match classify(error) {
             // Retry once the leader's SyncGroup completes the rebalance. A leaving leader never sends one.
             ErrorAction::Rejoin if matches!(self.phase, Phase::Leaving { .. }) && self.leader_state.is_none() => {
-                self.rejection = Some(error);
+                self.final_commit_error = Some(error);
             }
             ErrorAction::Rejoin => {
                 if matches!(self.phase, Phase::Leaving { .. }) {
@@ -222,7 +222,7 @@ impl GroupMember {
                 return Ok(ErrorCode::NONE);
             }
             // Retry after the backoff.
-            _ => self.is_commit_wanted = true,
+            _ => self.is_commit_requested = true,
         }
         Ok(error)
     }
@@ -246,6 +246,6 @@ fn group_by_topic<'a>(
         TopicPartitions { name: name.clone(), id, partitions }
     };
     let topics: Vec<_> = super::subscription::by_topic(keys).into_iter().map(with_id).collect();
-    let version_max = if topics.iter().all(|topic| !topic.id.is_zero()) { i16::MAX } else { BY_NAME_MAX };
+    let version_max = if topics.iter().all(|topic| !topic.id.is_zero()) { i16::MAX } else { TOPIC_NAME_VERSION_MAX };
     (topics, version_max)
 }

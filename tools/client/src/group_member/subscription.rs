@@ -12,10 +12,10 @@ use corelog_wire::decoder::{DecodeError, DecodeErrorKind, Decoder};
 const VERSION: i16 = 3;
 
 /// First subscription version with owned partitions (KIP-429).
-const OWNED_FROM: i16 = 1;
+const OWNED_PARTITIONS_VERSION: i16 = 1;
 
 /// First subscription version with a generation (KIP-792).
-const GENERATION_FROM: i16 = 2;
+const GENERATION_VERSION: i16 = 2;
 
 /// A set of `(topic, partition)` pairs.
 pub type Partitions = BTreeSet<(Arc<str>, i32)>;
@@ -55,8 +55,8 @@ impl Subscription {
         let count = decoder.array_count(false, 2)?.unwrap_or(0);
         let topics = (0..count).map(|_| string(&mut decoder)).collect::<Result<_, _>>()?;
         let user_data = decoder.byte_string(false)?.unwrap_or(&[]);
-        let owned = if version >= OWNED_FROM { partitions(&mut decoder)? } else { Partitions::new() };
-        let generation = match version >= GENERATION_FROM {
+        let owned = if version >= OWNED_PARTITIONS_VERSION { partitions(&mut decoder)? } else { Partitions::new() };
+        let generation = match version >= GENERATION_VERSION {
             true => decoder.int32()?,
             // Both Java and librdkafka put it at the end of the user data.
             false => user_data.last_chunk().map_or(-1, |bytes| i32::from_be_bytes(*bytes)),
@@ -190,13 +190,13 @@ mod tests {
     fn rejects_truncated_input_and_huge_counts() {
         let subscription =
             Subscription { topics: BTreeSet::from(["t".into()]), owned: set(&[("t", 1)]), generation: Some(1) };
-        let whole = subscription.encode();
-        for length in 0..whole.len() - 2 {
-            assert!(Subscription::decode(&whole[..length]).is_err(), "{length}");
+        let encoded = subscription.encode();
+        for length in 0..encoded.len() - 2 {
+            assert!(Subscription::decode(&encoded[..length]).is_err(), "{length}");
         }
-        let whole = encode_assignment(&set(&[("t", 1)]));
-        for length in 1..whole.len() - 4 {
-            assert!(decode_assignment(&whole[..length]).is_err(), "{length}");
+        let encoded = encode_assignment(&set(&[("t", 1)]));
+        for length in 1..encoded.len() - 4 {
+            assert!(decode_assignment(&encoded[..length]).is_err(), "{length}");
         }
         assert!(decode_assignment(&[0, 0, 127, 255, 255, 255]).is_err());
         assert!(Subscription::decode(&[0, 0, 127, 255, 255, 255, 0]).is_err());

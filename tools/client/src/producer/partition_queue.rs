@@ -246,8 +246,9 @@ impl PartitionQueue {
     /// to it, so a slow link or a quota does not expire them.
     pub(super) fn last_progress(&self, cluster: &Cluster, by_broker: &BTreeMap<i32, Duration>) -> Duration {
         let leader = cluster.metadata.leader(&self.topic, self.partition);
-        let of_broker = leader.filter(|_| !self.is_rejected).and_then(|(leader, _)| by_broker.get(&leader).copied());
-        self.acked_at.max(of_broker.unwrap_or_default())
+        let leader_acked_at =
+            leader.filter(|_| !self.is_rejected).and_then(|(leader, _)| by_broker.get(&leader).copied());
+        self.acked_at.max(leader_acked_at.unwrap_or_default())
     }
 
     /// Dequeues the next batch, assigns its sequence, encodes it and counts it as in flight.
@@ -259,7 +260,7 @@ impl PartitionQueue {
             _ => None,
         };
         let sequencing = identity.map(|(id, epoch)| match batch.sequencing {
-            Some((of, sequence)) if of == id => (id, epoch, sequence),
+            Some((previous_id, sequence)) if previous_id == id => (id, epoch, sequence),
             _ => {
                 let sequence = self.next_sequence;
                 self.next_sequence = advance_sequence(sequence, batch.record_count());

@@ -15,7 +15,7 @@ use crate::connection::{ConnectionError, Response};
 use crate::limits::{RETRY_BACKOFF, SPLIT_BATCH_BYTES_MIN};
 
 /// First Produce version that identifies topics by id.
-const BY_ID: i16 = 13;
+const PRODUCE_TOPIC_ID_VERSION: i16 = 13;
 
 impl Producer {
     /// Sends ready batches to a broker, up to the in-flight limit.
@@ -85,10 +85,11 @@ impl Producer {
         let request = ProduceRequest {
             transactional_id: None,
             acks: self.config.acks.code(),
-            timeout_ms: i32::try_from(self.config.replicas_timeout.as_millis()).unwrap_or(i32::MAX),
+            timeout_ms: i32::try_from(self.config.replication_timeout.as_millis()).unwrap_or(i32::MAX),
             topic_data: (&topic_data).into(),
         };
-        let version_max = if topics.iter().all(|(_, id, _)| !id.is_zero()) { i16::MAX } else { BY_ID - 1 };
+        let version_max =
+            if topics.iter().all(|(_, id, _)| !id.is_zero()) { i16::MAX } else { PRODUCE_TOPIC_ID_VERSION - 1 };
         let expects_response = self.config.acks != Acks::None;
         let deadline = cluster.request_deadline(now);
         let (serial, tag) = (self.next_serial, Tag::Produce(self.next_serial));
@@ -148,7 +149,7 @@ impl Producer {
             self.queues[*index].in_flight -= 1;
         }
         let response = match result {
-            Ok(answer) => answer.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
+            Ok(raw_response) => raw_response.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
         // Brokers normally respond in request order. Search only if they do not.

@@ -62,7 +62,7 @@ impl Consume {
         }
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
         let is_interrupted = Arc::new(AtomicBool::new(false));
-        let (flag, printing) = (is_interrupted.clone(), waker.clone());
+        let (flag, printer_waker) = (is_interrupted.clone(), waker.clone());
         on_interrupt(move || {
             flag.store(true, Ordering::Release);
             waker.wake();
@@ -74,7 +74,7 @@ impl Consume {
             }
             false => Offsets::new(),
         };
-        let mut printer = Printer::start(printing);
+        let mut printer = Printer::start(printer_waker);
         driver.client_mut().0.join_group(config);
         let read = self.read_in_group(driver, group, &ends, &is_interrupted, &mut printer);
         let shown = read.and_then(|read| Self::finish(driver, &is_interrupted, &mut printer).map(|()| read));
@@ -126,7 +126,7 @@ impl Consume {
                     mark_idle_partitions(driver, &touched);
                     break;
                 }
-                if driver.has_lost_reader() {
+                if driver.is_reader_closed() {
                     return Err(OutputError::Closed);
                 }
                 if join_monitor.check(driver.client().is_waiting_for_members()) == StallAction::Warn {
@@ -163,18 +163,18 @@ impl Consume {
     /// Queues fetched records in chunks, so that a partly printed fetch can be partly committed.
     fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsError> {
         let Fetched { topic, partition, leader_epoch, .. } = fetched;
-        let piece = |text, next| {
+        let chunk = |text, next| {
             let (topic, partition, leader_epoch) = (topic.clone(), *partition, *leader_epoch);
             Chunk { text, offset: PrintedOffset { topic, partition, next, leader_epoch } }
         };
         let mut text = Vec::new();
         let shown = self.write(fetched, end, left, &mut text, |text, next| {
             if text.len() >= CHUNK_BYTES {
-                printer.print(piece(std::mem::take(text), next));
+                printer.print(chunk(std::mem::take(text), next));
             }
         });
         let next = shown.as_ref().map_or_else(|fault| fault.offset, |next| *next);
-        printer.print(piece(text, next));
+        printer.print(chunk(text, next));
         shown.map(|_| ())
     }
 
@@ -189,7 +189,7 @@ impl Consume {
             if printer.is_idle() || interrupted_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT) {
                 return Ok(());
             }
-            if driver.has_lost_reader() {
+            if driver.is_reader_closed() {
                 return Err(OutputError::Closed);
             }
             driver.poll(POLL_TIMEOUT);

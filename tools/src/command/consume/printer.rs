@@ -46,10 +46,10 @@ impl Printer {
             let mut out = Output::new();
             for Chunk { text, offset } in receiver {
                 let result = out.bytes(&text).and_then(|()| out.flush()).map(|()| offset);
-                let is_end = result.is_err();
-                let is_over = acks.send(result).is_err() || is_end;
+                let failed = result.is_err();
+                let should_exit = acks.send(result).is_err() || failed;
                 waker.wake();
-                if is_over {
+                if should_exit {
                     return;
                 }
             }

@@ -64,7 +64,7 @@ impl Delete {
         let outcomes = group_admin.request_coordinator(
             &group,
             |broker| groups::delete_group(broker, group.clone()),
-            groups::groups_deleted,
+            groups::decode_delete_group,
             |outcomes| {
                 outcomes.first().and_then(|one| one.result.as_ref().err()).map_or(ErrorCode::NONE, |one| one.error)
             },
@@ -94,7 +94,7 @@ impl DeleteOffsets {
         if committed.is_empty() && group_admin.describe(&group)?.is_none() {
             return Err(group_admin.no_such_group(&self.group));
         }
-        let mut wanted: Vec<TopicEntries<i32>> = Vec::new();
+        let mut to_delete: Vec<TopicEntries<i32>> = Vec::new();
         for TopicAndPartitions { topic, partitions } in &self.topic {
             let topic_offsets = committed.get(topic);
             let is_committed = |partition: &i32| topic_offsets.is_some_and(|offsets| offsets.contains_key(partition));
@@ -109,11 +109,11 @@ impl DeleteOffsets {
                 );
                 return Err(Failure::new(message));
             }
-            wanted.push((topic.as_str().into(), chosen));
+            to_delete.push((topic.as_str().into(), chosen));
         }
-        let call = |broker| groups::delete_offsets(broker, group.clone(), wanted.clone());
+        let call = |broker| groups::delete_offsets(broker, group.clone(), to_delete.clone());
         let (error, results) =
-            group_admin.request_coordinator(&group, call, groups::offsets_deleted, |(error, _)| *error)?;
+            group_admin.request_coordinator(&group, call, groups::decode_delete_offsets, |(error, _)| *error)?;
         match error {
             ErrorCode::NONE => {}
             ErrorCode::GROUP_ID_NOT_FOUND => return Err(group_admin.no_such_group(&self.group)),

@@ -81,8 +81,12 @@ impl Describe {
     ) -> Result<(), OutputError> {
         let protocol = if group.protocol.is_empty() { String::new() } else { format!(", {}", group.protocol) };
         let member_count = count(group.members.len() as u64, "member");
-        let lags: i64 = rows.iter().filter_map(PartitionRow::lag).sum();
-        out.heading(&format!("{}: {}{protocol}, {member_count}, lag {lags}", group.id, text_or_dash(&group.state)))?;
+        let total_lag: i64 = rows.iter().filter_map(PartitionRow::lag).sum();
+        out.heading(&format!(
+            "{}: {}{protocol}, {member_count}, lag {total_lag}",
+            group.id,
+            text_or_dash(&group.state)
+        ))?;
         if self.members {
             return out.table(&members(group));
         }
@@ -114,10 +118,10 @@ fn ends(
     existing.keys().for_each(|name| group_admin.driver.client_mut().0.track_topic(name));
     let mut ends = BTreeMap::new();
     for (name, topic) in existing {
-        let led =
+        let with_leader =
             topic.partitions.iter().filter(|partition| partition.leader.is_some()).map(|partition| partition.index);
-        let led: Vec<i32> = led.filter(|index| by_topic[&*name].contains(index)).collect();
-        let found = group_admin.offsets(&name, &led, Position::End)?;
+        let with_leader: Vec<i32> = with_leader.filter(|index| by_topic[&*name].contains(index)).collect();
+        let found = group_admin.offsets(&name, &with_leader, Position::End)?;
         ends.insert(name, found);
     }
     Ok(ends)
@@ -125,16 +129,16 @@ fn ends(
 
 fn lag(rows: &[PartitionRow<'_>]) -> Table {
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "CLIENT", "HOST"]);
-    for line in rows {
+    for row in rows {
         let of = |text: fn(&MemberDescription) -> &str| {
-            line.member.map_or("-".to_owned(), |member| text_or_dash(text(member)))
+            row.member.map_or("-".to_owned(), |member| text_or_dash(text(member)))
         };
         table.row([
-            line.topic.to_owned(),
-            line.partition.to_string(),
-            or_dash(line.committed),
-            or_dash(line.end),
-            or_dash(line.lag()),
+            row.topic.to_owned(),
+            row.partition.to_string(),
+            or_dash(row.committed),
+            or_dash(row.end),
+            or_dash(row.lag()),
             of(|member| &member.id),
             of(|member| &member.client_id),
             of(|member| &member.host),
@@ -186,16 +190,16 @@ fn as_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
         .collect();
     let partitions: Vec<_> = rows
         .iter()
-        .map(|line| {
+        .map(|row| {
             json!({
-                "topic": line.topic,
-                "partition": line.partition,
-                "committed": line.committed,
-                "end": line.end,
-                "lag": line.lag(),
-                "member": line.member.map(|member| &member.id),
-                "client": line.member.map(|member| &member.client_id),
-                "host": line.member.map(|member| &member.host),
+                "topic": row.topic,
+                "partition": row.partition,
+                "committed": row.committed,
+                "end": row.end,
+                "lag": row.lag(),
+                "member": row.member.map(|member| &member.id),
+                "client": row.member.map(|member| &member.client_id),
+                "host": row.member.map(|member| &member.host),
             })
         })
         .collect();

@@ -73,10 +73,11 @@ impl ResetOffsets {
         }
         self.show(group_admin.json, &plan)?;
         if !self.execute && !group_admin.json {
-            let is_new =
+            let new_group_note =
                 if described.is_none() { format!("group {group} does not exist yet; ") } else { String::new() };
-            let moved = count(plan.len() as u64, "offset");
-            let _ = writeln!(std::io::stderr(), "corelog: {is_new}dry run; use --execute to set {moved}");
+            let offset_count = count(plan.len() as u64, "offset");
+            let _ =
+                writeln!(std::io::stderr(), "corelog: {new_group_note}dry run; use --execute to set {offset_count}");
         }
         Ok(())
     }
@@ -107,7 +108,7 @@ impl ResetOffsets {
         let selected = self.selected(group_admin, committed)?;
         let mut plan = Vec::new();
         for (topic, partitions) in selected {
-            let begins = group_admin.offsets(&topic, &partitions, Position::Beginning)?;
+            let starts = group_admin.offsets(&topic, &partitions, Position::Beginning)?;
             let ends = group_admin.offsets(&topic, &partitions, Position::End)?;
             let at = |timestamp| Position::Timestamp(timestamp);
             let times = match self.to {
@@ -119,7 +120,7 @@ impl ResetOffsets {
                 _ => Offsets::new(),
             };
             for partition in partitions {
-                let (begin, end) = (begins[&partition], ends[&partition]);
+                let (begin, end) = (starts[&partition], ends[&partition]);
                 let new = match self.to {
                     OffsetSpec::Beginning => begin,
                     OffsetSpec::End => end,
@@ -179,7 +180,7 @@ impl ResetOffsets {
             results.iter().find_map(|(.., done)| done.err()).unwrap_or(ErrorCode::NONE)
         };
         let call = |broker| groups::commit_offsets(broker, group.clone(), topics.clone());
-        let results = group_admin.request_coordinator(group, call, groups::offsets_committed, first_error)?;
+        let results = group_admin.request_coordinator(group, call, groups::decode_commit_offsets, first_error)?;
         let failures: Vec<_> = results
             .iter()
             .filter_map(|(topic, partition, done)| Some((topic, partition, done.err()?)))

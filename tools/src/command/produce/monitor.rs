@@ -34,7 +34,7 @@ impl DeliveryMonitor {
         self.stall.advance(elapsed);
         let is_stuck = waiting > 0 && completed == self.completed;
         self.completed = completed;
-        let verdict = self.stall.check(is_stuck);
+        let action = self.stall.check(is_stuck);
         if is_interrupted && waiting > 0 && !self.warned_on_shutdown {
             let waited = self.since_interrupt.map_or(Duration::ZERO, |waited| waited + elapsed);
             self.since_interrupt = Some(waited);
@@ -44,7 +44,7 @@ impl DeliveryMonitor {
                 return Some(format!("waiting for {}{reason}; press Ctrl-C again to abort", count(waiting, "record")));
             }
         }
-        (verdict == StallAction::Warn).then(|| {
+        (action == StallAction::Warn).then(|| {
             let reason = stall_reason().unwrap_or_else(|| "the broker is not responding".to_owned());
             format!("{} pending: {reason}; still trying", count(waiting, "line"))
         })
@@ -57,31 +57,31 @@ mod tests {
 
     /// Feeds one `(waiting, completed)` sample per second and collects the warnings.
     fn warnings<const N: usize>(
-        watch: &mut DeliveryMonitor,
+        monitor: &mut DeliveryMonitor,
         lines: [(u64, u64); N],
         is_interrupted: bool,
     ) -> Vec<String> {
         let check = |lines| {
-            watch.check(Duration::from_secs(1), lines, is_interrupted, || Some("broker unavailable".to_owned()))
+            monitor.check(Duration::from_secs(1), lines, is_interrupted, || Some("broker unavailable".to_owned()))
         };
         lines.into_iter().filter_map(check).collect()
     }
 
     #[test]
     fn warns_once_per_stall() {
-        let mut watch = DeliveryMonitor::new();
-        assert!(warnings(&mut watch, [(0, 0); 10], false).is_empty());
-        assert!(warnings(&mut watch, [1, 2, 3, 4, 5, 6].map(|completed| (9, completed)), false).is_empty());
-        assert_eq!(warnings(&mut watch, [(2, 6); 10], false), ["2 lines pending: broker unavailable; still trying"]);
-        assert!(warnings(&mut watch, [(1, 7), (1, 7), (0, 8)], false).is_empty());
-        assert_eq!(warnings(&mut watch, [(1, 8); 10], false), ["1 line pending: broker unavailable; still trying"]);
+        let mut monitor = DeliveryMonitor::new();
+        assert!(warnings(&mut monitor, [(0, 0); 10], false).is_empty());
+        assert!(warnings(&mut monitor, [1, 2, 3, 4, 5, 6].map(|completed| (9, completed)), false).is_empty());
+        assert_eq!(warnings(&mut monitor, [(2, 6); 10], false), ["2 lines pending: broker unavailable; still trying"]);
+        assert!(warnings(&mut monitor, [(1, 7), (1, 7), (0, 8)], false).is_empty());
+        assert_eq!(warnings(&mut monitor, [(1, 8); 10], false), ["1 line pending: broker unavailable; still trying"]);
     }
 
     #[test]
     fn reports_pending_records_after_interrupt() {
-        let mut watch = DeliveryMonitor::new();
-        assert!(warnings(&mut watch, [(0, 3); 5], true).is_empty());
-        let warnings = warnings(&mut watch, [(2, 3), (2, 3)], true);
+        let mut monitor = DeliveryMonitor::new();
+        assert!(warnings(&mut monitor, [(0, 3); 5], true).is_empty());
+        let warnings = warnings(&mut monitor, [(2, 3), (2, 3)], true);
         assert_eq!(warnings, ["waiting for 2 records (broker unavailable); press Ctrl-C again to abort"]);
     }
 }

@@ -1,7 +1,7 @@
 //! Table of the broker configuration keys that Corelog implements.
 
 use super::values::{listeners, only_directory, per_ip_overrides};
-use super::{BrokerConfig, RING_FILES_MAX, RING_FILES_MIN, SegmentReads};
+use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, SegmentReads};
 use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
@@ -727,7 +727,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     ),
     field(
         "corelog.journal.files.max",
-        Kind::Int(RING_FILES_MIN as i64, RING_FILES_MAX as i64),
+        Kind::Int(JOURNAL_FILE_COUNT_MIN as i64, JOURNAL_FILE_COUNT_MAX as i64),
         None,
         "Maximum number of journal files per shard, at least 3. By default, all journals together are \
          sized to a quarter of the memory budget, up to 1 GiB.",

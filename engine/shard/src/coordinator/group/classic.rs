@@ -85,7 +85,7 @@ pub(crate) enum OffsetExpiry {
 
 /// A group in a DescribeGroups response.
 #[derive(Clone, Debug)]
-pub(crate) struct Described<'a> {
+pub(crate) struct GroupSummary<'a> {
     pub(crate) state: GroupState,
     pub(crate) protocol_type: Option<&'a str>,
     /// The selected protocol; `None` unless the group is Stable.
@@ -270,8 +270,8 @@ impl<T> Group<T> {
 
     /// Returns the estimated size of a member's profile, or 0 for an unknown member.
     pub(crate) fn member_memory(&self, member_id: &str, instance_id: Option<&str>) -> usize {
-        let of_instance = || instance_id.and_then(|instance_id| self.members.static_id(instance_id));
-        let member = self.members.get(member_id).or_else(|| self.members.get(of_instance()?));
+        let static_member_id = || instance_id.and_then(|instance_id| self.members.static_id(instance_id));
+        let member = self.members.get(member_id).or_else(|| self.members.get(static_member_id()?));
         member.map_or(0, |member| member.profile.memory())
     }
 
@@ -280,7 +280,7 @@ impl<T> Group<T> {
         self.state == GroupState::Empty && self.members.pending_len() == 0
     }
 
-    pub(crate) fn describe(&self) -> Described<'_> {
+    pub(crate) fn describe(&self) -> GroupSummary<'_> {
         let protocol_name = self.protocol_name.as_deref().filter(|_| self.state == GroupState::Stable);
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id,
@@ -290,7 +290,7 @@ impl<T> Group<T> {
             metadata: protocol_name.map(|name| member.metadata(name)).unwrap_or_default(),
             assignment: member.assignment.clone(),
         });
-        Described {
+        GroupSummary {
             state: self.state,
             protocol_type: self.protocol_type.as_deref(),
             protocol_name,

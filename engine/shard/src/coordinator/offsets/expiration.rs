@@ -74,7 +74,7 @@ impl Coordinator {
             self.expiration = Expiration::default();
             return;
         }
-        if self.groups == 0 && self.loads.is_empty() {
+        if self.groups == 0 && self.loader.is_empty() {
             // Nothing can expire. The next group restarts the timer.
             self.expiration = Expiration::default();
             return;
@@ -111,7 +111,7 @@ impl Coordinator {
                 Some((index, name)) => (*index, name.as_deref()),
             };
             let Some((&index, partition)) = self.partitions.range(index..).next() else { return true };
-            let is_same = scan.after.as_ref().is_some_and(|(at, _)| *at == index);
+            let is_same_partition = scan.after.as_ref().is_some_and(|(at, _)| *at == index);
             if !partition.is_loaded {
                 // A topic deletion must wait for the load; a retention scan can skip the partition.
                 if matches!(scan.kind, ExpirationKind::DeletedTopics { .. }) {
@@ -122,7 +122,7 @@ impl Coordinator {
                 scan.after = Some((index + 1, None));
                 continue;
             }
-            let Some(name) = partition.next_after(name.filter(|_| is_same)) else {
+            let Some(name) = partition.next_after(name.filter(|_| is_same_partition)) else {
                 scan.after = Some((index + 1, None));
                 continue;
             };
@@ -185,7 +185,7 @@ impl Coordinator {
                 return;
             }
         }
-        if should_delete && set.deleted(name).is_err() {
+        if should_delete && set.removed(name).is_err() {
             return;
         }
         if set.is_empty() || self.write(cx, index, set, None).is_err() || !should_delete {
@@ -235,12 +235,12 @@ impl<'a> DeletedTopicOffsets<'a> {
     /// Starts with the durable offsets.
     fn new(entry: &GroupEntry, topics: &'a DeletedTopics, before_ms: i64) -> Self {
         let mut found = Self { topics, before_ms, keys: BTreeSet::new() };
-        let of_group = entry.offsets.topics();
-        match of_group.len() < topics.len() {
-            true => of_group.for_each(|(topic, offsets)| found.add_topic(topic, offsets)),
+        let group_topics = entry.offsets.topics();
+        match group_topics.len() < topics.len() {
+            true => group_topics.for_each(|(topic, offsets)| found.add_topic(topic, offsets)),
             false => {
-                let both = topics.keys().filter_map(|topic| entry.offsets.of_topic(topic));
-                both.for_each(|(topic, offsets)| found.add_topic(topic, offsets));
+                let common = topics.keys().filter_map(|topic| entry.offsets.of_topic(topic));
+                common.for_each(|(topic, offsets)| found.add_topic(topic, offsets));
             }
         }
         found

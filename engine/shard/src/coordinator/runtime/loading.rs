@@ -80,21 +80,21 @@ impl Loader {
 impl Coordinator {
     /// Performs a bounded amount of loading.
     pub(crate) fn load(&mut self, cx: &mut Context<'_>) {
-        if self.loads.is_empty() {
+        if self.loader.is_empty() {
             return;
         }
         let now = cx.now.monotonic;
-        for (index, stage) in &mut self.loads.stages {
+        for (index, stage) in &mut self.loader.stages {
             if matches!(stage, Stage::Waiting { until } if *until <= now) {
                 *stage = Stage::Ready;
-                self.loads.ready.push_back(*index);
+                self.loader.ready.push_back(*index);
             }
         }
         let mut bytes_left = limits::GROUP_LOAD_BYTES_PER_ITERATION;
         let mut groups_left = limits::GROUPS_SCANNED_PER_ITERATION;
-        while bytes_left > 0 && groups_left > 0 && self.loads.reads.len() < limits::GROUP_LOADS_MAX {
-            let Some(index) = self.loads.ready.pop_front() else { break };
-            match self.loads.stages.get(&index) {
+        while bytes_left > 0 && groups_left > 0 && self.loader.reads.len() < limits::GROUP_LOADS_MAX {
+            let Some(index) = self.loader.ready.pop_front() else { break };
+            match self.loader.stages.get(&index) {
                 Some(Stage::Restoring { .. }) => self.restore(cx, index, &mut groups_left),
                 Some(_) => {
                     let bytes = self.read_more(cx, index, bytes_left);
@@ -133,7 +133,7 @@ impl Coordinator {
                 0
             }
             Read::Pending(read) => {
-                self.loads.reads.insert(read, index);
+                self.loader.reads.insert(read, index);
                 self.set_stage(index, Stage::Reading);
                 0
             }
@@ -146,7 +146,7 @@ impl Coordinator {
 
     /// Handles a completed read. Ignores reads that the coordinator did not start.
     pub(crate) fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
-        let Some(index) = self.loads.reads.remove(&read) else { return };
+        let Some(index) = self.loader.reads.remove(&read) else { return };
         match result {
             Ok(Fetched::Memory(segments)) if !segments.is_empty() => {
                 self.replay(cx, index, segments);
@@ -167,9 +167,9 @@ impl Coordinator {
     }
 
     fn set_stage(&mut self, index: i32, stage: Stage) {
-        let Some(before) = self.loads.stages.get_mut(&index) else { return };
+        let Some(before) = self.loader.stages.get_mut(&index) else { return };
         if matches!(stage, Stage::Ready | Stage::Restoring { .. }) {
-            self.loads.ready.push_back(index);
+            self.loader.ready.push_back(index);
         }
         *before = stage;
     }
@@ -272,7 +272,7 @@ impl Coordinator {
 
     /// Rebuilds groups from their last metadata records and starts their members' sessions.
     fn restore(&mut self, cx: &mut Context<'_>, index: i32, groups_left: &mut usize) {
-        let Some(Stage::Restoring { after }) = self.loads.stages.get(&index) else { return };
+        let Some(Stage::Restoring { after }) = self.loader.stages.get(&index) else { return };
         let mut after = after.clone();
         let settings = settings(cx.config);
         while *groups_left > 0 {
@@ -280,7 +280,7 @@ impl Coordinator {
             let partition = self.partitions.get_mut(&index).expect("partition is loading");
             let Some(name) = partition.next_after(after.as_deref()) else {
                 partition.is_loaded = true;
-                self.loads.stages.remove(&index);
+                self.loader.stages.remove(&index);
                 return;
             };
             let entry = partition.entry_mut(&name).expect("found above");

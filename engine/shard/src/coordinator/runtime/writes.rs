@@ -112,7 +112,7 @@ impl ChangeSet {
     }
 
     /// Adds a group tombstone.
-    pub(crate) fn deleted(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
+    pub(crate) fn removed(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
         self.push(records::group(group, None)?, Change::Deleted { group: Arc::clone(group) });
         Ok(())
     }
@@ -236,11 +236,11 @@ impl WriteQueue {
     /// Removes and returns all writes of an unloaded partition.
     pub(crate) fn cancel(&mut self, partition: i32) -> Vec<Write> {
         let mut cancelled = Vec::new();
-        let (deleted, kept) =
+        let (removed, kept) =
             core::mem::take(&mut self.in_flight).into_iter().partition(|(_, it)| it.partition == partition);
         self.in_flight = kept;
-        let deleted: VecDeque<(AckPoint, Write)> = deleted;
-        cancelled.extend(deleted.into_iter().map(|(_, write)| write));
+        let removed: VecDeque<(AckPoint, Write)> = removed;
+        cancelled.extend(removed.into_iter().map(|(_, write)| write));
         for Batch { builder, changes, waiters } in self.unwritten.remove(&partition).unwrap_or_default() {
             self.unwritten_bytes -= builder.uncompressed_size() - record_batch::HEADER_LEN;
             cancelled.push(Write { partition, changes, waiters });

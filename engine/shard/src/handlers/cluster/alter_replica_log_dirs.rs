@@ -12,7 +12,7 @@ use corelog_wire::api::alter_replica_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{Location, place};
+use crate::handlers::subrequest::{Location, locate_partition};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// If a partition is listed under several directories, the last one determines its result.
@@ -54,7 +54,7 @@ fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
 fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match place(cx, topic, assignment) {
+    match locate_partition(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::REPLICA_NOT_AVAILABLE),
         Location::Local(_) | Location::Remote(_) => Ok(()),
     }

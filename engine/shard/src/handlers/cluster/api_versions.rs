@@ -81,14 +81,15 @@ fn error_response(to: &ReplyTo, error_code: ErrorCode, version_ranges: &[ApiVers
 }
 
 fn version_ranges(image: &MetadataImage) -> Vec<ApiVersion> {
-    let has_subscriptions = image.resource_configs().keys().any(|of| matches!(of, ConfigResource::ClientMetrics(_)));
-    let is_for_metrics = |api: &&ApiKey| matches!(api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
+    let has_subscriptions =
+        image.resource_configs().keys().any(|resource| matches!(resource, ConfigResource::ClientMetrics(_)));
+    let is_telemetry = |api: &&ApiKey| matches!(api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
     let range = |api: &ApiKey| ApiVersion {
         api_key: api.key(),
         min_version: api.advertised_min(),
         max_version: api.max_version(),
     };
-    ApiKey::ALL.iter().filter(|api| has_subscriptions || !is_for_metrics(api)).map(range).collect()
+    ApiKey::ALL.iter().filter(|api| has_subscriptions || !is_telemetry(api)).map(range).collect()
 }
 
 /// Letters, digits, `-` and `.`, with a letter or digit at both ends (KIP-511).

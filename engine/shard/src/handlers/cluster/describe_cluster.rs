@@ -91,11 +91,11 @@ mod tests {
         host.apply_metadata();
         let id = host.open(1);
         for version in 0..=2 {
-            for asked in [false, true] {
+            for include in [false, true] {
                 let request = DescribeClusterRequest {
-                    include_cluster_authorized_operations: asked,
+                    include_cluster_authorized_operations: include,
                     endpoint_type: BROKER_ENDPOINTS,
-                    include_fenced_brokers: asked && version >= 2,
+                    include_fenced_brokers: include && version >= 2,
                 };
                 let reply = host.round_trip(id, version, &request);
                 let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, version, &reply);
@@ -108,7 +108,7 @@ mod tests {
                     [(NODE_ID, "broker.example", 9092, Some("left")), (NODE_ID + 1, "other.example", 19_092, None)];
                 assert_eq!(brokers, expected, "version {version}");
                 assert!(response.brokers.iter().all(|broker| !broker.is_fenced));
-                assert_eq!(response.cluster_authorized_operations, if asked { 8096 } else { i32::MIN });
+                assert_eq!(response.cluster_authorized_operations, if include { 8096 } else { i32::MIN });
             }
         }
     }

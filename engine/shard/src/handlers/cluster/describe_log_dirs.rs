@@ -37,8 +37,8 @@ pub(crate) fn handle(
     call: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeLogDirsRequest<'_> = call.decode()?;
-    let named = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
-    call.check_entries(named)?;
+    let entries = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
+    call.check_entries(entries)?;
     let found = describe_local(cx, &request);
     if call.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
@@ -53,15 +53,15 @@ pub(crate) fn handle(
 }
 
 fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> PartitionsByTopic {
-    let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+    let mut requested: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
     for topic in request.topics.into_iter().flatten() {
-        wanted.entry(topic.topic).or_default().extend(topic.partitions);
+        requested.entry(topic.topic).or_default().extend(topic.partitions);
     }
-    let is_wanted = |topic: &str, index: i32| {
-        request.topics.is_none() || wanted.get(topic).is_some_and(|indexes| indexes.contains(&index))
+    let is_requested = |topic: &str, index: i32| {
+        request.topics.is_none() || requested.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
     let mut found = PartitionsByTopic::new();
-    for partition in cx.logs.iter().filter(|partition| is_wanted(&partition.topic, partition.index)) {
+    for partition in cx.logs.iter().filter(|partition| is_requested(&partition.topic, partition.index)) {
         found.entry(partition.topic.clone()).or_default().push(DescribeLogDirsPartition {
             partition_index: partition.index,
             partition_size: bytes(partition.size_bytes()),

@@ -28,8 +28,8 @@ pub(crate) fn handle(
     call: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeQuorumRequest<'_> = call.decode()?;
-    let named = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
-    call.check_entries(named)?;
+    let entries = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
+    call.check_entries(entries)?;
     if !targets_metadata_partition(&request) {
         return Ok(error_response(call, &request));
     }

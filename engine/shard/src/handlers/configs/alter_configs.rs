@@ -33,8 +33,8 @@ fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {
 }
 
 fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, Rejection> {
-    let without = resource.configs.iter().filter(|config| config.value.is_none());
-    config_changes::reject_null_values(without.map(|config| config.name))?;
+    let null_configs = resource.configs.iter().filter(|config| config.value.is_none());
+    config_changes::reject_null_values(null_configs.map(|config| config.name))?;
     let configs = resource.configs.iter().map(|config| (config.name, config.value.unwrap_or_default()));
     Ok(ConfigChange::Replacement(configs.collect()))
 }
@@ -108,8 +108,8 @@ mod tests {
             host.apply_metadata();
             assert_eq!(results(&mut host, id, version), [("t".to_string(), ErrorCode::NONE)]);
             let partition = host.partition(topic, 0);
-            let in_force = host.logs().partition(partition).config.clone();
-            assert_eq!((in_force.max_message_bytes.to_string(), in_force.retention_ms), (size, 604_800_000));
+            let effective = host.logs().partition(partition).config.clone();
+            assert_eq!((effective.max_message_bytes.to_string(), effective.retention_ms), (size, 604_800_000));
         }
         host.restart();
         let configs = host.image().topic_by_name("t").unwrap().configs().clone();

@@ -277,8 +277,8 @@ impl ConfigRules for BrokerRules<'_> {
 
     fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
         let mut changed = self.config.clone();
-        let (cluster, own) = if self.is_per_broker { (&self.other, configs) } else { (configs, &self.other) };
-        let rejected = changed.set_dynamic(cluster, own);
+        let (cluster, per_broker) = if self.is_per_broker { (&self.other, configs) } else { (configs, &self.other) };
+        let rejected = changed.set_dynamic(cluster, per_broker);
         match rejected.into_iter().find(|error| configs.contains_key(&error.key)) {
             Some(error) => Err(error.client_message(configs).into()),
             None => Ok(()),

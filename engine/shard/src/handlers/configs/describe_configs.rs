@@ -116,30 +116,30 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
     // An empty list selects all keys, like null.
     let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
     let keys: Option<BTreeSet<&str>> = keys.map(|keys| keys.iter().collect());
-    let wanted = |name: &str| keys.as_ref().is_none_or(|keys| keys.contains(name));
+    let is_requested = |name: &str| keys.as_ref().is_none_or(|keys| keys.contains(name));
     let name = resource.resource_name;
     match resource.resource_type {
         TOPIC_RESOURCE => {
             topic_name::validate(name)?;
             let topic = cx.metadata.image().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
-            Ok(describe_topic(cx.config, topic.configs(), wanted))
+            Ok(describe_topic(cx.config, topic.configs(), is_requested))
         }
-        BROKER_RESOURCE if name.is_empty() => Ok(describe_cluster(cx.config, wanted)),
+        BROKER_RESOURCE if name.is_empty() => Ok(describe_cluster(cx.config, is_requested)),
         BROKER_RESOURCE => {
             check_broker_id(cx, name)?;
-            Ok(describe_broker(cx.config, wanted))
+            Ok(describe_broker(cx.config, is_requested))
         }
         GROUP_RESOURCE if name.is_empty() => Err(invalid_request("Group name must not be empty".to_string())),
         CLIENT_METRICS_RESOURCE if name.is_empty() => {
             Err(invalid_request("Client metrics subscription name must not be empty".to_string()))
         }
         GROUP_RESOURCE => {
-            let own = resource_overrides(cx, &ConfigResource::Group(name.to_string()));
-            Ok(describe_group(cx.config, &own, wanted))
+            let overrides = resource_overrides(cx, &ConfigResource::Group(name.to_string()));
+            Ok(describe_group(cx.config, &overrides, is_requested))
         }
         CLIENT_METRICS_RESOURCE => {
-            let own = resource_overrides(cx, &ConfigResource::ClientMetrics(name.to_string()));
-            Ok(describe_client_metrics(cx.config, &own, wanted))
+            let overrides = resource_overrides(cx, &ConfigResource::ClientMetrics(name.to_string()));
+            Ok(describe_client_metrics(cx.config, &overrides, is_requested))
         }
         // There are no configurable loggers.
         BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Vec::new()),
@@ -179,10 +179,10 @@ fn response_too_large() -> Rejection {
 }
 
 fn synonyms<'a>(config: &'a ConfigDescription) -> Vec<DescribeConfigsSynonym<'a>> {
-    let synonym = |place: &'a ConfigSynonym| DescribeConfigsSynonym {
-        name: place.name,
-        value: place.value.as_deref(),
-        source: place.source,
+    let synonym = |entry: &'a ConfigSynonym| DescribeConfigsSynonym {
+        name: entry.name,
+        value: entry.value.as_deref(),
+        source: entry.source,
     };
     config.synonyms.iter().map(synonym).collect()
 }

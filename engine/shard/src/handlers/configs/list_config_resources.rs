@@ -25,12 +25,12 @@ pub(crate) fn handle(
     call: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: ListConfigResourcesRequest<'_> = call.decode()?;
-    let wanted: Vec<i8> = match (call.to.version, request.resource_types.is_empty()) {
+    let requested: Vec<i8> = match (call.to.version, request.resource_types.is_empty()) {
         (0, _) => [CLIENT_METRICS_RESOURCE].into(),
         (_, true) => RESOURCE_TYPES.into(),
         (_, false) => request.resource_types.iter().collect(),
     };
-    if wanted.iter().any(|kind| !RESOURCE_TYPES.contains(kind)) {
+    if requested.iter().any(|kind| !RESOURCE_TYPES.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
         return Ok(call.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
@@ -38,17 +38,17 @@ pub(crate) fn handle(
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
     let mut found: Vec<ConfigResource<'_>> = Vec::new();
     // Duplicate types in the request are ignored.
-    for kind in RESOURCE_TYPES.into_iter().filter(|kind| wanted.contains(kind)) {
+    for kind in RESOURCE_TYPES.into_iter().filter(|kind| requested.contains(kind)) {
         let row = |name| ConfigResource { resource_name: name, resource_type: kind };
         match kind {
             TOPIC_RESOURCE => found.extend(image.topics().map(|topic| row(topic.name()))),
             BROKER_RESOURCE | BROKER_LOGGER_RESOURCE => found.extend(brokers.iter().map(|id| row(id))),
             _ => {
-                let is_wanted = |resource: &&Resource| match resource {
+                let is_requested = |resource: &&Resource| match resource {
                     Resource::Group(_) => kind == GROUP_RESOURCE,
                     Resource::ClientMetrics(_) => kind == CLIENT_METRICS_RESOURCE,
                 };
-                found.extend(image.resource_configs().keys().filter(is_wanted).map(|resource| row(resource.name())));
+                found.extend(image.resource_configs().keys().filter(is_requested).map(|resource| row(resource.name())));
             }
         }
     }

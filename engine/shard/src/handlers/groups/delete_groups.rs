@@ -39,9 +39,9 @@ pub(crate) fn handle(
         let entry = pending.groups.len();
         let found = coordinator.locate(cx, group);
         let mut is_writing = false;
-        pending.groups.push(found, |place| {
+        pending.groups.push(found, |location| {
             let waiter = Waiter { request: call.request.id, entry };
-            let result = place.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
+            let result = location.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
             is_writing = result.is_ok();
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
         });

@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::PerGroup;
 use crate::context::Context;
-use crate::coordinator::group::classic::{Described, GroupState, MemberDescription};
+use crate::coordinator::group::classic::{GroupState, GroupSummary, MemberDescription};
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
@@ -69,7 +69,7 @@ pub(crate) fn handle(
     };
     for group in request.groups {
         let found = coordinator.locate(cx, group);
-        pending.groups.push(found, |place| match place {
+        pending.groups.push(found, |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
             Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
             Ok(index) => match coordinator.describe(index, group) {
@@ -97,7 +97,7 @@ pub(crate) fn handle(
 }
 
 /// Estimates the response bytes for a group's members.
-fn estimated_size(described: &Described<'_>) -> usize {
+fn estimated_size(described: &GroupSummary<'_>) -> usize {
     const MEMBER_BYTES: usize = 256;
     let string_bytes = |it: &MemberDescription<'_>| it.member_id.len() + it.client_id.len() + it.client_host.len();
     let member = |it: &MemberDescription<'_>| MEMBER_BYTES + string_bytes(it) + it.metadata.len() + it.assignment.len();
@@ -128,7 +128,7 @@ impl GroupDescription {
         }
     }
 
-    fn new(group: &str, described: &Described<'_>) -> Self {
+    fn new(group: &str, described: &GroupSummary<'_>) -> Self {
         Self {
             state: described.state.name(),
             protocol_type: described.protocol_type.unwrap_or_default().to_string(),

@@ -23,7 +23,7 @@ use crate::types::METADATA_SHARD;
 /// The first version with batched keys (KIP-699).
 const FIRST_WITH_KEYS: i16 = 4;
 /// The first version with share coordinator keys (KIP-932).
-const FIRST_WITH_SHARES: i16 = 6;
+const FIRST_WITH_SHARE_KEYS: i16 = 6;
 
 /// Kafka's error message on success, up to version 3.
 const NO_ERROR_MESSAGE: &str = "NONE";
@@ -48,8 +48,8 @@ pub(crate) fn handle(
         false => [request.key.to_string()].into(),
     };
     let pending = DelayedFindCoordinator { to: call.to, key_type: request.key_type, keys };
-    let wants_topic = pending.key_type == GROUP_KEY && !pending.keys.is_empty();
-    if !wants_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
+    let needs_offsets_topic = pending.key_type == GROUP_KEY && !pending.keys.is_empty();
+    if !needs_offsets_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
         return Ok(pending.on_complete(services, cx));
     }
     if !cx.topology.is_metadata_shard() {
@@ -58,7 +58,7 @@ pub(crate) fn handle(
     if call.attempt.permit == WritePermit::Deferred {
         return Ok(call.queue_for_metadata(None));
     }
-    Ok(match services.creation.create_offsets_topic(cx) {
+    Ok(match services.topic_creator.create_offsets_topic(cx) {
         Ok(proposal) => {
             let wait = Wait::new(call.body.remaining() * 2).proposals([proposal].into());
             wait.delay(pending)
@@ -123,7 +123,7 @@ fn coordinator<'a>(
             );
         }
         GROUP_KEY | TRANSACTION_KEY => {}
-        SHARE_KEY if version < FIRST_WITH_SHARES => {
+        SHARE_KEY if version < FIRST_WITH_SHARE_KEYS => {
             return failure(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
         SHARE_KEY if is_share_partition(key) => {}

@@ -5,7 +5,7 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{locate_named, not_here};
+use super::routing::{forward_or_reject, locate_non_empty};
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -15,12 +15,14 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: HeartbeatRequest<'_> = call.decode()?;
     let respond = |error_code| call.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
-    let index = match locate_named(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // As in Kafka, heartbeats succeed while the coordinator loads, so that members need not rejoin.
             let loading = |error| error == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
-            return Ok(not_here(reason, |error| respond(if loading(error) { ErrorCode::NONE } else { error })));
+            return Ok(forward_or_reject(reason, |error| {
+                respond(if loading(error) { ErrorCode::NONE } else { error })
+            }));
         }
     };
     let (member, instance) = (request.member_id, request.group_instance_id);

@@ -6,16 +6,16 @@ use alloc::vec::Vec;
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{locate_named, not_here};
+use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
 use crate::coordinator::group::classic::{JoinParams, JoinResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupJoined, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// The first version that returns `MEMBER_ID_REQUIRED` to new dynamic members (KIP-394).
-const FIRST_WITH_KNOWN_IDS: i16 = 4;
+const FIRST_WITH_MEMBER_ID_REQUIRED: i16 = 4;
 /// The first version with a nullable protocol name.
-const FIRST_WITHOUT_PROTOCOL: i16 = 7;
+const FIRST_WITH_NULLABLE_PROTOCOL: i16 = 7;
 /// The first version with `skip_assignment` (KIP-814).
 const FIRST_WITH_SKIPPED_ASSIGNMENT: i16 = 9;
 
@@ -36,9 +36,9 @@ pub(crate) fn handle(
     call.check_entries(request.protocols.len())?;
     let pending = DelayedJoinGroup { to: call.to, result: None };
     let error_response = |error| pending.error_response(error, request.member_id);
-    let index = match locate_named(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, error_response)),
+        Err(reason) => return Ok(forward_or_reject(reason, error_response)),
     };
     let bounds = cx.config.groups.session_timeout_ms_min..=cx.config.groups.session_timeout_ms_max;
     if !bounds.contains(&request.session_timeout_ms) {
@@ -46,7 +46,7 @@ pub(crate) fn handle(
     }
     let version = call.to.version;
     let client_host = format!("/{}", call.session().address.ip());
-    let joining = JoinParams {
+    let params = JoinParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         client_id: call.client_id.unwrap_or_default(),
@@ -54,16 +54,16 @@ pub(crate) fn handle(
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
             -1 => request.session_timeout_ms,
-            own => own,
+            timeout_ms => timeout_ms,
         },
         protocol_type: request.protocol_type,
         protocols: request.protocols.iter().map(|protocol| (protocol.name, protocol.metadata)).collect(),
-        requires_known_member_id: version >= FIRST_WITH_KNOWN_IDS && request.group_instance_id.is_none(),
+        requires_known_member_id: version >= FIRST_WITH_MEMBER_ID_REQUIRED && request.group_instance_id.is_none(),
         supports_skip_assignment: version >= FIRST_WITH_SKIPPED_ASSIGNMENT,
         reason: request.reason.filter(|reason| !reason.is_empty()),
         new_member_id: coordinator.generate_member_id(),
     };
-    match coordinator.join(cx, index, request.group_id, joining, call.request.id) {
+    match coordinator.join(cx, index, request.group_id, params, call.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }
@@ -80,7 +80,7 @@ impl DelayedJoinGroup {
     }
 
     fn name<'a>(&self, name: Option<&'a str>) -> Option<&'a str> {
-        name.or((self.to.version < FIRST_WITHOUT_PROTOCOL).then_some(""))
+        name.or((self.to.version < FIRST_WITH_NULLABLE_PROTOCOL).then_some(""))
     }
 }
 

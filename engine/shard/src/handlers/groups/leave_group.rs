@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{locate_named, not_here};
+use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
 use crate::coordinator::group::classic::LeavingMember;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -23,9 +23,9 @@ pub(crate) fn handle(
     let request: LeaveGroupRequest<'_> = call.decode()?;
     call.check_entries(request.members.len())?;
     let respond = |error_code| call.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
-    let index = match locate_named(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, respond)),
+        Err(reason) => return Ok(forward_or_reject(reason, respond)),
     };
     let has_members = call.to.version >= FIRST_WITH_MEMBERS;
     let leaving: Vec<LeavingMember<'_>> = match has_members {

@@ -12,7 +12,7 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::types::ShardId;
 
 /// The only supported group type.
-const TYPE: &str = "classic";
+const GROUP_TYPE: &str = "classic";
 
 /// A request waiting for sub-responses.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) fn handle(
         filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
     let has_type = request.types_filter.is_empty()
-        || request.types_filter.iter().any(|requested| requested.eq_ignore_ascii_case(TYPE));
+        || request.types_filter.iter().any(|requested| requested.eq_ignore_ascii_case(GROUP_TYPE));
     let found = coordinator.list(cx).map(|mut groups| {
         groups.retain(|listed| has_type && matches_filter(&request.states_filter, listed.state.name()));
         groups
@@ -66,7 +66,7 @@ impl DelayedOperation for DelayedListGroups {
                 group_id: &it.group,
                 protocol_type: &it.protocol_type,
                 group_state: it.state.name(),
-                group_type: TYPE,
+                group_type: GROUP_TYPE,
             })
             .collect();
         self.to.respond(&ListGroupsResponse { groups: (&rows).into(), ..ListGroupsResponse::default() })

@@ -17,7 +17,7 @@ use corelog_wire::api::offset_commit::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::routing::{locate, not_here};
+use super::routing::{forward_or_reject, locate};
 use crate::context::Context;
 use crate::coordinator::Waiter;
 use crate::coordinator::offsets::OffsetAndMetadata;
@@ -28,7 +28,7 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-848).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
 /// The first version that names topics by id.
-const FIRST_WITH_IDS: i16 = 10;
+const FIRST_WITH_TOPIC_IDS: i16 = 10;
 /// Selects the broker's `offsets.retention.minutes`.
 const DEFAULT_RETENTION: i64 = -1;
 
@@ -63,7 +63,7 @@ pub(crate) fn handle(
     let request: OffsetCommitRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     call.check_entries(request.topics.len() + count)?;
-    let by_id = call.to.version >= FIRST_WITH_IDS;
+    let by_id = call.to.version >= FIRST_WITH_TOPIC_IDS;
     let mut pending = DelayedOffsetCommit {
         to: call.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -114,13 +114,13 @@ pub(crate) fn handle(
     }
     let index = match locate(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
+        Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
     let committer = Committer {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
-        no_such_group: match call.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
+        unknown_group_error: match call.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
             true => ErrorCode::GROUP_ID_NOT_FOUND,
             false => ErrorCode::ILLEGAL_GENERATION,
         },

@@ -10,7 +10,7 @@ use corelog_wire::api::offset_delete::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{locate_named, not_here};
+use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
 use crate::coordinator::Waiter;
 use crate::coordinator::requests::WriteStatus;
@@ -59,9 +59,9 @@ pub(crate) fn handle(
         }
         pending.topics.push((topic.name.to_string(), first..pending.partitions.len()));
     }
-    let index = match locate_named(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
+        Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
     let waiter = Waiter { request: call.request.id, entry: 0 };
     match coordinator.delete_offsets(cx, index, request.group_id, &requested, waiter) {

@@ -30,7 +30,7 @@ const FIRST_WITH_ERROR: i16 = 2;
 /// The first version with batched groups (KIP-709).
 const FIRST_WITH_GROUPS: i16 = 8;
 /// The first version that names topics by id.
-const FIRST_WITH_IDS: i16 = 10;
+const FIRST_WITH_TOPIC_IDS: i16 = 10;
 const NO_OFFSET: i64 = -1;
 
 /// A request waiting for sub-responses.
@@ -158,7 +158,7 @@ impl DelayedOffsetFetch {
     ) where
         P: IntoIterator<Item = i32>,
     {
-        let by_id = self.to.version >= FIRST_WITH_IDS;
+        let by_id = self.to.version >= FIRST_WITH_TOPIC_IDS;
         let partition_errors_only = self.to.version < FIRST_WITH_ERROR;
         let found = match coordinator {
             // During shutdown, return NOT_COORDINATOR, on which Java consumers before 3.9 also rediscover the
@@ -171,8 +171,8 @@ impl DelayedOffsetFetch {
             }),
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
         };
-        self.groups.push(found, |place| {
-            let offsets = place.map(|index| coordinator.as_ref().and_then(|it| it.offsets(index, group)));
+        self.groups.push(found, |location| {
+            let offsets = location.map(|index| coordinator.as_ref().and_then(|it| it.offsets(index, group)));
             let mut result = GroupOffsets { group: group.to_string(), error: ErrorCode::NONE, topics: Vec::new() };
             match offsets {
                 Err(error) if !partition_errors_only => result.error = error,

@@ -28,7 +28,7 @@ pub(super) fn locate(
 }
 
 /// Like [`locate`], but rejects the empty group id, which can have offsets but no members.
-pub(super) fn locate_named(
+pub(super) fn locate_non_empty(
     coordinator: &mut Coordinator,
     cx: &mut Context<'_>,
     call: &RequestContext<'_>,
@@ -41,7 +41,7 @@ pub(super) fn locate_named(
 }
 
 /// Forwards or rejects a request for a group that this shard does not coordinate.
-pub(super) fn not_here(error: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
+pub(super) fn forward_or_reject(error: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
     match error {
         LocateError::OtherShard(shard) => HandlerResult::Forward(shard),
         LocateError::Rejected(error) => reject(error),

@@ -3,7 +3,7 @@
 use corelog_wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{locate_named, not_here};
+use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
 use crate::coordinator::group::classic::{SyncParams, SyncResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupSynced, Status, TryComplete, Wait};
@@ -34,17 +34,17 @@ pub(crate) fn handle(
     if call.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
         return Ok(error_response(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
-    let index = match locate_named(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS here. Make them rejoin, as Kafka 3.x does.
-            return Ok(not_here(reason, |error| match error {
+            return Ok(forward_or_reject(reason, |error| match error {
                 ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => error_response(ErrorCode::REBALANCE_IN_PROGRESS),
                 error => error_response(error),
             }));
         }
     };
-    let syncing = SyncParams {
+    let params = SyncParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id,
@@ -52,7 +52,7 @@ pub(crate) fn handle(
         protocol_name: request.protocol_name,
         assignments: request.assignments.iter().map(|it| (it.member_id, it.assignment)).collect(),
     };
-    match coordinator.sync(cx, index, request.group_id, syncing, call.request.id) {
+    match coordinator.sync(cx, index, request.group_id, params, call.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

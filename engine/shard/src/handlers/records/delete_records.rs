@@ -14,7 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
@@ -79,7 +79,7 @@ pub(crate) fn handle(
     let wait = Wait::new(call.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, wait_ms)))
         .ack((!pending.is_acknowledged).then_some(last))
-        .shards(pending.partitions.awaits().to_vec());
+        .shards(pending.partitions.pending_shards().to_vec());
     Ok(wait.delay(pending))
 }
 
@@ -89,7 +89,7 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     if metadata::is_internal(topic.name()) {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
-    match place(cx, topic, assignment) {
+    match locate_partition(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
@@ -111,7 +111,7 @@ fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<AckPo
 
 impl DelayedDeleteRecords {
     fn is_complete(&self) -> bool {
-        self.is_acknowledged && self.partitions.awaits().is_empty()
+        self.is_acknowledged && self.partitions.pending_shards().is_empty()
     }
 }
 
@@ -124,8 +124,10 @@ impl DelayedOperation for DelayedDeleteRecords {
                 return HandlerResult::SubResponse(SubResponse::DeleteRecords(local));
             }
         };
-        let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> =
-            results.iter().map(|(name, of)| (name, of.iter().map(|deletion| deletion.result(cx)).collect())).collect();
+        let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> = results
+            .iter()
+            .map(|(name, deletions)| (name, deletions.iter().map(|deletion| deletion.result(cx)).collect()))
+            .collect();
         let topics: Vec<_> =
             rows.iter().map(|(name, results)| DeleteRecordsTopicResult { name, partitions: results.into() }).collect();
         self.to.respond(&DeleteRecordsResponse { topics: (&topics).into(), ..Default::default() })

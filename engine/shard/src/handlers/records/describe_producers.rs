@@ -12,7 +12,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
 use crate::storage::PartitionId;
@@ -63,10 +63,10 @@ pub(crate) fn handle(
         partitions.end_topic(topic.name);
     }
     let pending = DelayedDescribeProducers { to: call.to, partitions };
-    if pending.partitions.awaits().is_empty() {
+    if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let shards = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.pending_shards().to_vec();
     let weight = size_of::<PartitionProducers>() * count;
     Ok(Wait::new(weight).shards(shards).delay(pending))
 }
@@ -75,7 +75,7 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     topic_name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match place(cx, topic, assignment) {
+    match locate_partition(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
@@ -124,7 +124,7 @@ impl DelayedOperation for DelayedDescribeProducers {
 impl TryComplete<Gathered<Self>> for DelayedDescribeProducers {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         self.partitions.merge(from, results, |missing| missing.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-        Status::complete_if(self.partitions.awaits().is_empty())
+        Status::complete_if(self.partitions.pending_shards().is_empty())
     }
 }
 

@@ -30,7 +30,7 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
-use crate::handlers::subrequest::{Location, place};
+use crate::handlers::subrequest::{Location, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::io::{FileRange, Piece};
 use crate::limits;
@@ -45,7 +45,7 @@ use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
 /// The first version that names topics by id.
-const FIRST_WITH_IDS: i16 = 13;
+const FIRST_WITH_TOPIC_IDS: i16 = 13;
 /// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
@@ -177,7 +177,7 @@ pub(crate) fn handle(
             false => HandlerResult::Close(RequestError::FollowerFetch),
         });
     }
-    let uses_topic_ids = to.version >= FIRST_WITH_IDS;
+    let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
     let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
     let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids };
     let forgotten = forgotten_partitions(request.forgotten_topics_data, uses_topic_ids);
@@ -257,7 +257,7 @@ fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
         return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
     let leader = Some((assignment.leader.0, assignment.leader_epoch.0));
-    let id = match place(cx, topic, assignment) {
+    let id = match locate_partition(cx, topic, assignment) {
         Location::Local(id) => id,
         Location::Remote(shard) => {
             return PartitionState { remote_shard: Some(shard), ..PartitionState::with_error(ErrorCode::NONE) };
@@ -445,7 +445,7 @@ impl DelayedFetch {
                 Read::Failed(error) => state.fail(error),
             }
         }
-        self.stage = Stage::Reading { outstanding: reads.len() + self.open_sub_fetches(), held_bytes: 0 };
+        self.stage = Stage::Reading { outstanding: reads.len() + self.pending_sub_fetches(), held_bytes: 0 };
         reads
     }
 
@@ -467,7 +467,7 @@ impl DelayedFetch {
 
     /// Updates the fetch session and responds with the records read.
     fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        self.keep_within_limit();
+        self.enforce_max_bytes();
         let response_state: SmallVec<[PartitionResponseState; 1]> =
             self.state.iter().map(PartitionState::response_state).collect();
         let mut send: SmallVec<[bool; 8]> = smallvec![true; response_state.len()];
@@ -592,7 +592,7 @@ impl DelayedOperation for DelayedFetch {
     }
 
     fn on_cancel(self, env: &mut Env<'_>) {
-        for owner in self.awaited() {
+        for owner in self.pending_shards() {
             env.send_request(owner, ShardRequest::Cancel(self.id));
         }
         for segment in self.zero_copy() {
@@ -625,7 +625,8 @@ impl DelayedOperation for DelayedFetch {
             // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
             env.send_response(self.id, ShardResponse::Reading);
         }
-        let deadline = self.awaited().next().map(|_| env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
+        let deadline =
+            self.pending_shards().next().map(|_| env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
         ReadStatus::Started { reads, deadline }
     }
 

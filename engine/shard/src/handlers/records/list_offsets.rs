@@ -14,7 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
 use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
@@ -54,7 +54,7 @@ pub(crate) fn handle(
                 offset: UNKNOWN,
                 leader_epoch: UNKNOWN_EPOCH,
             };
-            let mut place = None;
+            let mut location = None;
             if duplicates.contains(&(topic.name, partition.partition_index)) {
                 response.error_code = ErrorCode::INVALID_REQUEST;
             } else if !is_supported(partition.timestamp, call.to.version) {
@@ -62,7 +62,7 @@ pub(crate) fn handle(
             } else {
                 match locate(cx, topic.name, &partition) {
                     Ok(found) => {
-                        place = Some(found);
+                        location = Some(found);
                         if let Location::Local(id) = found
                             && let Some(read) = look_up(cx, id, &partition, &mut response)
                         {
@@ -72,7 +72,7 @@ pub(crate) fn handle(
                     Err(error) => response.error_code = error,
                 }
             }
-            pending.partitions.push(place, response);
+            pending.partitions.push(location, response);
         }
         pending.partitions.end_topic(topic.name);
     }
@@ -80,7 +80,7 @@ pub(crate) fn handle(
     if pending.is_complete() {
         return Ok(pending.on_complete(services, cx));
     }
-    let shards = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.pending_shards().to_vec();
     let weight = core::mem::size_of::<ListOffsetsPartitionResponse>() * pending.partitions.len();
     Ok(Wait::new(weight).lookups(lookups).shards(shards).delay(pending))
 }
@@ -117,7 +117,7 @@ fn locate(cx: &Context<'_>, topic: &str, requested: &ListOffsetsPartition) -> Re
     let topic = image.topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let index = PartitionIndex(requested.partition_index);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match place(cx, topic, assignment) {
+    match locate_partition(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
@@ -201,7 +201,7 @@ fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffse
 
 impl DelayedListOffsets {
     fn is_complete(&self) -> bool {
-        self.pending_lookups == 0 && self.partitions.awaits().is_empty()
+        self.pending_lookups == 0 && self.partitions.pending_shards().is_empty()
     }
 }
 

@@ -15,7 +15,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::records::list_offsets;
-use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
 
@@ -42,10 +42,10 @@ pub(crate) fn handle(
         partitions.end_topic(topic.topic);
     }
     let pending = DelayedOffsetForLeaderEpoch { to: call.to, partitions };
-    if pending.partitions.awaits().is_empty() {
+    if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let shards = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.pending_shards().to_vec();
     let weight = core::mem::size_of::<EpochEndOffset>() * count;
     Ok(Wait::new(weight).shards(shards).delay(pending))
 }
@@ -67,7 +67,7 @@ impl DelayedOperation for DelayedOffsetForLeaderEpoch {
 impl TryComplete<Gathered<Self>> for DelayedOffsetForLeaderEpoch {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         self.partitions.merge(from, results, |missing| missing.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        Status::complete_if(self.partitions.awaits().is_empty())
+        Status::complete_if(self.partitions.pending_shards().is_empty())
     }
 }
 
@@ -105,7 +105,7 @@ fn locate(cx: &Context<'_>, topic: &str, requested: &OffsetForLeaderPartition) -
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let index = PartitionIndex(requested.partition);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match place(cx, topic, assignment) {
+    match locate_partition(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }

@@ -29,7 +29,7 @@ use smallvec::SmallVec;
 use crate::config::TopicConfig;
 use crate::context::Context;
 use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, place};
+use crate::handlers::subrequest::{Location, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
@@ -40,7 +40,7 @@ use crate::types::{Offset, ShardId};
 /// The only client ID allowed to write to internal topics, as in Kafka.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// The first version that names topics by id (KIP-516).
-const FIRST_WITH_IDS: i16 = 13;
+const FIRST_WITH_TOPIC_IDS: i16 = 13;
 /// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 10;
 /// Offset and timestamp of a failed append.
@@ -201,15 +201,15 @@ fn append(
                 Ok(validated) => validated,
                 Err(rejection) => {
                     // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
-                    let walked = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-                    cx.logs.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + walked);
+                    let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+                    cx.logs.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
                     return with_error(result.with_rejection(rejection));
                 }
             };
             // Batches above the decompression limit are stored as received.
             let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
             let codec = config.target_compression(validated.compression).filter(|_| may_decompress);
-            let plain_bytes_max = config.reencoded_bytes_max();
+            let uncompressed_bytes_max = config.reencoded_bytes_max();
             if validated.compression != Compression::None {
                 // Compressed input costs CPU time regardless of its decompressed size.
                 let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
@@ -221,7 +221,7 @@ fn append(
             }
             match codec {
                 None => return Step::Done(append_batch(cx, id, result, &batch, &validated)),
-                Some((to, level)) => match Reencoding::new(&batch, to, level, plain_bytes_max) {
+                Some((to, level)) => match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
                     Ok(reencoding) => Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) }),
                     Err(error) => {
                         return with_error(result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string()));
@@ -273,7 +273,7 @@ fn check_append<'r>(
     let Some(assignment) = topic.partition(PartitionIndex(index)) else {
         return Err(Box::new(result.with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
     };
-    let id = match place(cx, topic, assignment) {
+    let id = match locate_partition(cx, topic, assignment) {
         Location::Local(id) => {
             result.is_local = true;
             id
@@ -377,7 +377,7 @@ fn append_batch(
 }
 
 fn unknown_topic(version: i16) -> ErrorCode {
-    match version >= FIRST_WITH_IDS {
+    match version >= FIRST_WITH_TOPIC_IDS {
         true => ErrorCode::UNKNOWN_TOPIC_ID,
         false => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
     }
@@ -426,7 +426,7 @@ impl DelayedProduce {
                 continue;
             }
             let image = cx.metadata.image();
-            let known = match params.version >= FIRST_WITH_IDS {
+            let known = match params.version >= FIRST_WITH_TOPIC_IDS {
                 true => image.topic_by_id(topic.topic_id),
                 false => image.topic_by_name(topic.name),
             };

@@ -55,7 +55,7 @@ pub(crate) fn handle(
     if call.attempt.permit == WritePermit::Deferred {
         return Ok(call.queue_for_metadata(Some(deadline)));
     }
-    let topics: Vec<NewPartitions<'_>> = request.topics.iter().map(more_partitions).collect();
+    let topics: Vec<NewPartitions<'_>> = request.topics.iter().map(to_new_partitions).collect();
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
     let mut pending = DelayedCreatePartitions {
         to: call.to,
@@ -73,7 +73,7 @@ pub(crate) fn handle(
             && !request.validate_only
         {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
-            let partitions = records.iter().map(new_partitions).sum();
+            let partitions = records.iter().map(added_partition_count).sum();
             let charge = cx.quotas.charge_mutations(call.to.client, partitions, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
             if charge.rejected {
@@ -105,14 +105,14 @@ fn internal_topic_error() -> Rejection {
     Rejection { code: ErrorCode::INVALID_PARTITIONS, message }
 }
 
-fn new_partitions(record: &MetadataRecord) -> usize {
+fn added_partition_count(record: &MetadataRecord) -> usize {
     match record {
         MetadataRecord::AddPartitions { partitions, .. } => partitions.len(),
         _ => 0,
     }
 }
 
-fn more_partitions(topic: CreatePartitionsTopic<'_>) -> NewPartitions<'_> {
+fn to_new_partitions(topic: CreatePartitionsTopic<'_>) -> NewPartitions<'_> {
     let assignments = topic
         .assignments
         .map(|assignments| assignments.iter().map(|assignment| assignment.broker_ids.iter().collect()).collect());

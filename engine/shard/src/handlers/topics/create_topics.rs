@@ -69,7 +69,7 @@ pub(crate) fn handle(
         cx.metadata.image(),
         &topics,
         &metadata::topic_defaults(config),
-        &mut || random_topic_id(&mut services.creation.random),
+        &mut || random_topic_id(&mut services.topic_creator.rng_state),
         &|configs| check_configs(config, configs),
         request.validate_only,
     );

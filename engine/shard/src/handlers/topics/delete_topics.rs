@@ -24,7 +24,7 @@ const FIRST_WITH_DISABLED: i16 = 3;
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 5;
 /// The first version in which a topic may be named by its id.
-const FIRST_WITH_IDS: i16 = 6;
+const FIRST_WITH_TOPIC_IDS: i16 = 6;
 
 /// A DeleteTopics request waiting for its metadata proposals.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) fn handle(
     call: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DeleteTopicsRequest<'_> = call.decode()?;
-    let topics: Vec<TopicToDelete<'_>> = if call.to.version >= FIRST_WITH_IDS {
+    let topics: Vec<TopicToDelete<'_>> = if call.to.version >= FIRST_WITH_TOPIC_IDS {
         request.topics.iter().map(|topic| TopicToDelete { name: topic.name, topic_id: topic.topic_id }).collect()
     } else {
         request.topic_names.iter().map(|name| TopicToDelete { name: Some(name), topic_id: TopicId::ZERO }).collect()
@@ -146,7 +146,7 @@ fn response(version: i16, topic: &DeletionResult) -> DeletableTopicResult<'_> {
     let Err(rejection) = &topic.outcome else { return result };
     let error_code = match rejection.code {
         // The topic was deleted concurrently, and this version predates topic IDs.
-        ErrorCode::UNKNOWN_TOPIC_ID if version < FIRST_WITH_IDS => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        ErrorCode::UNKNOWN_TOPIC_ID if version < FIRST_WITH_TOPIC_IDS => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::THROTTLING_QUOTA_EXCEEDED if version < FIRST_WITH_THROTTLING => ErrorCode::REQUEST_TIMED_OUT,
         code => code,
     };

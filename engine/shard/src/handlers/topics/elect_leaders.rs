@@ -45,10 +45,11 @@ pub(crate) fn handle(
             .image()
             .topics()
             .map(|topic| {
-                let wrong = topic.partitions().iter().filter(|it| !has_desired_leader(request.election_type, it));
+                let needing_election =
+                    topic.partitions().iter().filter(|it| !has_desired_leader(request.election_type, it));
                 let row =
                     |it: &PartitionAssignment| (it.index.0, elect(cx, request.election_type, topic.name(), it.index.0));
-                (topic.name(), wrong.map(row).collect())
+                (topic.name(), needing_election.map(row).collect())
             })
             .collect(),
         None => Vec::new(),
@@ -83,7 +84,7 @@ fn has_desired_leader(election_type: i8, partition: &PartitionAssignment) -> boo
 
 /// Error messages omit the topic name, which would inflate the response once per partition.
 fn elect(cx: &Context<'_>, election_type: i8, topic: &str, index: i32) -> ElectionError {
-    let unknown = |what: String| (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
+    let unknown = |message: String| (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
     let Some(found) = cx.metadata.image().topic_by_name(topic) else {
         return unknown(String::from("No such topic"));
     };
@@ -106,14 +107,14 @@ mod tests {
     use super::*;
     use crate::server::testing::{TestBroker, decode, on_shard};
 
-    type Found = Vec<(String, Vec<(i32, ErrorCode)>)>;
+    type ElectionResults = Vec<(String, Vec<(i32, ErrorCode)>)>;
 
-    fn ask(
+    fn elect_leaders(
         host: &mut TestBroker,
         version: i16,
         election_type: i8,
         topics: Option<&[TopicPartitions<'_>]>,
-    ) -> (ErrorCode, Found) {
+    ) -> (ErrorCode, ElectionResults) {
         let id = host.open(on_shard(2, 1));
         let request =
             ElectLeadersRequest { election_type, topic_partitions: topics.map(Into::into), timeout_ms: 1_000 };
@@ -140,7 +141,7 @@ mod tests {
                     TopicPartitions { topic: "t", partitions: (&[1, 2]).into() },
                     TopicPartitions { topic: "x", partitions: (&[0]).into() },
                 ];
-                let (error, found) = ask(&mut host, version, election_type, Some(&topics));
+                let (error, found) = elect_leaders(&mut host, version, election_type, Some(&topics));
                 let expected = vec![
                     (
                         String::from("t"),
@@ -149,7 +150,7 @@ mod tests {
                     (String::from("x"), vec![(0, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]),
                 ];
                 assert_eq!((error, found), (ErrorCode::NONE, expected));
-                let all = ask(&mut host, version, election_type, None);
+                let all = elect_leaders(&mut host, version, election_type, None);
                 assert_eq!(all, (ErrorCode::NONE, vec![(String::from("t"), vec![])]), "no partition needs an election");
             }
         }
@@ -161,10 +162,10 @@ mod tests {
         host.create_topic("t", 1, &[]);
         let topics = [TopicPartitions { topic: "t", partitions: (&[0]).into() }];
         for version in 1..=2 {
-            let (error, found) = ask(&mut host, version, 2, Some(&topics));
+            let (error, found) = elect_leaders(&mut host, version, 2, Some(&topics));
             assert_eq!(error, ErrorCode::INVALID_REQUEST);
             assert_eq!(found, vec![(String::from("t"), vec![(0, ErrorCode::INVALID_REQUEST)])]);
-            assert_eq!(ask(&mut host, version, -1, None), (ErrorCode::INVALID_REQUEST, vec![]));
+            assert_eq!(elect_leaders(&mut host, version, -1, None), (ErrorCode::INVALID_REQUEST, vec![]));
         }
     }
 }

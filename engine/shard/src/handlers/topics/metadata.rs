@@ -32,7 +32,7 @@ use crate::ids::random_topic_id;
 use crate::types::METADATA_SHARD;
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
-const FIRST_WITH_IDS: i16 = 12;
+const FIRST_WITH_TOPIC_IDS: i16 = 12;
 /// Authorized topic operations without an authorizer, one bit per `AclOperation` code: read, write, create, delete,
 /// alter, describe, describe configs, alter configs.
 pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
@@ -70,8 +70,8 @@ enum TopicSelection {
 
 /// Creates topics on demand and holds the random state for topic IDs.
 #[derive(Debug)]
-pub(crate) struct TopicCreation {
-    pub(super) random: u64,
+pub(crate) struct TopicCreator {
+    pub(super) rng_state: u64,
 }
 
 /// Responds immediately unless topics must be auto-created.
@@ -118,7 +118,7 @@ pub(crate) fn handle(
 fn select_topics(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> TopicSelection {
     let has_id = |topic: MetadataRequestTopic<'_>| !topic.topic_id.is_zero();
     let by_id = topics.iter().any(has_id);
-    if by_id && version >= FIRST_WITH_IDS {
+    if by_id && version >= FIRST_WITH_TOPIC_IDS {
         // As in Kafka, names are ignored if any topic has an ID.
         let ids: BTreeSet<TopicId> = topics.iter().filter(|topic| has_id(*topic)).map(|topic| topic.topic_id).collect();
         return TopicSelection::Ids(ids.into_iter().collect());
@@ -132,10 +132,10 @@ fn select_topics(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> T
     TopicSelection::Names(names.map(ToString::to_string).collect())
 }
 
-impl TopicCreation {
+impl TopicCreator {
     /// `seed` determines the generated topic IDs.
     pub(crate) fn new(seed: u64) -> Self {
-        Self { random: seed }
+        Self { rng_state: seed }
     }
 
     /// Proposes the creation of `__consumer_offsets`.
@@ -181,7 +181,7 @@ impl TopicCreation {
             cx.metadata.image(),
             topics,
             &topic_defaults(config),
-            &mut || random_topic_id(&mut self.random),
+            &mut || random_topic_id(&mut self.rng_state),
             &|configs| check_configs(config, configs),
             false,
         );
@@ -219,7 +219,7 @@ impl DelayedMetadata {
                 continue;
             }
             if name == OFFSETS_TOPIC {
-                match services.creation.create_offsets_topic(cx) {
+                match services.topic_creator.create_offsets_topic(cx) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {
                         self.creation_errors.insert(name.clone(), auto_creation_error(rejection.code));
@@ -233,7 +233,7 @@ impl DelayedMetadata {
         if missing.is_empty() {
             return proposals;
         }
-        for (name, proposal) in services.creation.create(cx, &missing) {
+        for (name, proposal) in services.topic_creator.create(cx, &missing) {
             match proposal {
                 Ok(proposal) => proposals.push(proposal),
                 Err(rejection) => {

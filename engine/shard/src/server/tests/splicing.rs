@@ -119,7 +119,7 @@ fn one_spliced_response_per_connection() {
 fn falls_back_to_memory_at_the_connection_limit() {
     let mut host = host("splice");
     let count = limits::SPLICING_CONNECTIONS_MAX as u64;
-    let ask = |host: &mut TestBroker, number: u64| {
+    let send_fetch = |host: &mut TestBroker, number: u64| {
         let id = host.open(number);
         let before = host.spliced_bytes;
         host.slow.insert(id);
@@ -127,21 +127,21 @@ fn falls_back_to_memory_at_the_connection_limit() {
         (id, host.spliced_bytes > before)
     };
     for number in 1..=count {
-        assert!(ask(&mut host, number).1);
+        assert!(send_fetch(&mut host, number).1);
     }
-    let (id, from_files) = ask(&mut host, count + 1);
+    let (id, from_files) = send_fetch(&mut host, count + 1);
     assert!(!from_files, "all pipes are taken");
     host.disconnect(id);
-    assert!(!ask(&mut host, count + 2).1);
+    assert!(!send_fetch(&mut host, count + 2).1);
     host.drain(ConnectionId(1));
-    assert!(ask(&mut host, count + 3).1, "draining releases a pipe");
+    assert!(send_fetch(&mut host, count + 3).1, "draining releases a pipe");
     host.disconnect(ConnectionId(2));
-    assert!(ask(&mut host, count + 4).1, "disconnecting releases a pipe");
+    assert!(send_fetch(&mut host, count + 4).1, "disconnecting releases a pipe");
     for number in 1..=count + 4 {
         host.disconnect(ConnectionId(number));
     }
     assert_eq!(host.server().size(), (0, 0, 0, 0));
-    assert!(ask(&mut host, 1).1);
+    assert!(send_fetch(&mut host, 1).1);
 }
 
 #[test]

@@ -128,12 +128,12 @@ mod tests {
     }
 
     /// Builds an offset map that is complete up to `latest`.
-    fn keys(noted: &[(&str, i64)], latest: i64) -> OffsetMap {
+    fn keys(entries: &[(&str, i64)], latest: i64) -> OffsetMap {
         let mut keys = OffsetMap::new(10, 1 << 20, 900_000_000, Offset(0), (3, 4));
         while keys.initialize(usize::MAX) > 0 {}
-        let mut noted = noted.to_vec();
-        noted.sort_by_key(|(_, offset)| *offset);
-        for (key, offset) in noted {
+        let mut entries = entries.to_vec();
+        entries.sort_by_key(|(_, offset)| *offset);
+        for (key, offset) in entries {
             assert!(keys.put(key.as_bytes(), Offset(offset)));
             keys.complete_to(Offset(offset));
         }
@@ -157,8 +157,8 @@ mod tests {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true), (None, true), (Some("c"), true), (Some("a"), true)]);
         let outcome = run(&bytes, &keys(&[("a", 14), ("b", 20), ("c", 5)], 30), PLAIN);
         assert_eq!(offsets(&outcome), [13, 14]);
-        let Outcome::Changed(made, newest) = outcome else { unreachable!() };
-        let (after, _) = RecordBatch::split_from(&made).unwrap();
+        let Outcome::Changed(rewritten, newest) = outcome else { unreachable!() };
+        let (after, _) = RecordBatch::split_from(&rewritten).unwrap();
         assert_eq!((after.base_offset(), after.last_offset(), after.last_sequence()), (10, 14, 11));
         assert_eq!(newest, MaxTimestamp { timestamp_ms: NOW - 96, offset: Offset(13) });
         assert_eq!(after.max_timestamp(), NOW - 96);
@@ -215,16 +215,16 @@ mod tests {
         let bytes = end_transaction_marker(ControlType::Commit, 4, 0, 1, NOW - 5);
         let map = keys(&[], 30);
         assert!(matches!(run(&bytes, &map, PLAIN), Outcome::Unchanged(_)), "its data is there");
-        let void = FilterContext { is_discardable: true, ..PLAIN };
-        let Outcome::Changed(marked, _) = run(&bytes, &map, void) else { panic!("expected a delete horizon") };
+        let discardable = FilterContext { is_discardable: true, ..PLAIN };
+        let Outcome::Changed(marked, _) = run(&bytes, &map, discardable) else { panic!("expected a delete horizon") };
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().is_control() && view.attributes().has_delete_horizon());
-        let at = |now_ms, keep_header| run(&marked, &map, FilterContext { now_ms, keep_header, ..void });
+        let at = |now_ms, keep_header| run(&marked, &map, FilterContext { now_ms, keep_header, ..discardable });
         assert!(matches!(at(NOW + 499, false), Outcome::Unchanged(_)));
         assert_eq!(at(NOW + 500, false), Outcome::Dropped);
         assert!(matches!(at(NOW + 500, true), Outcome::Emptied(_)));
         let aborted = batch(&[(Some("a"), true)]);
-        assert_eq!(run(&aborted, &keys(&[("a", 10)], 30), void), Outcome::Dropped, "data that was aborted");
+        assert_eq!(run(&aborted, &keys(&[("a", 10)], 30), discardable), Outcome::Dropped, "data that was aborted");
     }
 
     #[test]

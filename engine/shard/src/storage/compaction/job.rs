@@ -36,7 +36,7 @@ pub(super) struct Job {
     pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
     pub(super) bound: Offset,
-    pub(super) keys: OffsetMap,
+    pub(super) offset_map: OffsetMap,
     pub(super) transactions: Transactions,
     pub(super) source: Source,
     /// Remaining groups of source segments. The first is in progress.
@@ -131,9 +131,9 @@ impl Job {
         }
         match &mut self.stage {
             Stage::Mapping => {
-                let made = self.keys.initialize((*budget).unsigned_abs());
-                if made > 0 {
-                    *budget -= made as isize;
+                let zeroed = self.offset_map.initialize((*budget).unsigned_abs());
+                if zeroed > 0 {
+                    *budget -= zeroed as isize;
                     return StepResult::Continue;
                 }
             }
@@ -168,11 +168,11 @@ impl Job {
             Next::Batch(size) => {
                 let data = self.source.data.slice(..size);
                 let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
-                let taken = match self.stage {
+                let result = match self.stage {
                     Stage::Mapping => map_batch(self, &batch),
                     _ => copy_batch(p, self, &batch),
                 };
-                match taken {
+                match result {
                     Ok((bytes, is_full)) => {
                         *budget -= bytes as isize;
                         self.source.advance_past(&batch);
@@ -201,7 +201,7 @@ impl Job {
         match &mut self.stage {
             Stage::Mapping => {
                 let at = p.segment_of(self.source.segment);
-                self.keys.complete_to(p.segments[at].next_offset - 1);
+                self.offset_map.complete_to(p.segments[at].next_offset - 1);
                 match p.segments.get(at + 1).filter(|next| next.next_offset <= self.bound) {
                     Some(next) => self.source = Source::new(next.base_offset),
                     None => return self.begin_copying(cx),
@@ -225,7 +225,7 @@ impl Job {
     /// Starts the copy phase once the offset map is complete or full.
     fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
-        self.groups = selection::groups(p, self.keys.latest());
+        self.groups = selection::groups(p, self.offset_map.latest());
         self.transactions = Transactions::new(Vec::new());
         self.begin_group(cx)
     }
@@ -257,8 +257,8 @@ impl Job {
         let p = &cx.partitions[self.id];
         let bytes = output.pending() as u64;
         // A job that started without room for its worst case leaves producers as much space as it has used.
-        let spared = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
-        if cx.disk.available < bytes + spared || cx.write_back.is_out_of_space() {
+        let headroom = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
+        if cx.disk.available < bytes + headroom || cx.write_back.is_out_of_space() {
             let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
             cx.io.log(LogLevel::Warn, message);
             // Restore the stage so that the temporary files get removed.
@@ -301,7 +301,7 @@ impl Job {
             return self.begin_group(cx);
         }
         let is_last = self.groups.len() == 1;
-        let first_dirty = if is_last { self.keys.latest() + 1 } else { p.compaction.first_dirty };
+        let first_dirty = if is_last { self.offset_map.latest() + 1 } else { p.compaction.first_dirty };
         let replacement = Replacement::new(output.number, &output.segment, first_dirty);
         let payload = replacement.encode();
         let is_free = !p.busy && cx.slots.has_capacity();
@@ -460,35 +460,35 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), Ba
         return Ok((batch.size(), false));
     }
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let is_void = job.transactions.advance_past(batch, &payload);
-    if !batch.attributes().is_control() && !is_void {
+    let is_discardable = job.transactions.advance_past(batch, &payload);
+    if !batch.attributes().is_control() && !is_discardable {
         for record in batch.records(&payload) {
             let record = record?;
             if Offset(record.offset) < job.first_dirty {
                 continue;
             }
             if let Some(key) = record.key
-                && !job.keys.put(key, Offset(record.offset))
+                && !job.offset_map.put(key, Offset(record.offset))
             {
                 return Ok((payload.len(), true));
             }
-            job.keys.complete_to(Offset(record.offset));
+            job.offset_map.complete_to(Offset(record.offset));
         }
     }
-    job.keys.complete_to(Offset(batch.last_offset()));
+    job.offset_map.complete_to(Offset(batch.last_offset()));
     Ok((payload.len().max(batch.size()), false))
 }
 
 /// Copies the surviving records of a batch. Returns the same pair as [`map_batch`], never full.
 fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let known = FilterContext {
+    let context = FilterContext {
         now_ms: job.now_ms,
         delete_retention_ms: job.delete_retention_ms,
         is_discardable: job.transactions.advance_past(batch, &payload),
         keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
     };
-    let outcome = filter::filter(batch, &payload, &job.keys, known)?;
+    let outcome = filter::filter(batch, &payload, &job.offset_map, context)?;
     let processed = payload.len().max(batch.size());
     let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
     output.is_changed |= !matches!(outcome, Outcome::Unchanged(_));

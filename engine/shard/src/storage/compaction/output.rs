@@ -42,7 +42,7 @@ impl Output {
             number,
             segment: Segment::new(base_offset, created_ms),
             is_changed: false,
-            pending: memory(0, block),
+            pending: aligned_buffer(0, block),
             written: 0,
             block,
             index_limits: (p.config.index_interval_bytes, p.config.segment_index_bytes),
@@ -65,7 +65,7 @@ impl Output {
         self.segment.append(appended, if full { u64::MAX } else { self.index_limits.0 });
         if self.pending.remaining() < bytes.len() {
             let wanted = (self.pending.len() + bytes.len()).max(self.pending.capacity() * 2);
-            let mut larger = memory(wanted, self.block);
+            let mut larger = aligned_buffer(wanted, self.block);
             larger.extend_from_slice(&self.pending);
             self.pending = larger;
         }
@@ -80,7 +80,7 @@ impl Output {
     /// Returns the steps that write all whole blocks in the buffer.
     pub(super) fn write_steps(&mut self, p: &PartitionLog, ids: &mut Ids) -> Vec<Step> {
         let whole = self.pending.len() - self.pending.len() % self.block;
-        let mut rest = memory(self.pending.capacity(), self.block);
+        let mut rest = aligned_buffer(self.pending.capacity(), self.block);
         rest.extend_from_slice(&self.pending[whole..]);
         let mut data = core::mem::replace(&mut self.pending, rest);
         data.truncate(whole);
@@ -98,12 +98,12 @@ impl Output {
     pub(super) fn finish_steps(&mut self, p: &PartitionLog, next_offset: Offset, ids: &mut Ids) -> Vec<Step> {
         self.segment.next_offset = next_offset;
         self.segment.complete();
-        let mut data = core::mem::replace(&mut self.pending, memory(0, self.block));
+        let mut data = core::mem::replace(&mut self.pending, aligned_buffer(0, self.block));
         let len = data.len().next_multiple_of(self.block);
         let (file, mut steps) = self.open(p, ids);
         if len > 0 {
             if data.capacity() < len {
-                let mut larger = memory(len, self.block);
+                let mut larger = aligned_buffer(len, self.block);
                 larger.extend_from_slice(&data);
                 data = larger;
             }
@@ -136,6 +136,6 @@ impl Output {
 }
 
 /// Allocates a buffer aligned for direct I/O.
-fn memory(capacity: usize, block: usize) -> AlignedBuf {
+fn aligned_buffer(capacity: usize, block: usize) -> AlignedBuf {
     AlignedBuf::with_capacity_and_align(capacity, block.max(ALIGN))
 }

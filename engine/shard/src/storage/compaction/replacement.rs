@@ -137,19 +137,19 @@ pub(super) fn removal_steps(p: &PartitionLog, base_offset: Offset, number: u64) 
 /// uncommitted outputs and replaced segments.
 pub(crate) fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
     let dir = p.dir();
-    let known = |base_offset: Offset| p.segments.iter().find(|s| s.base_offset == base_offset);
+    let find_segment = |base_offset: Offset| p.segments.iter().find(|s| s.base_offset == base_offset);
     let mut steps = Vec::new();
     for name in names {
         if let Some((base_offset, extension, number)) = paths::parse_cleaned_name(name) {
-            steps.push(match known(base_offset).is_some_and(|s| s.cleaned == number) {
+            steps.push(match find_segment(base_offset).is_some_and(|s| s.cleaned == number) {
                 true => rename(&dir, base_offset, extension, number),
                 false => Step::RemoveFile { path: format!("{dir}/{name}") },
             });
             continue;
         }
         let Some((base_offset, extension)) = paths::parse_name(name) else { continue };
-        let is_ours = FILES.contains(&extension) || extension == "snapshot";
-        if is_ours && base_offset < p.flushed.segment && known(base_offset).is_none() {
+        let is_segment_file = FILES.contains(&extension) || extension == "snapshot";
+        if is_segment_file && base_offset < p.flushed.segment && find_segment(base_offset).is_none() {
             steps.push(Step::RemoveFile { path: format!("{dir}/{name}") });
         }
     }

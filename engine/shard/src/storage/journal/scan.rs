@@ -97,7 +97,7 @@ pub struct Files {
     /// By slot.
     files: Vec<Option<OpenFile>>,
     /// Expected number of files.
-    known: u32,
+    expected_count: u32,
 }
 
 /// A file with a valid header.
@@ -119,7 +119,7 @@ pub struct RecoveredJournal {
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
     pub(super) next_ordinal: u64,
-    pub(super) marked: u64,
+    pub(super) marked_durable: u64,
     /// Expected file count according to the superblock and the file headers.
     slots_known: u32,
     /// Expected file count according to the commit headers.
@@ -162,7 +162,7 @@ impl Files {
             }
         }
         let slots = found.last_key_value().map_or(0, |(&slot, _)| slot as usize + 1);
-        let mut this = Self { geometry, files: (0..slots).map(|_| None).collect(), known: 0 };
+        let mut this = Self { geometry, files: (0..slots).map(|_| None).collect(), expected_count: 0 };
         for (slot, len) in found {
             let (file, path) = (ids.file(), this.geometry.path(slot));
             if let Err(error) = disk.run(Step::Open { file, path: path.clone(), mode: OpenMode::JOURNAL }) {
@@ -178,8 +178,8 @@ impl Files {
     }
 
     /// Sets the file count from the superblock, so that the scan detects deleted files.
-    pub fn set_expected_count(&mut self, known: u32) {
-        self.known = known.min(SLOTS_MAX);
+    pub fn set_expected_count(&mut self, expected_count: u32) {
+        self.expected_count = expected_count.min(SLOTS_MAX);
     }
 
     /// Returns the number of open files.
@@ -244,13 +244,13 @@ impl Files {
                 end_ordinal: 0,
                 end_incarnation: 0,
                 next_ordinal: first_needed,
-                marked: 0,
+                marked_durable: 0,
                 end: 0,
                 metadata_offset: 0,
                 incarnation: 0,
                 checkpoint_generation: 0,
                 is_torn: false,
-                slots_known: self.known,
+                slots_known: self.expected_count,
                 slots_in_commits: 0,
                 corruption: Vec::new(),
             },
@@ -523,7 +523,7 @@ impl Scanner<'_> {
         self.scanned_to.insert(slot, at.offset + commit.len);
         let recovered = &mut self.recovered;
         recovered.end_ordinal = at.ordinal;
-        recovered.marked = recovered.marked.max(commit.header.durable_sequence);
+        recovered.marked_durable = recovered.marked_durable.max(commit.header.durable_sequence);
         recovered.metadata_offset = commit.header.metadata_offset;
         recovered.end_incarnation = at.incarnation;
         recovered.observe_commit(at.offset, &commit.header);
@@ -680,9 +680,9 @@ impl Scanner<'_> {
 
     fn finish(mut self, at: &Cursor) -> Result<RecoveredJournal, OpenError> {
         // Recently prepared files are counted only in commit headers.
-        let (known, stated) = (self.recovered.slots_known, self.recovered.slots_in_commits);
-        if stated > known {
-            self.check_files(known, stated);
+        let (expected_count, in_commits) = (self.recovered.slots_known, self.recovered.slots_in_commits);
+        if in_commits > expected_count {
+            self.check_files(expected_count, in_commits);
         }
         let is_after =
             |seen: &LocatedHeader| seen.header.incarnation == at.incarnation && seen.header.sequence >= at.sequence;

@@ -68,7 +68,7 @@ impl Journal {
             end: recovered.end,
             end_crc: recovered.end_crc,
             end_ordinal,
-            marked: recovered.marked.min(recovered.end),
+            marked_durable: recovered.marked_durable.min(recovered.end),
             next_ordinal: recovered.next_ordinal,
             files: recovered.complete_files(),
         };

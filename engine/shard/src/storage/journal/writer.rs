@@ -66,7 +66,7 @@ pub(super) struct StartState {
     /// The ordinal of its file; 0 in a new journal.
     pub(super) end_ordinal: u64,
     /// The highest sequence that is marked as durable on disk.
-    pub(super) marked: u64,
+    pub(super) marked_durable: u64,
     /// The ordinal of the next file.
     pub(super) next_ordinal: u64,
     /// Number of consecutive full-length files from slot 0.
@@ -123,7 +123,7 @@ pub struct Journal {
     predecessor: u32,
     /// End of the last sealed commit. `None` if the next commit starts a file.
     position: Option<Position>,
-    full: VecDeque<PendingCommit>,
+    sealed: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
@@ -138,7 +138,7 @@ pub struct Journal {
     durable_ordinal: u64,
     /// The last durable commit that carries entries.
     durable_entries: u64,
-    marked: u64,
+    marked_durable: u64,
     last_submit: Instant,
     /// The generation of the newest checkpoint or snapshot that is durable.
     checkpoint_generation: u32,
@@ -150,34 +150,34 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(geometry: Geometry, ring: Ring, origin: StartState) -> Self {
-        let keep = geometry.depth + 2;
+    pub(super) fn new(geometry: Geometry, ring: Ring, start: StartState) -> Self {
+        let buffers_max = geometry.depth + 2;
         Self {
-            pool: CommitBufferPool::new(geometry.block, geometry.file_len, keep),
+            pool: CommitBufferPool::new(geometry.block, geometry.file_len, buffers_max),
             writes: Vec::with_capacity(geometry.depth),
             geometry,
             ring,
-            incarnation: origin.incarnation,
-            previous_end: origin.end,
-            next_sequence: origin.end + 1,
-            next_ordinal: origin.next_ordinal,
-            predecessor: origin.end_crc,
+            incarnation: start.incarnation,
+            previous_end: start.end,
+            next_sequence: start.end + 1,
+            next_ordinal: start.next_ordinal,
+            predecessor: start.end_crc,
             position: None,
-            full: VecDeque::new(),
+            sealed: VecDeque::new(),
             open: None,
             commits: VecDeque::new(),
             unwritten_bytes: 0,
             submitted_bytes: 0,
             awaiting_sync: 0,
             syncing: None,
-            written: origin.end,
-            durable: origin.end,
-            durable_ordinal: origin.end_ordinal,
-            durable_entries: origin.end,
-            marked: origin.marked,
+            written: start.end,
+            durable: start.end,
+            durable_ordinal: start.end_ordinal,
+            durable_entries: start.end,
+            marked_durable: start.marked_durable,
             last_submit: Instant::ZERO,
             checkpoint_generation: 0,
-            files_found: origin.files,
+            files_found: start.files,
             closed: false,
             failed: false,
         }
@@ -259,7 +259,7 @@ impl Journal {
 
     /// Whether nothing waits to be written and nothing is in flight.
     pub fn is_idle(&self) -> bool {
-        self.open.is_none() && self.full.is_empty() && self.writes.is_empty() && self.syncing.is_none()
+        self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
     }
 
     /// Returns the disk space needed to grow to the maximum number of files.
@@ -315,8 +315,8 @@ impl Journal {
 
     /// As [`Self::has_reserve`], for `count` entries of `bytes` bytes together, less than half a file.
     pub fn has_reserve_for(&self, count: usize, bytes: usize) -> bool {
-        let between = count * (ENTRY_HEADER_LEN + COMMIT_HEADER_LEN) + 2 * self.geometry.block;
-        self.has_reserve(bytes + between)
+        let overhead = count * (ENTRY_HEADER_LEN + COMMIT_HEADER_LEN) + 2 * self.geometry.block;
+        self.has_reserve(bytes + overhead)
     }
 
     fn fits_in_current_file(&self, bytes: usize) -> bool {
@@ -446,7 +446,7 @@ impl Journal {
         assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
         at.offset += open.blocks_len();
         self.ring.add_bytes(open.ordinal, open.blocks_len());
-        self.full.push_back(open);
+        self.sealed.push_back(open);
     }
 
     /// Makes the next commit start a new file, so that the current one can be released.
@@ -460,7 +460,7 @@ impl Journal {
         if self.failed {
             return;
         }
-        if self.open.is_some() || !self.full.is_empty() {
+        if self.open.is_some() || !self.sealed.is_empty() {
             self.last_submit = now;
         }
         // Even with nothing to write: producers may be blocked waiting for a file.
@@ -468,7 +468,7 @@ impl Journal {
             self.ring.prepare_ahead(now, ids, actions);
         }
         while self.writes.len() < self.geometry.depth {
-            if self.full.is_empty() {
+            if self.sealed.is_empty() {
                 // Group commit: let a small commit grow until the in-flight write completes.
                 let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.batch_bytes);
                 if small && (!self.writes.is_empty() || self.should_linger(now)) {
@@ -476,7 +476,7 @@ impl Journal {
                 }
                 self.seal_open_commit();
             }
-            let Some(pending) = self.full.pop_front() else { break };
+            let Some(pending) = self.sealed.pop_front() else { break };
             self.submit(pending, metadata_offset, ids, actions);
         }
     }
@@ -582,7 +582,7 @@ impl Journal {
         }
         commit.state = if commit.durable_write { State::Durable } else { State::Written };
         if commit.durable_write {
-            self.marked = self.marked.max(commit.mark);
+            self.marked_durable = self.marked_durable.max(commit.mark);
         }
         self.unwritten_bytes -= commit.write_len;
         if let Some(memory) = commit.memory.take() {
@@ -600,7 +600,7 @@ impl Journal {
         for commit in self.commits.iter_mut().take_while(|commit| commit.sequence <= sync.upto) {
             assert_ne!(commit.state, State::InFlight, "a sync follows the writes that it covers");
             commit.state = State::Durable;
-            self.marked = self.marked.max(commit.mark);
+            self.marked_durable = self.marked_durable.max(commit.mark);
         }
         Ok(())
     }
@@ -653,10 +653,10 @@ impl Journal {
     /// Requests durability for everything appended so far and returns the sequence to wait for. Buffered entries are
     /// written by the next [`Self::submit_pending`].
     pub fn request_sync(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) -> u64 {
-        for pending in self.full.iter_mut().chain(self.open.as_mut()) {
+        for pending in self.sealed.iter_mut().chain(self.open.as_mut()) {
             pending.durable = true;
         }
-        if self.full.is_empty()
+        if self.sealed.is_empty()
             && self.open.is_none()
             && let Some(last) = self.commits.back_mut()
         {
@@ -702,7 +702,7 @@ impl Journal {
 
     /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
     fn needs_closing_commit(&self) -> bool {
-        !self.failed && self.is_idle() && self.marked < self.durable_entries && self.has_block()
+        !self.failed && self.is_idle() && self.marked_durable < self.durable_entries && self.has_block()
     }
 
     /// Whether a commit of one block fits, here or in a free file.

@@ -274,10 +274,10 @@ mod tests {
         let end = OffsetEntry { relative_offset: 1_000, position: 300_000 };
         let counted = late.resume_after(&files, end);
         assert_eq!(counted, (20, 20), "overlapping file entries are overwritten");
-        let mut nothing = SegmentIndex::default();
-        assert_eq!(nothing.resume_after(&files, end), (30, 25));
-        nothing.append_time(files.times.last().copied());
-        assert!(nothing.times_from(0).is_empty(), "the files have it");
+        let mut empty = SegmentIndex::default();
+        assert_eq!(empty.resume_after(&files, end), (30, 25));
+        empty.append_time(files.times.last().copied());
+        assert!(empty.times_from(0).is_empty(), "the files have it");
     }
 
     #[test]

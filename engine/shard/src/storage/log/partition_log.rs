@@ -68,7 +68,7 @@ pub struct PartitionLog {
     /// Whether a background job has locked the directory.
     pub busy: bool,
     /// The newest journal file ordinal under which write-back tracks this partition.
-    pub listed_ordinal: u64,
+    pub tracked_ordinal: u64,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
     pub unflushed_records: u64,
     /// Compaction progress.
@@ -144,7 +144,7 @@ impl PartitionLog {
             has_dir: false,
             has_partial_dir: false,
             busy: false,
-            listed_ordinal: 0,
+            tracked_ordinal: 0,
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
@@ -250,7 +250,7 @@ impl PartitionLog {
 
     /// Counts `records` and returns their durability level: the topic's, or fsync if `flush.messages` or `flush.ms`
     /// requires it.
-    pub fn level_of(&mut self, records: u64) -> Durability {
+    pub fn next_durability(&mut self, records: u64) -> Durability {
         let config = &self.config;
         self.unflushed_records = self.unflushed_records.saturating_add(records);
         if config.durability == Durability::Fsync
@@ -267,7 +267,7 @@ impl PartitionLog {
     pub fn append(
         &mut self,
         batch: &NewBatch,
-        place: JournalPlacement,
+        placement: JournalPlacement,
         pieces: &[&[u8]],
         now_ms: i64,
         pool: &mut ChunkPool,
@@ -287,10 +287,10 @@ impl PartitionLog {
             position: segment.len,
             size: batch.size,
             crc: batch.crc,
-            leader_epoch: place.leader_epoch,
-            ordinal: place.ordinal,
-            sequence: place.sequence,
-            level: place.level,
+            leader_epoch: placement.leader_epoch,
+            ordinal: placement.ordinal,
+            sequence: placement.sequence,
+            level: placement.level,
             max_timestamp_ms: batch.max_timestamp_ms,
             offset_of_max_timestamp,
             producer: batch.producer,
@@ -306,10 +306,10 @@ impl PartitionLog {
             interval,
         );
         if let Some(producer) = batch.producer {
-            self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, place.sequence);
+            self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.sequence);
         }
-        self.epochs.append(place.leader_epoch, base_offset);
-        self.durable_at = self.durable_at.and(AckPoint::of(place.sequence, place.level));
+        self.epochs.append(placement.leader_epoch, base_offset);
+        self.durable_at = self.durable_at.and(AckPoint::of(placement.sequence, placement.level));
         self.log_end = last_offset + 1;
         self.appended_ms = now_ms;
         self.tail.append(tail_batch, pieces, pool)
@@ -337,7 +337,7 @@ impl PartitionLog {
         from: Offset,
         bound: Offset,
         max_bytes: usize,
-        whole_first: bool,
+        min_one_batch: bool,
     ) -> Option<(Slices, usize)> {
         let in_memory = self.tail.first_offset().is_some_and(|first| first <= from);
         if !in_memory {
@@ -349,7 +349,7 @@ impl PartitionLog {
         let batches = self.tail.batches();
         for batch in batches.range(self.tail.find(from)..) {
             let size = batch.size as usize;
-            let fits = total + size <= max_bytes || (total == 0 && whole_first);
+            let fits = total + size <= max_bytes || (total == 0 && min_one_batch);
             if batch.last_offset >= bound || !fits {
                 break;
             }
@@ -402,8 +402,8 @@ impl PartitionLog {
     pub fn dirty_bytes(&self) -> u64 {
         let first = self.segment_of(self.flushed.segment);
         let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
-        let begun = self.segments.len() - first - 1;
-        total.saturating_sub(self.flushed.position) + begun as u64 * self.tail.segment_memory()
+        let later_segments = self.segments.len() - first - 1;
+        total.saturating_sub(self.flushed.position) + later_segments as u64 * self.tail.segment_memory()
     }
 
     /// Returns the ordinal of the oldest journal file holding an unflushed batch.
@@ -519,7 +519,7 @@ impl PartitionLog {
         let mut target = self.log_start;
         let mut size = self.size_bytes();
         for (index, segment) in self.segments.iter().enumerate().filter(|(_, s)| s.len > 0) {
-            let over_size = u64::try_from(self.config.retention_bytes).is_ok_and(|most| size - segment.len >= most);
+            let over_size = u64::try_from(self.config.retention_bytes).is_ok_and(|limit| size - segment.len >= limit);
             let age_ms = now_ms.saturating_sub(self.newest_ms(index));
             let over_age = self.config.retention_ms >= 0 && age_ms > self.config.retention_ms;
             if !(over_size || over_age) || segment.next_offset > bound {
@@ -590,9 +590,9 @@ mod tests {
             crc: 0,
             producer,
         };
-        let place =
+        let placement =
             JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
-        p.append(&new, place, &[&[0; 100]], now_ms, &mut ChunkPool::default());
+        p.append(&new, placement, &[&[0; 100]], now_ms, &mut ChunkPool::default());
         p.durable_end = p.log_end;
     }
 

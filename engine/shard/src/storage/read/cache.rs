@@ -64,8 +64,8 @@ impl ReadCache {
         self.cursors.remove(&(partition, from))
     }
 
-    pub(super) fn insert_cursor(&mut self, key: (PartitionId, Offset), place: (Offset, u64)) {
-        if self.cursors.insert(key, place).is_none() {
+    pub(super) fn insert_cursor(&mut self, key: (PartitionId, Offset), location: (Offset, u64)) {
+        if self.cursors.insert(key, location).is_none() {
             self.cursor_order.push_back(key);
         }
         while self.cursor_order.len() > CURSORS_MAX {
@@ -88,10 +88,10 @@ impl ReadCache {
         indexes.into_iter().for_each(|segment| self.remove_index(partition, segment));
     }
 
-    fn remove_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(Offset) -> bool) {
-        let gone = self.cursors.range(key_range(partition)).filter(|(_, (segment, _))| is_gone(*segment));
-        let gone: Vec<_> = gone.map(|(key, _)| *key).collect();
-        for key in gone {
+    fn remove_cursors(&mut self, partition: PartitionId, should_remove: impl Fn(Offset) -> bool) {
+        let keys = self.cursors.range(key_range(partition)).filter(|(_, (segment, _))| should_remove(*segment));
+        let keys: Vec<_> = keys.map(|(key, _)| *key).collect();
+        for key in keys {
             self.cursors.remove(&key);
         }
     }

@@ -6,7 +6,7 @@
 use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
-use crate::storage::read::{Job, Purpose, Stage, on_disk_len, wanted_len};
+use crate::storage::read::{Job, Purpose, Stage, on_disk_len, read_len};
 use crate::types::{LeaderEpoch, Offset};
 use alloc::format;
 use alloc::string::String;
@@ -27,7 +27,7 @@ pub(super) enum Next {
 /// Scans `data`, which starts at the block containing the job's position. A max-timestamp lookup accumulates its result
 /// in `job`.
 pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usize) -> Next {
-    let Stage::Data { position, len: asked, mut trusted } = job.stage else {
+    let Stage::Data { position, len: requested, mut trusted } = job.stage else {
         unreachable!("the caller handles the other stages")
     };
     let end = on_disk_len(p, job.segment);
@@ -36,7 +36,7 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
     let bytes = &data[skip.min(data.len())..][..readable];
     let mut at = 0_usize;
     let mut expected = job.expected.or((position == 0).then_some(job.segment));
-    let mut taken: Option<(usize, usize, Offset)> = None;
+    let mut selected: Option<(usize, usize, Offset)> = None;
     // Buffer position of the last skipped batch.
     let mut last_skipped: Option<usize> = None;
     loop {
@@ -49,15 +49,15 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
             Err(MalformedBatch::Incomplete(needed))
                 if position + (at + needed) as u64 <= end && needed <= p.config.stored_batch_bytes_max() =>
             {
-                if taken.is_some() {
+                if selected.is_some() {
                     break;
                 }
                 if at == 0 && left.len() >= needed {
                     return Next::Corrupt(corruption_message(p, job.segment, position, "invalid length"));
                 }
                 // Read again from the start of this batch, enough to hold all of it.
-                let len = (needed as u64).max(wanted_len(&job.purpose, block));
-                if at == 0 && asked >= len {
+                let len = (needed as u64).max(read_len(&job.purpose, block));
+                if at == 0 && requested >= len {
                     // That much was already requested, so the file is truncated.
                     return match trusted {
                         true => Next::Corrupt(corruption_message(p, job.segment, position, "unexpected end of file")),
@@ -67,7 +67,7 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
                 return Next::At { position: position + at as u64, len, expected };
             }
             // Return the intact prefix. The next fetch reports the corruption.
-            Err(_) if taken.is_some() => break,
+            Err(_) if selected.is_some() => break,
             Err(_) if !trusted => return Next::Restart,
             Err(error) => {
                 return Next::Corrupt(corruption_message(p, job.segment, position + at as u64, &format!("{error}")));
@@ -89,7 +89,7 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
         trusted |=
             at == 0 && position > 0 && job.offset_hint == Some(Offset(batch.last_offset())) && job.time_hint.is_none();
         if let Err(reason) = check(p, job, &batch, expected, wanted) {
-            return match (trusted, taken) {
+            return match (trusted, selected) {
                 (_, Some(_)) => break,
                 (false, None) => Next::Restart,
                 (true, None) => {
@@ -101,25 +101,25 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
             if !matches!(job.purpose, Purpose::Fetch { .. }) {
                 return Next::Exhausted;
             }
-            taken = taken.or(Some((at, at, Offset(batch.base_offset()))));
+            selected = selected.or(Some((at, at, Offset(batch.base_offset()))));
             break;
         }
         expected = Some(Offset(batch.next_offset()));
         match job.purpose {
-            Purpose::Fetch { from, max_bytes, min_one_batch: whole_first } if wanted => {
-                let last_skipped = last_skipped.filter(|_| taken.is_none() && Offset(batch.base_offset()) > from);
+            Purpose::Fetch { from, max_bytes, min_one_batch } if wanted => {
+                let last_skipped = last_skipped.filter(|_| selected.is_none() && Offset(batch.base_offset()) > from);
                 if let Some(before) = last_skipped.filter(|&before| !is_intact(&bytes[before..])) {
                     // The corrupt batch may have contained the requested offset.
                     let position = position + before as u64;
                     return Next::Corrupt(corruption_message(p, job.segment, position, "checksum mismatch"));
                 }
-                let start = taken.map_or(at, |(start, ..)| start);
+                let start = selected.map_or(at, |(start, ..)| start);
                 let total = at + batch.size() - start;
-                if total > max_bytes && (taken.is_some() || !whole_first) {
-                    taken = taken.or(Some((at, at, Offset(batch.base_offset()))));
+                if total > max_bytes && (selected.is_some() || !min_one_batch) {
+                    selected = selected.or(Some((at, at, Offset(batch.base_offset()))));
                     break;
                 }
-                taken = Some((start, at + batch.size(), Offset(batch.next_offset())));
+                selected = Some((start, at + batch.size(), Offset(batch.next_offset())));
             }
             Purpose::Time { at_ms } if wanted => {
                 match record_batch::find_offset_by_timestamp(&batch, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX) {
@@ -167,13 +167,13 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
         }
         at += batch.size();
     }
-    match taken {
+    match selected {
         Some((start, stop, next_offset)) => {
             let piece = data.slice(skip + start..skip + stop);
             Next::Batches(piece, position as usize + stop, next_offset)
         }
         None if position + at as u64 >= end => Next::Exhausted,
-        None => Next::At { position: position + at as u64, len: wanted_len(&job.purpose, block), expected },
+        None => Next::At { position: position + at as u64, len: read_len(&job.purpose, block), expected },
     }
 }
 
@@ -331,7 +331,7 @@ mod tests {
 
     fn run_job(p: &PartitionLog, mut job: Job, (position, trusted): (u64, bool), file: &[u8]) -> Next {
         let purpose = job.purpose;
-        job.stage = Stage::Data { position, len: wanted_len(&purpose, BLOCK), trusted };
+        job.stage = Stage::Data { position, len: read_len(&purpose, BLOCK), trusted };
         for _ in 0..20 {
             let Stage::Data { position, len, .. } = job.stage else { panic!("there is no index stage here") };
             let block = BLOCK as u64;
@@ -347,7 +347,7 @@ mod tests {
                 Next::Restart => {
                     assert!(!trusted, "a trusted scan does not restart");
                     (job.expected, job.time_hint) = (None, None);
-                    job.stage = Stage::Data { position: 0, len: wanted_len(&purpose, BLOCK), trusted: true };
+                    job.stage = Stage::Data { position: 0, len: read_len(&purpose, BLOCK), trusted: true };
                 }
                 end => return end,
             }
@@ -396,10 +396,10 @@ mod tests {
     }
 
     /// Searches a segment of three one-record batches, starting at batch `at`.
-    fn found_from(at: usize, purpose: Purpose, claimed: Option<(i64, i64)>) -> Next {
+    fn found_from(at: usize, purpose: Purpose, time_hint: Option<(i64, i64)>) -> Next {
         let (p, bytes) = sealed(&[100, 100, 100]);
         let mut job = job(&p, purpose, Stage::Index);
-        job.time_hint = claimed.map(|(offset, timestamp_ms)| (Offset(offset), timestamp_ms));
+        job.time_hint = time_hint.map(|(offset, timestamp_ms)| (Offset(offset), timestamp_ms));
         run_job(&p, job, ((at * bytes.len() / 3) as u64, false), &bytes)
     }
 
@@ -430,12 +430,13 @@ mod tests {
         }
         // Batch n has the timestamp 1,000 + n. Whatever a time entry claims, the first record that is late enough is found.
         for (at_ms, at) in (1_000..1_003).flat_map(|at_ms| (0..3).map(move |at| (at_ms, at))) {
-            for claimed in (0..3).flat_map(|offset| (998..1_003).map(move |ms| (offset, ms))).filter(|c| c.1 < at_ms) {
-                match found_from(at, Purpose::Time { at_ms }, Some(claimed)) {
+            for time_hint in (0..3).flat_map(|offset| (998..1_003).map(move |ms| (offset, ms))).filter(|c| c.1 < at_ms)
+            {
+                match found_from(at, Purpose::Time { at_ms }, Some(time_hint)) {
                     Next::Found(found) => {
-                        assert_eq!(found.offset, Offset(at_ms - 1_000), "{claimed:?} from batch {at}")
+                        assert_eq!(found.offset, Offset(at_ms - 1_000), "{time_hint:?} from batch {at}")
                     }
-                    _ => panic!("time {at_ms} from batch {at}, {claimed:?}"),
+                    _ => panic!("time {at_ms} from batch {at}, {time_hint:?}"),
                 }
             }
         }
@@ -467,13 +468,13 @@ mod tests {
         for (corrupted, bit) in (0..40).flat_map(|corrupted| (0..7).map(move |bit| (corrupted, bit))) {
             let mut file = bytes.clone();
             file[corrupted * batch + 7] ^= 1 << bit;
-            for (from, led_to) in
+            for (from, indexed) in
                 [(corrupted, 0), (corrupted, corrupted), (corrupted.saturating_sub(3), corrupted.saturating_sub(3))]
             {
                 let purpose = Purpose::Fetch { from: Offset(from as i64), max_bytes: 10 * batch, min_one_batch: true };
                 let mut job = job(&p, purpose, Stage::Index);
-                job.offset_hint = Some(Offset(led_to as i64));
-                match run_job(&p, job, ((led_to * batch) as u64, led_to == 0), &file) {
+                job.offset_hint = Some(Offset(indexed as i64));
+                match run_job(&p, job, ((indexed * batch) as u64, indexed == 0), &file) {
                     Next::Batches(found, _, next) => {
                         assert!(
                             from < corrupted && next == Offset(corrupted as i64),

@@ -51,13 +51,17 @@ pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &
     let from_tail = (p.tail.batches().iter())
         .filter(|b| b.last_offset < end && b.offset_of_max_timestamp >= p.log_start)
         .map(|b| (b.max_timestamp_ms, b.offset_of_max_timestamp));
-    let of_cut = (p.tail.batches().get(p.tail.find(p.log_start)))
+    let from_trimmed_batch = (p.tail.batches().get(p.tail.find(p.log_start)))
         .filter(|b| b.base_offset < p.log_start && b.offset_of_max_timestamp < p.log_start)
         .filter(|b| b.last_offset < end)
         .and_then(|batch| largest_in(&p.tail.copy(batch), p.log_start, searched_bytes));
-    let of_flushed = Some((p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp))
+    let from_flushed = Some((p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp))
         .filter(|(_, offset)| (p.log_start..end).contains(offset));
-    let all = from_segments.chain(of_flushed).chain(from_tail).chain(of_cut).filter(|(timestamp, _)| *timestamp >= 0);
+    let all = from_segments
+        .chain(from_flushed)
+        .chain(from_tail)
+        .chain(from_trimmed_batch)
+        .filter(|(timestamp, _)| *timestamp >= 0);
     let (timestamp_ms, offset) = all.max_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)))?;
     let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch);
     Some(FoundOffset { offset, timestamp_ms, leader_epoch })

@@ -150,8 +150,8 @@ mod tests {
             removals.add(PartitionId(0), String::from("t-0"), String::from("t-0-delete"), 0);
             removals.begin().expect("nothing else is in flight")
         };
-        let (gone, rejected) = (begin(), begin());
-        removals.ended(gone, Some(ENOENT));
+        let (missing, rejected) = (begin(), begin());
+        removals.ended(missing, Some(ENOENT));
         assert!(!removals.contains("t-0"));
         removals.ended(rejected, Some(EIO));
         let removal = removals.begin().expect("the removal is queued");

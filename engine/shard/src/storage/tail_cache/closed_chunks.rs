@@ -53,9 +53,9 @@ impl ClosedChunks {
         let mut left = BTreeMap::new();
         self.entries.retain(|id| {
             let left = left.entry(*id).or_insert_with(|| chunks(*id));
-            let is_there = *left > 0;
-            *left -= usize::from(is_there);
-            is_there
+            let exists = *left > 0;
+            *left -= usize::from(exists);
+            exists
         });
         self.prune_threshold = (self.entries.len() * 2).max(ENTRIES_MIN);
     }

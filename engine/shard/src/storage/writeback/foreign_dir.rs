@@ -20,9 +20,9 @@ impl ForeignDir {
         &mut self,
         id: PartitionId,
         now: Instant,
-        is_over: impl Fn(PartitionId) -> bool,
+        is_resolved: impl Fn(PartitionId) -> bool,
     ) -> bool {
-        self.0.take_if(|(first, _)| is_over(*first));
+        self.0.take_if(|(first, _)| is_resolved(*first));
         let (first, since) = self.0.get_or_insert((id, now));
         let is_persistent = *first == id && now >= *since + REPORT_AFTER;
         if is_persistent {
@@ -41,7 +41,7 @@ mod tests {
         let mut dir = ForeignDir::default();
         let (first, second) = (PartitionId(1), PartitionId(2));
         let mut reports =
-            |id, now_s: u64, is_over: bool| dir.record_conflict(id, Instant(now_s * 1_000_000), |_| is_over);
+            |id, now_s: u64, is_resolved: bool| dir.record_conflict(id, Instant(now_s * 1_000_000), |_| is_resolved);
         assert!(!reports(first, 100, false) && !reports(first, 109, false));
         assert!(reports(first, 110, false) && !reports(first, 111, false));
         assert!(!reports(second, 119, false), "one at a time");

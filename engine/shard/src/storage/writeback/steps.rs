@@ -29,10 +29,10 @@ fn allocation(len: u64) -> u64 {
 }
 
 /// Returns the size to preallocate before `plan`, if the file should grow.
-pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
-    let ahead = allocation(plan.to);
-    let most = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
-    (ahead > allocation(plan.from) && room >= ALLOCATION_FREE_BYTES_MIN).then(|| ahead.min(most))
+pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, free_bytes: u64, block: usize) -> Option<u64> {
+    let target = allocation(plan.to);
+    let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
+    (target > allocation(plan.from) && free_bytes >= ALLOCATION_FREE_BYTES_MIN).then(|| target.min(limit))
 }
 
 /// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
@@ -76,9 +76,9 @@ pub(crate) fn write_back_steps(
     }
     if plan.seal.is_some() {
         let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
-        small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+        write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
         let producers = producer_snapshot::producers_at(p, plan.after.offset);
-        producer_file(&dir, plan.after.offset, &producers, ids, &mut steps);
+        write_producer_snapshot(&dir, plan.after.offset, &producers, ids, &mut steps);
         steps.push(Step::SyncDir { path: dir });
     }
     steps
@@ -146,8 +146,8 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     let new = NewEntries { index: &active.index, count, existing: active.index_written };
     index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
     let epochs = p.epochs.to_checkpoint_file(p.log_end);
-    small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
-    producer_file(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
+    write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+    write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
     // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
     // startup.
     strip_syncs(&mut steps);
@@ -169,10 +169,10 @@ fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>)
     steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
     steps.push(Step::SyncDir { path: String::from(TOPICS) });
     let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
-    small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
+    write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }
 
-fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
+fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
     let file = ids.file();
     let len = content.len() as u64;
     steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
@@ -183,9 +183,15 @@ fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Ste
 }
 
 /// Adds the steps that write a producer snapshot, unless there are no producers.
-fn producer_file(dir: &str, offset: Offset, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
+fn write_producer_snapshot(
+    dir: &str,
+    offset: Offset,
+    producers: &[ProducerEntry],
+    ids: &mut Ids,
+    steps: &mut Vec<Step>,
+) {
     if !producers.is_empty() {
-        small_file(paths::file(dir, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
+        write_small_file(paths::file(dir, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
     }
 }
 
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn preallocation_doubles_then_grows_linearly() {
-        for (len, given) in [
+        for (len, expected) in [
             (0, 0),
             (1, 1),
             (300 << 10, 512 << 10),
@@ -203,7 +209,7 @@ mod tests {
             (ALLOCATION_BYTES, ALLOCATION_BYTES),
             (ALLOCATION_BYTES + 1, 2 * ALLOCATION_BYTES),
         ] {
-            assert_eq!(allocation(len), given, "{len}");
+            assert_eq!(allocation(len), expected, "{len}");
         }
     }
 }

@@ -15,7 +15,7 @@ const TAIL_DIVISOR: u64 = 16;
 
 /// A write-back's plan, and the number of offset and time index entries it writes.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct SegmentWrite {
     pub(super) id: PartitionId,
     pub(super) plan: WriteBackPlan,
     pub(super) indexed: (usize, usize),
@@ -24,11 +24,11 @@ pub(super) struct Written {
 /// The write-backs waiting for a `syncfs`.
 #[derive(Debug, Default)]
 pub(super) struct SyncfsBatch {
-    is_on: bool,
+    is_enabled: bool,
     bytes_max: u64,
     /// Number of writes in flight.
     writing: usize,
-    written: Vec<Written>,
+    written: Vec<SegmentWrite>,
     /// Total size of `written`.
     written_bytes: u64,
     is_syncing: bool,
@@ -36,9 +36,9 @@ pub(super) struct SyncfsBatch {
 
 impl SyncfsBatch {
     /// Enables or disables batching for a new pass.
-    pub(super) fn begin_pass(&mut self, is_on: bool, tail_bytes: usize) {
+    pub(super) fn begin_pass(&mut self, is_enabled: bool, tail_bytes: usize) {
         assert!(self.is_idle(), "a pass ends when all of it is durable");
-        (self.is_on, self.bytes_max) = (is_on, tail_bytes as u64 / TAIL_DIVISOR);
+        (self.is_enabled, self.bytes_max) = (is_enabled, tail_bytes as u64 / TAIL_DIVISOR);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -47,19 +47,19 @@ impl SyncfsBatch {
 
     /// Registers a write-back. Returns whether it is batched and should omit its own syncs.
     pub(super) fn begin(&mut self) -> bool {
-        self.writing += usize::from(self.is_on);
-        self.is_on
+        self.writing += usize::from(self.is_enabled);
+        self.is_enabled
     }
 
     /// Records the completion of a batched write-back; `None` if it failed.
-    pub(super) fn ended(&mut self, written: Option<Written>) {
+    pub(super) fn ended(&mut self, written: Option<SegmentWrite>) {
         self.writing -= 1;
         self.written_bytes += written.as_ref().map_or(0, |write| write.plan.to - write.plan.from);
         self.written.extend(written);
     }
 
     /// Takes the batch to sync, if no more writes are in flight or a threshold is reached.
-    pub(super) fn take_due(&mut self) -> Option<Vec<Written>> {
+    pub(super) fn take_due(&mut self) -> Option<Vec<SegmentWrite>> {
         let is_due = self.writing == 0 || self.written.len() >= WRITTEN_MAX || self.written_bytes >= self.bytes_max;
         if self.written.is_empty() || self.is_syncing || !is_due {
             return None;
@@ -80,10 +80,10 @@ mod tests {
     use crate::storage::FlushPoint;
     use crate::types::Offset;
 
-    fn written(id: u32) -> Written {
+    fn written(id: u32) -> SegmentWrite {
         let plan =
             WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
-        Written { id: PartitionId(id), plan, indexed: (0, 0) }
+        SegmentWrite { id: PartitionId(id), plan, indexed: (0, 0) }
     }
 
     #[test]

@@ -125,8 +125,8 @@ fn write(broker: &Broker, topic: &str, count: usize) {
     produce(&client_config(broker), topic, &records);
 }
 
-fn new_topic(broker: &Broker, what: &str) -> String {
-    let topic = new_topic_name(what);
+fn new_topic(broker: &Broker, label: &str) -> String {
+    let topic = new_topic_name(label);
     create_topic(broker, &topic, PARTITIONS).expect("created");
     topic
 }

@@ -57,13 +57,13 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn start(role: &MemberConfig, events: Sender<MemberEvent>) -> Self {
-        let own = std::env::current_exe().expect("current_exe");
-        let kind = if role.is_static { "static" } else { "dynamic" };
-        let words = [&*role.bootstrap, &role.group, &role.topic, role.strategy, kind, &role.name].join(" ");
-        let mut child = Command::new(own)
+    pub(crate) fn start(config: &MemberConfig, events: Sender<MemberEvent>) -> Self {
+        let executable = std::env::current_exe().expect("current_exe");
+        let kind = if config.is_static { "static" } else { "dynamic" };
+        let fields = [&*config.bootstrap, &config.group, &config.topic, config.strategy, kind, &config.name].join(" ");
+        let mut child = Command::new(executable)
             .args(["--exact", MEMBER_TEST, "--nocapture"])
-            .env(MEMBER_VARIABLE, words)
+            .env(MEMBER_VARIABLE, fields)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -78,7 +78,7 @@ impl Member {
             }
         });
         let stdin = child.stdin.take();
-        Self { name: role.name.clone(), child, stdin }
+        Self { name: config.name.clone(), child, stdin }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -126,10 +126,10 @@ impl Drop for Member {
 
 /// In a member subprocess, consumes until stdin closes and returns `true`. Otherwise returns `false`.
 pub(crate) fn run_if_member_process() -> bool {
-    let Ok(words) = std::env::var(MEMBER_VARIABLE) else { return false };
-    let words: Vec<_> = words.split(' ').collect();
-    let &[bootstrap, group, topic, strategy, kind, name] = &words[..] else {
-        panic!("invalid member config: {words:?}")
+    let Ok(fields) = std::env::var(MEMBER_VARIABLE) else { return false };
+    let fields: Vec<_> = fields.split(' ').collect();
+    let &[bootstrap, group, topic, strategy, kind, name] = &fields[..] else {
+        panic!("invalid member config: {fields:?}")
     };
     let mut config = ClientConfig::new();
     config
@@ -160,8 +160,8 @@ pub(crate) fn run_if_member_process() -> bool {
     while !stop.load(Ordering::Relaxed) {
         let polled = consumer.poll(Duration::from_millis(50));
         // librdkafka recovers from non-fatal errors itself.
-        if let Some((error, why)) = consumer.client().fatal_error() {
-            let line = format!("failed {error} {why}\n");
+        if let Some((error, reason)) = consumer.client().fatal_error() {
+            let line = format!("failed {error} {reason}\n");
             std::io::stdout().lock().write_all(line.as_bytes()).expect("write");
             std::process::exit(1);
         }
@@ -207,11 +207,11 @@ fn report(event: &str, partition: i32, offset: i64) {
 }
 
 fn parse(line: &str) -> Option<MemberEvent> {
-    if let Some(why) = line.strip_prefix("failed ") {
-        return Some(MemberEvent::Failed(why.to_owned()));
+    if let Some(reason) = line.strip_prefix("failed ") {
+        return Some(MemberEvent::Failed(reason.to_owned()));
     }
-    let mut words = line.split(' ');
-    let (event, partition, offset) = (words.next()?, words.next()?, words.next()?);
+    let mut fields = line.split(' ');
+    let (event, partition, offset) = (fields.next()?, fields.next()?, fields.next()?);
     let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
     match event {
         "record" => Some(MemberEvent::Record(partition, offset)),

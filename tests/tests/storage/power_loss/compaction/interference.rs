@@ -147,13 +147,13 @@ fn cleaner_backs_off_after_failure() {
         while !broker.node.messages.iter().any(|(_, text)| text.contains("postponed")) {
             rounds += 1;
             assert!(rounds < 1_000, "{:?}", broker.node.messages);
-            broker.pass_ms(100);
+            broker.advance_time_ms(100);
             while broker.advance(&mut |_, _| {}) {}
         }
         assert!(rounds > 10, "a pass must outlast the backoff");
         let read = broker.node.shard().logs().cleaner_stats().bytes_read;
         for _ in 0..9 {
-            broker.pass_ms(100);
+            broker.advance_time_ms(100);
             while broker.advance(&mut |_, _| {}) {}
             assert_eq!(broker.node.shard().logs().cleaner_stats().bytes_read, read, "read during the backoff");
         }

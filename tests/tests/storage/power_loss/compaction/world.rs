@@ -216,7 +216,7 @@ impl Broker {
         moved
     }
 
-    pub(super) fn pass_ms(&mut self, ms: u64) {
+    pub(super) fn advance_time_ms(&mut self, ms: u64) {
         self.node.advance_time_us(ms * 1_000);
         self.model.now = self.node.now;
     }
@@ -224,7 +224,7 @@ impl Broker {
     /// Advances time until the cleaner has had several chances to run.
     pub(super) fn clean(&mut self, probe: &mut Probe<'_>) {
         for _ in 0..6 {
-            self.pass_ms(1_100);
+            self.advance_time_ms(1_100);
             while self.advance(probe) {}
         }
     }
@@ -238,7 +238,7 @@ impl Broker {
                 self.advance(probe);
             }
             let ms = [1, 1, 1, 120, 350][self.random.below(5)];
-            self.pass_ms(ms);
+            self.advance_time_ms(ms);
             if self.random.chance(10) {
                 let logs = self.node.logs_of(TOPIC, partition as i32);
                 let begin = logs.log_start_offset(logs.find(TOPIC, partition as i32).unwrap()).0;

@@ -20,7 +20,7 @@ fn routes_to_target() {
         assert_eq!(mock.broker_of(&sent), broker);
         mock.respond(&sent, &DescribeClusterResponse { cluster_id: "c", ..Default::default() });
         let response = mock.client.take_response(id).unwrap().unwrap();
-        assert_eq!(admin::cluster_described(&response).unwrap().unwrap().id, "c");
+        assert_eq!(admin::decode_describe_cluster(&response).unwrap().unwrap().id, "c");
     }
 }
 
@@ -47,7 +47,7 @@ fn does_not_retry_mutating_call() {
     mock.advance(Duration::from_secs(1));
     assert!(mock.sent.is_empty());
     let error = mock.client.take_response(id).unwrap().unwrap_err();
-    assert!(matches!(error, CallError::Unknown(ApiKey::DeleteTopics, _)), "{error:?}");
+    assert!(matches!(error, CallError::OutcomeUnknown(ApiKey::DeleteTopics, _)), "{error:?}");
     assert!(error.to_string().contains("the outcome is unknown"), "{error}");
 }
 

@@ -49,15 +49,15 @@ fn uses_highest_common_version() {
 
 #[test]
 fn downgrades_api_versions_request() {
-    for (ranges, asked_next) in [(&[(18, 0, 2), (3, 0, 9)][..], 2), (&[], 0), (&[(18, 0, 99)], 4)] {
+    for (ranges, retry_version) in [(&[(18, 0, 2), (3, 0, 9)][..], 2), (&[], 0), (&[(18, 0, 99)], 4)] {
         let mut mock = MockCluster::new(|_| {});
         let sent = open_first(&mut mock);
         assert_eq!(sent.version, 5);
         respond_versions(&mut mock, &sent, 0, ErrorCode::UNSUPPORTED_VERSION, ranges);
         mock.poll();
         let sent = mock.next(ApiKey::ApiVersions);
-        assert_eq!(sent.version, asked_next);
-        respond_versions(&mut mock, &sent, asked_next, ErrorCode::NONE, &[(3, 0, 9)]);
+        assert_eq!(sent.version, retry_version);
+        respond_versions(&mut mock, &sent, retry_version, ErrorCode::NONE, &[(3, 0, 9)]);
         mock.poll();
         assert_eq!(mock.next(ApiKey::Metadata).version, 9);
     }
@@ -104,7 +104,7 @@ fn splits_coalesced_responses() {
 
 #[test]
 fn closes_on_non_kafka_response() {
-    for (bytes, wanted) in [
+    for (bytes, expected) in [
         (&b"HTTP/1.1 400 Bad Request\r\n"[..], "received an HTTP response"),
         (&[0, 0, 0, 4, 0, 0, 0, 99], "correlation id mismatch"),
         (&[0, 0, 0, 6, 0, 0, 0, 0, 0, 0], "ends"),
@@ -120,7 +120,10 @@ fn closes_on_non_kafka_response() {
         assert_eq!(failed, &address(1));
         assert!(matches!(error, ConnectionError::NotKafka(_)), "{error:?}");
         let message = error.to_string();
-        assert!(message.contains("not a Kafka broker") && (message.contains(wanted) || wanted == "ends"), "{message}");
+        assert!(
+            message.contains("not a Kafka broker") && (message.contains(expected) || expected == "ends"),
+            "{message}"
+        );
         assert!(mock.client.is_unreachable());
     }
 }
@@ -150,9 +153,9 @@ fn rotates_bootstrap_addresses() {
     assert!(mock.client.is_unreachable());
     mock.poll();
     assert!(mock.connecting.is_empty(), "the first address is still backing off");
-    let again = mock.client.deadline(mock.now).unwrap();
-    assert_eq!(again, mock.now + crate::limits::RETRY_BACKOFF);
-    mock.now = again;
+    let retry_at = mock.client.deadline(mock.now).unwrap();
+    assert_eq!(retry_at, mock.now + crate::limits::RETRY_BACKOFF);
+    mock.now = retry_at;
     mock.run();
     assert!(mock.client.is_connected() && !mock.client.is_unreachable());
     assert_eq!(mock.client.failures().count(), 1, "a successful connection clears its failure");
@@ -161,14 +164,14 @@ fn rotates_bootstrap_addresses() {
 #[test]
 fn tries_next_bootstrap_address_while_first_is_silent() {
     let mut mock = MockCluster::new(|config| config.bootstrap = vec![address(1), address(2)]);
-    let asked = open_first(&mut mock);
+    let first_request = open_first(&mut mock);
     let at = mock.client.deadline(mock.now).unwrap();
     assert_eq!(at, mock.now + crate::limits::NEXT_BOOTSTRAP_AFTER);
     mock.now = at;
     mock.run();
     assert!(mock.client.is_connected() && mock.client.metadata().is_known());
     assert_eq!(mock.open.values().map(|address| address.port).collect::<Vec<_>>(), [9001, 9002]);
-    assert!(mock.open.contains_key(&asked.connection), "the first connection should stay open");
+    assert!(mock.open.contains_key(&first_request.connection), "the first connection should stay open");
 }
 
 #[test]
@@ -243,8 +246,8 @@ fn hints_at_unreachable_advertised_address() {
             mock.run();
             mock.break_connection(id);
         }
-        let obstacle = mock.client.read_stall_reason().unwrap();
-        assert_eq!(obstacle.contains("advertised by the cluster"), is_first, "{obstacle}");
+        let reason = mock.client.read_stall_reason().unwrap();
+        assert_eq!(reason.contains("advertised by the cluster"), is_first, "{reason}");
         mock.now += Duration::from_secs(1);
     }
 }

@@ -17,8 +17,8 @@ use super::*;
 use crate::consumer::{Fetched, ReadError};
 
 /// A batch of records whose values are their offsets.
-fn batch(base_offset: i64, count: i64, change: impl FnOnce(BatchBuilder) -> BatchBuilder) -> Vec<u8> {
-    let mut builder = change(BatchBuilder::new().base_offset(base_offset));
+fn batch(base_offset: i64, count: i64, configure: impl FnOnce(BatchBuilder) -> BatchBuilder) -> Vec<u8> {
+    let mut builder = configure(BatchBuilder::new().base_offset(base_offset));
     for offset in base_offset..base_offset + count {
         let value = offset.to_string();
         builder.append(&NewRecord { timestamp: offset, value: Some(value.as_bytes()), ..Default::default() });
@@ -83,8 +83,8 @@ impl MockCluster {
     }
 }
 
-fn reading(offset: i64, change: impl FnOnce(&mut ClientConfig)) -> MockCluster {
-    let mut mock = MockCluster::ready(&[1], change);
+fn consuming_at(offset: i64, configure: impl FnOnce(&mut ClientConfig)) -> MockCluster {
+    let mut mock = MockCluster::ready(&[1], configure);
     mock.client.assign(TOPIC, 0, Position::Offset(offset));
     mock.run();
     mock
@@ -122,7 +122,7 @@ fn future_timestamp_resolves_to_end() {
 
 #[test]
 fn fetches_in_order_with_backpressure() {
-    let mut mock = reading(2, |_| {});
+    let mut mock = consuming_at(2, |_| {});
     let (sent, offsets) = mock.fetch();
     assert_eq!((offsets, sent.version), (vec![(0, 2)], 18));
     // The first batch begins before the offset, the last one is cut off.
@@ -151,7 +151,7 @@ fn fetches_in_order_with_backpressure() {
 #[test]
 fn handles_offset_gaps_and_codecs() {
     for compression in Compression::ALL {
-        let mut mock = reading(0, |_| {});
+        let mut mock = consuming_at(0, |_| {});
         let (sent, _) = mock.fetch();
         let records = [batch(3, 2, |builder| builder.compression(compression, None)), plain(10, 1)].concat();
         mock.respond_records(&sent, &records, 20);
@@ -162,7 +162,7 @@ fn handles_offset_gaps_and_codecs() {
 
 #[test]
 fn skips_empty_batches() {
-    let mut mock = reading(0, |_| {});
+    let mut mock = consuming_at(0, |_| {});
     let (sent, _) = mock.fetch();
     mock.respond_records(&sent, &BatchBuilder::new().last_offset_delta(6).build(), 7);
     let fetched = mock.fetched();
@@ -171,7 +171,7 @@ fn skips_empty_batches() {
 
 #[test]
 fn record_visitor_can_stop_early() {
-    let mut mock = reading(0, |_| {});
+    let mut mock = consuming_at(0, |_| {});
     let (sent, _) = mock.fetch();
     mock.respond_records(&sent, &plain(0, 4), 4);
     let fetched = mock.fetched();
@@ -205,7 +205,7 @@ fn skips_aborted_and_control_records() {
     .concat();
     let aborted = [AbortedTransaction { producer_id: 7, first_offset: 0 }];
     for (committed_only, expected) in [(true, vec![2, 3, 4, 7, 8]), (false, vec![0, 1, 2, 3, 4, 7, 8])] {
-        let mut mock = reading(0, |config| config.consumer.read_committed = committed_only);
+        let mut mock = consuming_at(0, |config| config.consumer.read_committed = committed_only);
         let (sent, _) = mock.fetch();
         assert_eq!(sent.decode::<FetchRequest<'_>>().isolation_level, i8::from(committed_only));
         let data = PartitionData {
@@ -227,7 +227,7 @@ fn reports_corrupt_batch_after_valid_records() {
     let mut corrupt = plain(2, 1);
     *corrupt.last_mut().unwrap() ^= 1;
     for check_crcs in [true, false] {
-        let mut mock = reading(0, |config| config.consumer.check_crcs = check_crcs);
+        let mut mock = consuming_at(0, |config| config.consumer.check_crcs = check_crcs);
         let (sent, _) = mock.fetch();
         mock.respond_records(&sent, &[plain(0, 2), corrupt.clone()].concat(), 3);
         let fetched = mock.fetched();
@@ -250,7 +250,7 @@ fn reports_corrupt_batch_after_valid_records() {
 
 #[test]
 fn follows_leader_change() {
-    let mut mock = reading(5, |_| {});
+    let mut mock = consuming_at(5, |_| {});
     let (sent, _) = mock.fetch();
     mock.leaders = vec![3];
     let data = PartitionData { error_code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..Default::default() };
@@ -270,7 +270,7 @@ fn reports_fatal_error_once() {
         (ErrorCode::OFFSET_OUT_OF_RANGE, ReadError::OutOfRange(5)),
         (ErrorCode::TOPIC_AUTHORIZATION_FAILED, ReadError::Rejected(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
     ] {
-        let mut mock = reading(5, |_| {});
+        let mut mock = consuming_at(5, |_| {});
         let (sent, _) = mock.fetch();
         mock.respond_fetch(&sent, &[PartitionData { error_code: code, ..Default::default() }]);
         match mock.client.take_read() {
@@ -316,7 +316,7 @@ fn fetch_excludes_partitions_with_buffered_records() {
 
 #[test]
 fn partial_response_extends_deadline() {
-    let mut mock = reading(0, |_| {});
+    let mut mock = consuming_at(0, |_| {});
     let (sent, _) = mock.fetch();
     let records = plain(0, 5);
     let data = PartitionData { high_watermark: 5, records: Some(Records::Slice(&records)), ..Default::default() };
@@ -326,9 +326,9 @@ fn partial_response_extends_deadline() {
     let response = FetchResponse { responses: (&topics).into(), ..Default::default() };
     let bytes = encode_response(sent.correlation_id, sent.api, sent.version, &response).unwrap().concat();
     mock.pending.get_mut(&sent.connection).unwrap().pop_front();
-    for piece in bytes.chunks(bytes.len() / 10) {
+    for chunk in bytes.chunks(bytes.len() / 10) {
         mock.advance(Duration::from_secs(20));
-        mock.receive(sent.connection, piece);
+        mock.receive(sent.connection, chunk);
     }
     assert_eq!(offsets_of(&mock.fetched()), [0, 1, 2, 3, 4]);
     mock.run();
@@ -373,7 +373,7 @@ fn rotates_partition_order() {
 
 #[test]
 fn reassigning_discards_buffered_records() {
-    let mut mock = reading(0, |_| {});
+    let mut mock = consuming_at(0, |_| {});
     let (sent, _) = mock.fetch();
     mock.respond_records(&sent, &plain(0, 3), 3);
     mock.client.assign(TOPIC, 0, Position::Offset(1));
@@ -384,17 +384,17 @@ fn reassigning_discards_buffered_records() {
 
 #[test]
 fn reports_stall_reason_until_recovery() {
-    let mut mock = reading(0, |_| {});
+    let mut mock = consuming_at(0, |_| {});
     let (sent, _) = mock.fetch();
     assert_eq!(mock.client.read_stall_reason(), None);
     mock.break_connection(sent.connection);
-    let obstacle = mock.client.read_stall_reason().unwrap();
-    assert_eq!(obstacle, "partition 0 of topic t cannot be read: broker 1 at b:9001: reset");
+    let reason = mock.client.read_stall_reason().unwrap();
+    assert_eq!(reason, "partition 0 of topic t cannot be read: broker 1 at b:9001: reset");
     mock.advance(Duration::from_secs(1));
     let (sent, _) = mock.fetch();
     mock.respond_fetch(&sent, &[PartitionData { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() }]);
-    let obstacle = mock.client.read_stall_reason().unwrap();
-    assert_eq!(obstacle, "partition 0 of topic t cannot be read: KAFKA_STORAGE_ERROR");
+    let reason = mock.client.read_stall_reason().unwrap();
+    assert_eq!(reason, "partition 0 of topic t cannot be read: KAFKA_STORAGE_ERROR");
     mock.advance(Duration::from_secs(1));
     let (sent, _) = mock.fetch();
     mock.respond_records(&sent, &plain(0, 1), 1);
@@ -422,7 +422,7 @@ fn retries_unreachable_leader() {
 #[test]
 fn recreated_topic_invalidates_position() {
     for (offset, is_lost) in [(5, true), (0, false)] {
-        let mut mock = reading(offset, |_| {});
+        let mut mock = consuming_at(offset, |_| {});
         let (sent, _) = mock.fetch();
         mock.topic_id = TopicId([8; 16]);
         let data = PartitionData { error_code: ErrorCode::UNKNOWN_TOPIC_ID, ..Default::default() };

@@ -30,7 +30,7 @@ use coordinator::*;
 #[test]
 fn first_member_leads_and_gets_all_partitions() {
     let mut mock = MockCluster::joining(2, |_| {});
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     let (sent, member_id, subscription) = mock.join();
     assert_eq!(mock.broker_of(&sent), 2);
     assert_eq!((member_id.as_str(), subscription.topics.len(), subscription.owned.len()), ("", 1, 0));
@@ -58,9 +58,9 @@ fn first_member_leads_and_gets_all_partitions() {
     let sent = mock.next(ApiKey::SyncGroup);
     let request: SyncGroupRequest<'_> = sent.decode();
     assert_eq!((request.generation_id, request.protocol_name), (1, Some("range")));
-    let line = request.assignments.first().unwrap();
-    assert_eq!((line.member_id, decode_assignment(line.assignment)), ("me", Ok(set(&[0, 1]))));
-    let assignment = line.assignment.to_vec();
+    let entry = request.assignments.first().unwrap();
+    assert_eq!((entry.member_id, decode_assignment(entry.assignment)), ("me", Ok(set(&[0, 1]))));
+    let assignment = entry.assignment.to_vec();
     mock.respond_sync(&sent, &assignment);
     assert_eq!(mock.events(), [GroupEvent::Assigned(topic_partitions(&[0, 1]))]);
     assert!(!mock.client.is_group_stable(), "start offsets are still unknown");
@@ -74,7 +74,7 @@ fn first_member_leads_and_gets_all_partitions() {
 #[test]
 fn coordinator_has_dedicated_connection() {
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(3);
+    mock.discover_coordinator(3);
     let (sent, ..) = mock.join();
     mock.client.assign(TOPIC, 0, Position::Offset(0));
     mock.run();
@@ -85,12 +85,12 @@ fn coordinator_has_dedicated_connection() {
 #[test]
 fn leader_assigns_and_rejoins_on_metadata_change() {
     let mut mock = MockCluster::joining(3, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, _, subscription) = mock.join();
     let metadata = subscription.encode();
     let member = |member_id| JoinGroupResponseMember { member_id, group_instance_id: None, metadata: &metadata };
-    let garbled = JoinGroupResponseMember { member_id: "odd", group_instance_id: None, metadata: &[255, 255, 1] };
-    let members = [member("me"), member("you"), garbled];
+    let malformed = JoinGroupResponseMember { member_id: "odd", group_instance_id: None, metadata: &[255, 255, 1] };
+    let members = [member("me"), member("you"), malformed];
     let response = JoinGroupResponse {
         generation_id: 1,
         protocol_name: Some("range"),
@@ -102,13 +102,13 @@ fn leader_assigns_and_rejoins_on_metadata_change() {
     mock.respond_join(&sent, &response);
     let sent = mock.next(ApiKey::SyncGroup);
     let request: SyncGroupRequest<'_> = sent.decode();
-    let lines: Vec<_> = request
+    let entries: Vec<_> = request
         .assignments
         .iter()
-        .map(|line| (line.member_id.to_owned(), decode_assignment(line.assignment).unwrap()))
+        .map(|entry| (entry.member_id.to_owned(), decode_assignment(entry.assignment).unwrap()))
         .collect();
     let expected = [("me", &[0, 1][..]), ("you", &[2]), ("odd", &[])];
-    assert!(lines.into_iter().eq(expected.map(|(id, partitions)| (id.to_owned(), set(partitions)))));
+    assert!(entries.into_iter().eq(expected.map(|(id, partitions)| (id.to_owned(), set(partitions)))));
     mock.respond_sync(&sent, &encode_assignment(&set(&[0, 1])));
     mock.respond_offsets(&[(0, 0), (1, 0)]);
     mock.leaders = vec![3; 5];
@@ -161,7 +161,7 @@ fn eager_member_commits_and_revokes_before_rejoin() {
     let (sent, member_id, subscription) = mock.join();
     assert_eq!((member_id.as_str(), subscription.owned.len()), ("me", 0));
     assert_eq!(mock.client.position(TOPIC, 0), None);
-    mock.follow(&sent, 6, "range", &[1]);
+    mock.join_as_follower(&sent, 6, "range", &[1]);
     mock.respond_offsets(&[(1, 10)]);
     assert_eq!(mock.events(), [GroupEvent::Assigned(topic_partitions(&[1]))]);
     assert_eq!(mock.client.position(TOPIC, 1), Some(10));
@@ -192,7 +192,7 @@ fn cooperative_member_revokes_only_moved_partitions() {
     assert_eq!((member_id.as_str(), subscription.owned, subscription.generation), ("me", set(&[0, 1, 2]), Some(5)));
     assert_eq!((mock.owned(), mock.client.position(TOPIC, 2)), (vec![0, 1, 2], Some(10)));
     mock.client.mark_consumed(TOPIC, 2, 15, -1);
-    mock.follow(&sent, 6, "cooperative-sticky", &[0, 1, 3]);
+    mock.join_as_follower(&sent, 6, "cooperative-sticky", &[0, 1, 3]);
     assert_eq!(mock.events(), [GroupEvent::Assigned(topic_partitions(&[3]))]);
     // Fetch the new partition's offset, commit the revoked one, then rejoin.
     let lookup = mock.sent.iter().position(|sent| sent.api == ApiKey::OffsetFetch).unwrap();
@@ -208,7 +208,7 @@ fn cooperative_member_revokes_only_moved_partitions() {
     mock.discard_reads();
     let (sent, _, subscription) = mock.join();
     assert_eq!((subscription.owned, subscription.generation), (set(&[0, 1, 3]), Some(6)));
-    mock.follow(&sent, 7, "cooperative-sticky", &[0, 1, 3]);
+    mock.join_as_follower(&sent, 7, "cooperative-sticky", &[0, 1, 3]);
     assert_eq!(mock.events(), [GroupEvent::Assigned(Vec::new())]);
     assert!(mock.client.is_group_stable() && mock.sent.iter().all(|sent| sent.api == ApiKey::Fetch));
 }
@@ -246,7 +246,7 @@ fn retries_coordinator_lookup() {
         assert!(mock.sent.is_empty(), "should back off");
         mock.advance(Duration::from_millis(150));
     }
-    mock.coordinate(3);
+    mock.discover_coordinator(3);
     let (sent, ..) = mock.join();
     assert_eq!(mock.broker_of(&sent), 3);
     mock.reject_join(&sent, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
@@ -255,7 +255,7 @@ fn retries_coordinator_lookup() {
     let (sent, ..) = mock.join();
     mock.reject_join(&sent, ErrorCode::NOT_COORDINATOR);
     mock.advance(Duration::from_millis(150));
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     let (sent, ..) = mock.join();
     assert_eq!(mock.broker_of(&sent), 2);
 }
@@ -267,7 +267,7 @@ fn follows_coordinator_change() {
     mock.heartbeat(ErrorCode::NOT_COORDINATOR);
     mock.advance(Duration::from_millis(150));
     mock.discard_reads();
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     mock.advance(3 * SECOND);
     mock.discard_reads();
     assert!(mock.events().is_empty(), "the generation should not change");
@@ -279,7 +279,7 @@ fn follows_coordinator_change() {
 #[test]
 fn keeps_member_id_after_disconnect() {
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     let (sent, ..) = mock.join();
     let required = JoinGroupResponse {
         error_code: ErrorCode::MEMBER_ID_REQUIRED,
@@ -291,7 +291,7 @@ fn keeps_member_id_after_disconnect() {
     let (sent, ..) = mock.join();
     mock.break_connection(sent.connection);
     mock.advance(SECOND);
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     mock.advance(SECOND);
     let (sent, member_id, _) = mock.join();
     assert_eq!(member_id, "me", "the member id is kept");
@@ -307,7 +307,7 @@ fn keeps_member_id_after_disconnect() {
     let sent = mock.next(ApiKey::SyncGroup);
     mock.break_connection(sent.connection);
     mock.advance(SECOND);
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     mock.advance(SECOND);
     assert_eq!(mock.join().1, "me");
 }
@@ -364,10 +364,10 @@ fn fenced_static_member_fails() {
 #[test]
 fn static_member_does_not_send_leave_group() {
     let mut mock = MockCluster::joining(1, |config| config.instance_id = Some("one".to_owned()));
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
     assert_eq!(sent.decode::<JoinGroupRequest<'_>>().group_instance_id, Some("one"));
-    mock.follow(&sent, 5, "range", &[0]);
+    mock.join_as_follower(&sent, 5, "range", &[0]);
     mock.respond_offsets(&[(0, 10)]);
     mock.events();
     mock.client.mark_consumed(TOPIC, 0, 12, -1);
@@ -395,7 +395,7 @@ fn commits_before_leave_group() {
     let sent = mock.next(ApiKey::LeaveGroup);
     mock.respond(&sent, &LeaveGroupResponse { error_code: ErrorCode::NOT_COORDINATOR, ..Default::default() });
     mock.advance(Duration::from_millis(150));
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     let sent = mock.next(ApiKey::LeaveGroup);
     let request: LeaveGroupRequest<'_> = sent.decode();
     assert_eq!((request.group_id, request.members.first().unwrap().member_id), (GROUP, "me"));
@@ -487,7 +487,7 @@ fn leave_does_not_wait_for_pending_join() {
     assert!(mock.closed.contains(&join.connection));
     // Without a member id, no LeaveGroup is needed.
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     mock.join();
     mock.client.leave_group(mock.now, 5 * SECOND);
     mock.run();
@@ -510,9 +510,9 @@ fn no_commits_without_auto_commit() {
 fn resets_out_of_range_offset() {
     use corelog_wire::api::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
     let mut mock = MockCluster::joining(1, |config| config.reset = Position::End);
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
-    mock.follow(&sent, 5, "range", &[0]);
+    mock.join_as_follower(&sent, 5, "range", &[0]);
     mock.respond_offsets(&[(0, 10)]);
     mock.events();
     let sent = mock.next(ApiKey::Fetch);
@@ -530,7 +530,7 @@ fn resets_out_of_range_offset() {
 
 #[test]
 fn malformed_responses_are_fatal() {
-    let sound = JoinGroupResponse {
+    let valid = JoinGroupResponse {
         generation_id: 1,
         protocol_name: Some("range"),
         leader: "other",
@@ -538,15 +538,15 @@ fn malformed_responses_are_fatal() {
         ..Default::default()
     };
     let joins = [
-        JoinGroupResponse { generation_id: -1, ..sound },
-        JoinGroupResponse { member_id: "", ..sound },
-        JoinGroupResponse { protocol_name: Some("sticky"), ..sound },
-        JoinGroupResponse { protocol_name: None, ..sound },
-        JoinGroupResponse { protocol_type: Some("connect"), ..sound },
+        JoinGroupResponse { generation_id: -1, ..valid },
+        JoinGroupResponse { member_id: "", ..valid },
+        JoinGroupResponse { protocol_name: Some("sticky"), ..valid },
+        JoinGroupResponse { protocol_name: None, ..valid },
+        JoinGroupResponse { protocol_type: Some("connect"), ..valid },
     ];
     for response in joins {
         let mut mock = MockCluster::joining(1, |_| {});
-        mock.coordinate(1);
+        mock.discover_coordinator(1);
         let (sent, ..) = mock.join();
         mock.respond_join(&sent, &response);
         let events = mock.events();
@@ -554,9 +554,9 @@ fn malformed_responses_are_fatal() {
     }
     for assignment in [vec![0], vec![0, 0, 127, 0, 0, 0], vec![255, 255, 0, 0, 0, 0]] {
         let mut mock = MockCluster::joining(1, |_| {});
-        mock.coordinate(1);
+        mock.discover_coordinator(1);
         let (sent, ..) = mock.join();
-        mock.respond_join(&sent, &sound);
+        mock.respond_join(&sent, &valid);
         let sent = mock.next(ApiKey::SyncGroup);
         mock.respond_sync(&sent, &assignment);
         let events = mock.events();
@@ -565,12 +565,12 @@ fn malformed_responses_are_fatal() {
     // An invalid coordinator port, then a repeated MEMBER_ID_REQUIRED.
     let mut mock = MockCluster::joining(1, |_| {});
     let sent = mock.next(ApiKey::FindCoordinator);
-    let nowhere = [Coordinator { key: GROUP, node_id: 1, host: "b", port: 70_000, ..Default::default() }];
-    mock.respond(&sent, &FindCoordinatorResponse { coordinators: (&nowhere).into(), ..Default::default() });
+    let invalid_port = [Coordinator { key: GROUP, node_id: 1, host: "b", port: 70_000, ..Default::default() }];
+    mock.respond(&sent, &FindCoordinatorResponse { coordinators: (&invalid_port).into(), ..Default::default() });
     mock.run();
     assert!(matches!(mock.events()[..], [GroupEvent::Failed(GroupError::Malformed(_))]));
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     for _ in 0..2 {
         let (sent, ..) = mock.join();
         let error_code = ErrorCode::MEMBER_ID_REQUIRED;
@@ -583,7 +583,7 @@ fn malformed_responses_are_fatal() {
 #[test]
 fn rejoins_if_assigned_unsubscribed_topic() {
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
     let response = JoinGroupResponse {
         generation_id: 1,
@@ -610,7 +610,7 @@ fn does_not_retry_fatal_errors() {
         ErrorCode::INVALID_SESSION_TIMEOUT,
     ] {
         let mut mock = MockCluster::joining(1, |_| {});
-        mock.coordinate(1);
+        mock.discover_coordinator(1);
         let (sent, ..) = mock.join();
         mock.reject_join(&sent, error);
         assert_eq!(mock.events(), [GroupEvent::Failed(GroupError::Rejected(ApiKey::JoinGroup, error))]);
@@ -622,9 +622,9 @@ fn does_not_retry_fatal_errors() {
 #[test]
 fn retries_offset_fetch() {
     let mut mock = MockCluster::joining(2, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
-    mock.follow(&sent, 5, "range", &[0, 1]);
+    mock.join_as_follower(&sent, 5, "range", &[0, 1]);
     let sent = mock.next(ApiKey::OffsetFetch);
     let error_code = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
     let groups = [OffsetFetchResponseGroup { group_id: GROUP, error_code, ..Default::default() }];
@@ -634,13 +634,14 @@ fn retries_offset_fetch() {
     // One partition has a pending transactional commit, and the other is omitted.
     let sent = mock.next(ApiKey::OffsetFetch);
     assert!(sent.decode::<OffsetFetchRequest<'_>>().require_stable);
-    let lines = [OffsetFetchResponsePartitions {
+    let entries = [OffsetFetchResponsePartitions {
         partition_index: 1,
         error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT,
         metadata: Some(""),
         ..Default::default()
     }];
-    let topics = [OffsetFetchResponseTopics { topic_id: TOPIC_ID, partitions: (&lines).into(), ..Default::default() }];
+    let topics =
+        [OffsetFetchResponseTopics { topic_id: TOPIC_ID, partitions: (&entries).into(), ..Default::default() }];
     let groups = [OffsetFetchResponseGroup { group_id: GROUP, topics: (&topics).into(), ..Default::default() }];
     mock.respond(&sent, &OffsetFetchResponse { groups: (&groups).into(), ..Default::default() });
     mock.advance(SECOND);
@@ -650,22 +651,22 @@ fn retries_offset_fetch() {
 
 #[test]
 fn supports_all_api_versions() {
-    for age in 0..=10 {
+    for version_max in 0..=10 {
         let mut mock = MockCluster::new(|_| {});
         mock.leaders = vec![1];
         mock.versions.iter_mut().for_each(|api| {
             if !matches!(ApiKey::from_key(api.api_key), Some(ApiKey::Fetch | ApiKey::Metadata | ApiKey::ApiVersions)) {
-                api.max_version = api.max_version.min(api.min_version.max(age));
+                api.max_version = api.max_version.min(api.min_version.max(version_max));
             }
         });
         mock.client.join_group(GroupConfig::new(GROUP, vec![TOPIC.to_owned()]));
         mock.run();
-        mock.coordinate(1);
+        mock.discover_coordinator(1);
         let (sent, ..) = mock.join();
-        assert_eq!(sent.version, age.min(9));
-        mock.follow(&sent, 5, "range", &[0]);
+        assert_eq!(sent.version, version_max.min(9));
+        mock.join_as_follower(&sent, 5, "range", &[0]);
         mock.respond_offsets(&[(0, 10)]);
-        assert_eq!(mock.client.position(TOPIC, 0), Some(10), "version {age}");
+        assert_eq!(mock.client.position(TOPIC, 0), Some(10), "version {version_max}");
         mock.client.mark_consumed(TOPIC, 0, 12, 1);
         mock.client.leave_group(mock.now, 5 * SECOND);
         mock.discard_reads();
@@ -680,9 +681,9 @@ fn supports_all_api_versions() {
 #[test]
 fn recreated_topic_resets_to_beginning_once_idle() {
     let mut mock = MockCluster::joining(1, |config| config.reset = Position::End);
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
-    mock.follow(&sent, 5, "range", &[0]);
+    mock.join_as_follower(&sent, 5, "range", &[0]);
     mock.respond_offsets(&[(0, 10)]);
     mock.events();
     let sent = mock.next(ApiKey::Fetch);
@@ -703,9 +704,9 @@ fn recreated_topic_resets_to_beginning_once_idle() {
 #[test]
 fn position_zero_carries_over_to_recreated_topic() {
     let mut mock = MockCluster::joining(1, |_| {});
-    mock.coordinate(1);
+    mock.discover_coordinator(1);
     let (sent, ..) = mock.join();
-    mock.follow(&sent, 5, "range", &[0]);
+    mock.join_as_follower(&sent, 5, "range", &[0]);
     mock.respond_offsets(&[(0, 0)]);
     let sent = mock.next(ApiKey::Fetch);
     mock.topic_id = TopicId([8; 16]);
@@ -727,7 +728,7 @@ fn stall_reason_names_coordinator() {
     config.assignors = vec![Assignor::Range];
     mock.client.join_group(config);
     mock.run();
-    mock.coordinate(2);
+    mock.discover_coordinator(2);
     let (join, ..) = mock.join();
     assert!(mock.client.is_waiting_for_members());
     assert_eq!(mock.client.read_stall_reason(), None);
@@ -746,7 +747,7 @@ fn stall_reason_names_coordinator() {
         while let Some(sent) = mock.sent.pop_front() {
             match sent.api {
                 ApiKey::Metadata => mock.respond_metadata(&sent),
-                _ => mock.name_coordinator(&sent, ErrorCode::NONE, 2),
+                _ => mock.send_coordinator_response(&sent, ErrorCode::NONE, 2),
             }
         }
         assert!(mock.client.read_stall_reason().unwrap().starts_with("cannot reach broker at b:9002: "));

@@ -63,7 +63,7 @@ impl MockCluster {
         self.produce(0, "0");
         self.run();
         self.respond_producer_id(77);
-        let sent = self.produced();
+        let sent = self.next_produce();
         assert_eq!(batches_of(&sent)[0].sequence, 0);
         self.complete_produce(&sent, ErrorCode::NONE, 0);
         assert_eq!(self.deliveries(), [(vec![0], Ok(0))]);
@@ -71,8 +71,8 @@ impl MockCluster {
 
     /// Responds to a Produce request with the same result for every partition.
     fn complete_produce(&mut self, sent: &SentRequest, error_code: ErrorCode, base_offset: i64) {
-        let of: Vec<i32> = batches_of(sent).iter().map(|batch| batch.partition).collect();
-        let responses: Vec<_> = of
+        let partitions: Vec<i32> = batches_of(sent).iter().map(|batch| batch.partition).collect();
+        let responses: Vec<_> = partitions
             .iter()
             .map(|index| PartitionProduceResponse { index: *index, error_code, base_offset, ..Default::default() })
             .collect();
@@ -85,13 +85,13 @@ impl MockCluster {
         self.respond(sent, &ProduceResponse { responses: (&topics).into(), ..Default::default() });
     }
 
-    fn produced(&mut self) -> SentRequest {
+    fn next_produce(&mut self) -> SentRequest {
         self.next(ApiKey::Produce)
     }
 
     /// Every delivery so far: tokens, and offset or error.
     fn deliveries(&mut self) -> Vec<(Vec<u64>, Result<i64, DeliveryError>)> {
-        std::iter::from_fn(|| self.client.take_delivery()).map(|one| (one.tokens, one.result)).collect()
+        std::iter::from_fn(|| self.client.take_delivery()).map(|delivery| (delivery.tokens, delivery.result)).collect()
     }
 }
 
@@ -112,7 +112,7 @@ fn batch_lingers() {
     assert!(mock.sent.is_empty());
     assert_eq!(mock.client.deadline(mock.now), Some(mock.now + Duration::from_millis(1)));
     mock.advance(Duration::from_millis(1));
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     assert_eq!(batches_of(&sent)[0].values, ["1", "2"]);
     assert!(!mock.client.is_drained());
     mock.complete_produce(&sent, ErrorCode::NONE, 40);
@@ -131,15 +131,15 @@ fn full_batch_and_flush_skip_linger() {
         mock.produce(0, &format!("{value:0>100}"));
     }
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     assert_eq!(batches_of(&sent)[0].values.len(), 1, "two 100-byte records plus overhead exceed 300 bytes");
     mock.complete_produce(&sent, ErrorCode::NONE, 0);
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.complete_produce(&sent, ErrorCode::NONE, 1);
     assert!(mock.sent.is_empty(), "the third waits for its linger");
     mock.client.set_flushing(true);
     mock.run();
-    assert_eq!(batches_of(&mock.produced())[0].values, [format!("{:0>100}", 3)]);
+    assert_eq!(batches_of(&mock.next_produce())[0].values, [format!("{:0>100}", 3)]);
 }
 
 #[test]
@@ -151,8 +151,9 @@ fn groups_batches_by_leader() {
     mock.run();
     let mut requests: Vec<_> = std::mem::take(&mut mock.sent).into();
     requests.sort_by_key(|sent| mock.broker_of(sent));
-    let places: Vec<_> = requests.iter().map(|sent| (mock.broker_of(sent), batches_of(sent).len())).collect();
-    assert_eq!(places, [(1, 2), (2, 1)]);
+    let batches_per_broker: Vec<_> =
+        requests.iter().map(|sent| (mock.broker_of(sent), batches_of(sent).len())).collect();
+    assert_eq!(batches_per_broker, [(1, 2), (2, 1)]);
     // The response may list partitions in any order.
     let request: ProduceRequest<'_> = requests[0].decode();
     assert_eq!((request.acks, request.topic_data.len()), (-1, 1));
@@ -173,7 +174,7 @@ fn uses_topic_names_without_ids() {
     mock.run();
     mock.produce(0, "1");
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     assert_eq!(sent.version, 12);
     mock.complete_produce(&sent, ErrorCode::NONE, 0);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(0))]);
@@ -190,7 +191,7 @@ fn keyed_and_sticky_partitioning() {
         mock.client.produce(mock.now, TOPIC, None, &record, 0).unwrap();
     }
     mock.advance(Duration::from_millis(10));
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     for batch in batches_of(&sent) {
         for value in &batch.values {
             assert_eq!(batch.partition, crate::partitioner::partition_of(value.as_bytes(), 8));
@@ -202,7 +203,7 @@ fn keyed_and_sticky_partitioning() {
         mock.produce(None, "1");
         mock.produce(None, "2");
         mock.advance(Duration::from_millis(10));
-        let sent = mock.produced();
+        let sent = mock.next_produce();
         assert_eq!(batches_of(&sent).len(), 1, "keyless records should use one batch");
         partitions.push(batches_of(&sent)[0].partition);
         mock.complete_produce(&sent, ErrorCode::NONE, 0);
@@ -219,15 +220,18 @@ fn rejects_records_it_cannot_queue() {
     });
     let big = vec![b'x'; 600];
     let record = NewRecord { value: Some(&big), ..Default::default() };
-    assert_eq!(mock.client.produce(mock.now, TOPIC, None, &record, 0), Err(EnqueueError::Unknown));
+    assert_eq!(mock.client.produce(mock.now, TOPIC, None, &record, 0), Err(EnqueueError::MetadataUnavailable));
     mock.run();
     for partition in [-1, 1] {
-        assert_eq!(mock.client.produce(mock.now, TOPIC, Some(partition), &record, 0), Err(EnqueueError::NoPartition));
+        assert_eq!(
+            mock.client.produce(mock.now, TOPIC, Some(partition), &record, 0),
+            Err(EnqueueError::UnknownPartition)
+        );
     }
     assert_eq!(mock.client.produce(mock.now, TOPIC, None, &record, 0), Ok(()));
     assert_eq!(mock.client.produce(mock.now, TOPIC, None, &record, 0), Err(EnqueueError::Full));
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.complete_produce(&sent, ErrorCode::NONE, 0);
     // An empty buffer accepts a record of any size.
     let huge = vec![b'x'; 5000];
@@ -243,7 +247,7 @@ fn acks_0_expects_no_response() {
     });
     mock.produce(0, "1");
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     assert_eq!(sent.decode::<ProduceRequest<'_>>().acks, 0);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(-1))]);
     // The next response on this connection belongs to the next request.
@@ -264,7 +268,7 @@ fn codecs_round_trip() {
         mock.produce(0, "1");
         mock.produce(0, "2");
         mock.run();
-        assert_eq!(batches_of(&mock.produced())[0].values, ["1", "2"], "{compression}");
+        assert_eq!(batches_of(&mock.next_produce())[0].values, ["1", "2"], "{compression}");
     }
 }
 
@@ -277,7 +281,7 @@ fn limits_in_flight_requests() {
     }
     mock.respond_producer_id(77);
     // The first batch of a producer id is not pipelined.
-    let first = mock.produced();
+    let first = mock.next_produce();
     assert!(mock.sent.is_empty());
     mock.complete_produce(&first, ErrorCode::NONE, 0);
     let sent: Vec<_> = std::mem::take(&mut mock.sent).into();
@@ -285,7 +289,7 @@ fn limits_in_flight_requests() {
     assert_eq!(sequences, [1, 2, 3, 4, 5]);
     mock.complete_produce(&sent[0], ErrorCode::NONE, 0);
     assert_eq!(mock.sent.len(), 1);
-    assert_eq!(batches_of(&mock.produced())[0].sequence, 6);
+    assert_eq!(batches_of(&mock.next_produce())[0].sequence, 6);
 }
 
 #[test]
@@ -296,20 +300,20 @@ fn leader_change_preserves_order_and_sequences() {
     mock.run();
     mock.produce(0, "2");
     mock.run();
-    let (first, second) = (mock.produced(), mock.produced());
+    let (first, second) = (mock.next_produce(), mock.next_produce());
     mock.leaders = vec![2];
     mock.complete_produce(&first, ErrorCode::NOT_LEADER_OR_FOLLOWER, -1);
     assert!(mock.sent.is_empty(), "the second is still in flight");
     mock.complete_produce(&second, ErrorCode::NOT_LEADER_OR_FOLLOWER, -1);
     mock.advance(Duration::from_millis(300));
-    let again = mock.produced();
-    assert_eq!(mock.broker_of(&again), 2);
-    assert_eq!(batches_of(&again), batches_of(&first));
+    let retry = mock.next_produce();
+    assert_eq!(mock.broker_of(&retry), 2);
+    assert_eq!(batches_of(&retry), batches_of(&first));
     assert!(mock.sent.is_empty(), "the second waits for the first");
-    mock.complete_produce(&again, ErrorCode::NONE, 0);
-    let again = mock.produced();
-    assert_eq!(batches_of(&again), batches_of(&second));
-    mock.complete_produce(&again, ErrorCode::NONE, 1);
+    mock.complete_produce(&retry, ErrorCode::NONE, 0);
+    let retry = mock.next_produce();
+    assert_eq!(batches_of(&retry), batches_of(&second));
+    mock.complete_produce(&retry, ErrorCode::NONE, 1);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(0)), (vec![2], Ok(1))]);
 }
 
@@ -319,14 +323,14 @@ fn retry_after_disconnect_is_idempotent() {
     mock.produce(0, "1");
     mock.run();
     mock.respond_producer_id(77);
-    let first = mock.produced();
+    let first = mock.next_produce();
     mock.break_connection(first.connection);
     assert!(mock.deliveries().is_empty());
     mock.advance(Duration::from_secs(1));
-    let again = mock.produced();
-    assert_eq!(batches_of(&again), batches_of(&first), "the retry keeps its sequence number");
+    let retry = mock.next_produce();
+    assert_eq!(batches_of(&retry), batches_of(&first), "the retry keeps its sequence number");
     // The first attempt was written, so the broker reports a duplicate.
-    mock.complete_produce(&again, ErrorCode::DUPLICATE_SEQUENCE_NUMBER, 12);
+    mock.complete_produce(&retry, ErrorCode::DUPLICATE_SEQUENCE_NUMBER, 12);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(12))]);
 }
 
@@ -338,14 +342,14 @@ fn retries_out_of_order_batch_after_predecessor() {
     mock.run();
     mock.produce(0, "2");
     mock.run();
-    let (first, second) = (mock.produced(), mock.produced());
+    let (first, second) = (mock.next_produce(), mock.next_produce());
     mock.complete_produce(&first, ErrorCode::NOT_ENOUGH_REPLICAS, -1);
     mock.complete_produce(&second, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
     mock.advance(Duration::from_millis(300));
     for (expected, offset) in [(&first, 0), (&second, 1)] {
-        let again = mock.produced();
-        assert_eq!(batches_of(&again), batches_of(expected));
-        mock.complete_produce(&again, ErrorCode::NONE, offset);
+        let retry = mock.next_produce();
+        assert_eq!(batches_of(&retry), batches_of(expected));
+        mock.complete_produce(&retry, ErrorCode::NONE, offset);
     }
     assert_eq!(mock.deliveries(), [(vec![1], Ok(0)), (vec![2], Ok(1))]);
 }
@@ -358,7 +362,7 @@ fn failed_batch_resets_producer_id() {
         mock.produce(0, value);
         mock.run();
     }
-    let (first, second, third) = (mock.produced(), mock.produced(), mock.produced());
+    let (first, second, third) = (mock.next_produce(), mock.next_produce(), mock.next_produce());
     let responses = [PartitionProduceResponse {
         error_code: ErrorCode::MESSAGE_TOO_LARGE,
         error_message: Some("too large"),
@@ -376,7 +380,7 @@ fn failed_batch_resets_producer_id() {
     mock.advance(Duration::from_millis(300));
     mock.respond_producer_id(78);
     for (sequence, value) in [(0, "2"), (1, "3"), (2, "4")] {
-        let sent = mock.produced();
+        let sent = mock.next_produce();
         let expected = SentBatch { partition: 0, producer_id: 78, sequence, values: vec![value.to_owned()] };
         assert_eq!(batches_of(&sent), [expected]);
         mock.complete_produce(&sent, ErrorCode::NONE, i64::from(sequence));
@@ -396,7 +400,7 @@ fn splits_oversized_batch() {
         mock.run();
         mock.produce(0, "4");
         mock.run();
-        let (first, second) = (mock.produced(), mock.produced());
+        let (first, second) = (mock.next_produce(), mock.next_produce());
         assert_eq!(batches_of(&first)[0].values, ["1", "2", "3"]);
         let before = mock.client.buffered_bytes();
         mock.complete_produce(&first, ErrorCode::MESSAGE_TOO_LARGE, -1);
@@ -404,7 +408,7 @@ fn splits_oversized_batch() {
         mock.complete_produce(&second, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
         mock.advance(Duration::from_millis(300));
         for (sequence, values) in [(1, &["1"][..]), (2, &["2", "3"]), (4, &["4"])] {
-            let sent = mock.produced();
+            let sent = mock.next_produce();
             assert!(mock.sent.is_empty());
             let values = values.iter().map(|value| (*value).to_owned()).collect();
             assert_eq!(batches_of(&sent), [SentBatch { partition: 0, producer_id: 77, sequence, values }]);
@@ -441,13 +445,13 @@ fn reinitializes_after_unknown_producer_id() {
     mock.produce(0, "1");
     mock.run();
     mock.respond_producer_id(77);
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.complete_produce(&sent, ErrorCode::UNKNOWN_PRODUCER_ID, -1);
     mock.advance(Duration::from_millis(300));
     mock.respond_producer_id(78);
-    let again = mock.produced();
-    assert_eq!(batches_of(&again)[0].producer_id, 78);
-    mock.complete_produce(&again, ErrorCode::NONE, 0);
+    let retry = mock.next_produce();
+    assert_eq!(batches_of(&retry)[0].producer_id, 78);
+    mock.complete_produce(&retry, ErrorCode::NONE, 0);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(0))]);
 }
 
@@ -487,12 +491,12 @@ fn retries_batch_missing_from_response() {
     let mut mock = MockCluster::ready(&[1], non_idempotent);
     mock.produce(0, "1");
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.respond_produce(&sent, &[PartitionProduceResponse { index: 5, ..Default::default() }]);
     assert!(mock.deliveries().is_empty());
     mock.advance(Duration::from_millis(300));
-    let again = mock.produced();
-    mock.complete_produce(&again, ErrorCode::NONE, 0);
+    let retry = mock.next_produce();
+    mock.complete_produce(&retry, ErrorCode::NONE, 0);
     assert_eq!(mock.deliveries(), [(vec![1], Ok(0))]);
 }
 
@@ -519,7 +523,7 @@ fn queue_survives_expired_batch() {
     });
     mock.produce(0, "1");
     mock.run();
-    let first = mock.produced();
+    let first = mock.next_produce();
     mock.produce(1, "2");
     mock.advance(Duration::from_secs(6));
     assert_eq!(mock.deliveries(), [(vec![2], Err(DeliveryError::TimedOut(None)))]);
@@ -528,7 +532,7 @@ fn queue_survives_expired_batch() {
     assert!(mock.client.is_drained() && mock.sent.is_empty());
     mock.produce(1, "3");
     mock.run();
-    assert_eq!(batches_of(&mock.produced())[0].values, ["3"]);
+    assert_eq!(batches_of(&mock.next_produce())[0].values, ["3"]);
 }
 
 #[test]
@@ -542,21 +546,21 @@ fn acks_0_delivers_after_socket_write() {
     mock.write();
     mock.produce(0, "1");
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     assert!(mock.deliveries().is_empty() && !mock.client.is_drained());
     let record = NewRecord { value: Some(&[b'x'; 100]), ..Default::default() };
     assert_eq!(mock.client.produce(mock.now, TOPIC, None, &record, 0), Err(EnqueueError::Full));
     // The broker discards a partial request, so it is resent.
     mock.break_connection(sent.connection);
     mock.advance(Duration::from_secs(1));
-    assert_eq!(batches_of(&mock.produced()), batches_of(&sent));
+    assert_eq!(batches_of(&mock.next_produce()), batches_of(&sent));
     mock.write();
     assert_eq!(mock.deliveries(), [(vec![1], Ok(-1))]);
     assert!(mock.client.is_drained());
     // A socket that accepts no bytes times out.
     mock.produce(0, "2");
     mock.run();
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.advance(Duration::from_secs(31));
     assert!(mock.closed.contains(&sent.connection));
 }
@@ -567,7 +571,7 @@ fn sticky_partitioner_skips_leaderless_partitions() {
     for value in ["1", "2"] {
         mock.produce(None, value);
         mock.run();
-        let sent = mock.produced();
+        let sent = mock.next_produce();
         assert_eq!(batches_of(&sent)[0].partition, 2);
         mock.complete_produce(&sent, ErrorCode::NONE, 0);
     }
@@ -582,7 +586,7 @@ fn first_partition_is_configurable() {
         });
         mock.produce(None, "1");
         mock.run();
-        assert_eq!(batches_of(&mock.produced())[0].partition, partition);
+        assert_eq!(batches_of(&mock.next_produce())[0].partition, partition);
     }
 }
 
@@ -596,7 +600,7 @@ fn oversized_record_fails_after_two_disconnects() {
     mock.run();
     for _ in 0..2 {
         assert!(mock.deliveries().is_empty());
-        let sent = mock.produced();
+        let sent = mock.next_produce();
         mock.break_connection(sent.connection);
         mock.advance(Duration::from_secs(1));
     }
@@ -621,7 +625,7 @@ fn queued_batches_do_not_expire_during_progress() {
     // Each request takes most of the delivery timeout.
     let mut taken = Vec::new();
     while !mock.client.is_drained() {
-        let sent = mock.produced();
+        let sent = mock.next_produce();
         mock.advance(Duration::from_secs(4));
         mock.complete_produce(&sent, ErrorCode::NONE, 0);
         taken.extend(mock.deliveries());
@@ -632,7 +636,7 @@ fn queued_batches_do_not_expire_during_progress() {
     mock.produce(0, "6");
     mock.run();
     mock.produce(0, "7");
-    let sent = mock.produced();
+    let sent = mock.next_produce();
     mock.advance(Duration::from_secs(6));
     assert_eq!(mock.deliveries(), [(vec![7], Err(DeliveryError::TimedOut(None)))]);
     mock.complete_produce(&sent, ErrorCode::NONE, 0);
@@ -641,21 +645,21 @@ fn queued_batches_do_not_expire_during_progress() {
 
 #[test]
 fn batch_without_response_is_in_doubt() {
-    for (is_responded, may_be_written) in [(true, false), (false, true)] {
+    for (has_response, may_be_written) in [(true, false), (false, true)] {
         let mut mock = MockCluster::ready(&[1], |config| config.producer.delivery_timeout = Duration::from_secs(1));
         mock.produce_first_batch();
         mock.produce(0, "1");
         mock.run();
-        let sent = mock.produced();
-        if is_responded {
+        let sent = mock.next_produce();
+        if has_response {
             mock.complete_produce(&sent, ErrorCode::NOT_ENOUGH_REPLICAS, -1);
         } else {
             mock.break_connection(sent.connection);
         }
         mock.advance(Duration::from_millis(500));
-        let again = mock.produced();
+        let retry = mock.next_produce();
         mock.advance(Duration::from_secs(1));
-        mock.complete_produce(&again, ErrorCode::NOT_ENOUGH_REPLICAS, -1);
+        mock.complete_produce(&retry, ErrorCode::NOT_ENOUGH_REPLICAS, -1);
         let delivery = mock.client.take_delivery().unwrap();
         assert!(matches!(delivery.result, Err(DeliveryError::TimedOut(Some(_)))));
         assert_eq!(delivery.may_be_written, may_be_written);
@@ -670,7 +674,7 @@ fn sequence_gap_resends_only_unwritten_batches() {
         mock.produce(0, "1");
         mock.run();
         if may_be_written {
-            let sent = mock.produced();
+            let sent = mock.next_produce();
             mock.break_connection(sent.connection);
             mock.advance(Duration::from_secs(1));
         }
@@ -678,7 +682,7 @@ fn sequence_gap_resends_only_unwritten_batches() {
         mock.run();
         // The broker lost previously acknowledged records.
         while mock.sent[0].api == ApiKey::Produce {
-            let sent = mock.produced();
+            let sent = mock.next_produce();
             mock.complete_produce(&sent, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
             if mock.sent.is_empty() {
                 mock.advance(Duration::from_millis(300));
@@ -687,9 +691,9 @@ fn sequence_gap_resends_only_unwritten_batches() {
         mock.respond_producer_id(78);
         let expected = if may_be_written { vec!["2"] } else { vec!["1", "2"] };
         for (sequence, value) in expected.into_iter().enumerate() {
-            let sent = mock.produced();
-            let again = &batches_of(&sent)[0];
-            assert_eq!((again.producer_id, again.sequence, &*again.values[0]), (78, sequence as i32, value));
+            let sent = mock.next_produce();
+            let retry = &batches_of(&sent)[0];
+            assert_eq!((retry.producer_id, retry.sequence, &*retry.values[0]), (78, sequence as i32, value));
             mock.complete_produce(&sent, ErrorCode::NONE, 0);
         }
         let lost: Vec<_> = mock.deliveries().into_iter().filter(|(_, result)| result.is_err()).collect();

@@ -16,8 +16,8 @@ fn counts(topics: &[(&str, i32)]) -> PartitionCounts {
 /// Topics and partitions of each member, as text.
 fn render(assigned: &[Partitions]) -> Vec<String> {
     let one = |partitions: &Partitions| {
-        let places: Vec<_> = partitions.iter().map(|(topic, partition)| format!("{topic}{partition}")).collect();
-        places.join(" ")
+        let labels: Vec<_> = partitions.iter().map(|(topic, partition)| format!("{topic}{partition}")).collect();
+        labels.join(" ")
     };
     assigned.iter().map(one).collect()
 }
@@ -31,8 +31,8 @@ fn check(members: &[Member], counts: &PartitionCounts, assigned: &[Partitions]) 
             assert!(seen.insert((topic.clone(), *partition)), "{topic} {partition} has two owners");
         }
     }
-    let is_wanted = |topic: &Arc<str>| members.iter().any(|member| member.subscription.topics.contains(topic));
-    let all: usize = counts.iter().filter(|(topic, _)| is_wanted(topic)).map(|(_, count)| *count as usize).sum();
+    let is_subscribed = |topic: &Arc<str>| members.iter().any(|member| member.subscription.topics.contains(topic));
+    let all: usize = counts.iter().filter(|(topic, _)| is_subscribed(topic)).map(|(_, count)| *count as usize).sum();
     assert_eq!(seen.len(), all);
 }
 
@@ -169,12 +169,12 @@ fn sticky_balances_random_subscriptions() {
         let mut generation = 0;
         for _ in 0..4 {
             converge(&mut members, &topics, &mut generation);
-            for poor in &members {
-                for rich in &members {
-                    let could_give =
-                        rich.subscription.owned.iter().any(|(topic, _)| poor.subscription.topics.contains(topic));
-                    let (more, less) = (rich.subscription.owned.len(), poor.subscription.owned.len());
-                    assert!(!could_give || more < less + 2, "{members:?}");
+            for recipient in &members {
+                for donor in &members {
+                    let can_move =
+                        donor.subscription.owned.iter().any(|(topic, _)| recipient.subscription.topics.contains(topic));
+                    let (more, less) = (donor.subscription.owned.len(), recipient.subscription.owned.len());
+                    assert!(!can_move || more < less + 2, "{members:?}");
                 }
             }
             assert_eq!(converge(&mut members, &topics, &mut generation), 0, "a balanced assignment is stable");

@@ -75,7 +75,7 @@ impl<T> Group<T> {
             self.evict(now, joining.member_id, out);
             return Admission::Respond(JoinResponse::rejected(ErrorCode::GROUP_MAX_SIZE_REACHED, ""));
         }
-        if !self.supports(joining) {
+        if !self.supports_protocols(joining) {
             return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if joining.member_id.is_empty() { self.admit_new(now, joining) } else { self.admit_known(joining) }
@@ -106,7 +106,7 @@ impl<T> Group<T> {
         }
     }
 
-    fn supports(&self, joining: &JoinParams<'_>) -> bool {
+    fn supports_protocols(&self, joining: &JoinParams<'_>) -> bool {
         let mut names = joining.protocols.iter().map(|(name, _)| *name);
         match self.state {
             GroupState::Empty => !joining.protocol_type.is_empty() && names.next().is_some(),
@@ -163,7 +163,7 @@ impl<T> Group<T> {
         if self.members.is_empty() {
             self.protocol_type = Some(joining.protocol_type.into());
         }
-        let mut member = Member::new(joining.instance_id.map(Into::into), profile_of(joining), Bytes::new());
+        let mut member = Member::new(joining.instance_id.map(Into::into), member_profile(joining), Bytes::new());
         member.is_new = true;
         self.members.insert(id, member);
         self.members.wait_to_join(id, waiter);
@@ -187,7 +187,7 @@ impl<T> Group<T> {
     fn rejoin(&mut self, now: Now, id: &MemberId, joining: &JoinParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
         let member = self.members.get(id).expect("only members rejoin");
         let client = (&member.profile.client_id, &member.profile.client_host);
-        let profile = Profile { client_id: client.0.clone(), client_host: client.1.clone(), ..profile_of(joining) };
+        let profile = Profile { client_id: client.0.clone(), client_host: client.1.clone(), ..member_profile(joining) };
         self.members.update(id, profile);
         self.wait_to_join(id, waiter, out);
         let reason = joining.reason.unwrap_or("not given");
@@ -218,7 +218,7 @@ impl<T> Group<T> {
     ) {
         let was_leader = self.is_leader(old_id);
         let old_profile = self.rename(old_id, new_id, out);
-        self.members.update(new_id, profile_of(joining));
+        self.members.update(new_id, member_profile(joining));
         self.members.wait_to_join(new_id, waiter);
         self.members.renew_session(now.monotonic, new_id);
         match self.state {
@@ -329,7 +329,7 @@ impl<T> Group<T> {
     }
 }
 
-fn profile_of(joining: &JoinParams<'_>) -> Profile {
+fn member_profile(joining: &JoinParams<'_>) -> Profile {
     let protocol = |(name, metadata): &(&str, &[u8])| Protocol {
         name: (*name).into(),
         metadata: Bytes::copy_from_slice(metadata),

@@ -147,7 +147,7 @@ impl Profile {
     /// Compares protocol names and their order.
     pub(super) fn has_same_preferences(&self, other: &Self) -> bool {
         self.protocols.len() == other.protocols.len()
-            && self.protocols.iter().zip(&other.protocols).all(|(mine, other)| mine.name == other.name)
+            && self.protocols.iter().zip(&other.protocols).all(|(own, other)| own.name == other.name)
     }
 }
 
@@ -307,9 +307,9 @@ impl<T> Members<T> {
 
     /// Returns the union of all subscriptions, or `None` if one is malformed or there are too many topics.
     pub(super) fn subscribed_topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
-        let (mut topics, mut left) = (BTreeSet::new(), limits::GROUP_TOPICS_READ_MAX);
+        let (mut topics, mut budget) = (BTreeSet::new(), limits::GROUP_TOPICS_READ_MAX);
         for (_, member) in self.iter() {
-            subscription::add_topics(&member.metadata(protocol), &mut topics, &mut left)?;
+            subscription::add_topics(&member.metadata(protocol), &mut topics, &mut budget)?;
         }
         Some(topics)
     }

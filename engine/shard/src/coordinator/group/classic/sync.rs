@@ -12,12 +12,12 @@ use crate::types::Now;
 
 impl<T> Group<T> {
     /// Handles a SyncGroup request and renews the session. The response is an [`Effect::Sync`], now or later.
-    pub(crate) fn sync(&mut self, now: Now, syncing: SyncParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
-        if let Err(error) = self.check_sync(&syncing) {
+    pub(crate) fn sync(&mut self, now: Now, params: SyncParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
+        if let Err(error) = self.check_sync(&params) {
             out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
             return;
         }
-        let id = syncing.member_id;
+        let id = params.member_id;
         self.members.set_sync_pending(id, false);
         if self.members.have_all_synced() {
             self.sync_deadline = None;
@@ -34,27 +34,26 @@ impl<T> Group<T> {
         }
         // If the leader retries, its first assignment stands.
         if self.is_leader(id) && self.assignment_ticket.is_none() {
-            self.assign(&syncing.assignments, out);
+            self.assign(&params.assignments, out);
         }
     }
 
-    fn check_sync(&self, syncing: &SyncParams<'_>) -> Result<(), ErrorCode> {
+    fn check_sync(&self, params: &SyncParams<'_>) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Dead => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             GroupState::Empty => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
             _ => {
-                let is_later = syncing.generation > self.generation;
-                self.members.validate(syncing.member_id, syncing.instance_id, is_later)?;
+                let is_later = params.generation > self.generation;
+                self.members.validate(params.member_id, params.instance_id, is_later)?;
             }
         }
-        if syncing.generation != self.generation {
+        if params.generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         let differs = |requested: Option<&str>, current: Option<&str>| {
             requested.is_some() && current.is_some() && requested != current
         };
-        if differs(syncing.protocol_type, self.protocol_type()) || differs(syncing.protocol_name, self.protocol_name())
-        {
+        if differs(params.protocol_type, self.protocol_type()) || differs(params.protocol_name, self.protocol_name()) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         match self.state {

@@ -77,10 +77,10 @@ fn all_versions_apply_and_persist() {
         host.apply_metadata();
         assert_eq!(results(&mut host, id, version), [("t".to_string(), ErrorCode::NONE)]);
         let partition = host.partition(topic, 0);
-        let in_force = host.logs().partition(partition).config.clone();
-        assert_eq!(in_force.max_message_bytes.to_string(), size);
-        assert_eq!(in_force.retention_ms, 604_800_000);
-        assert!(in_force.cleanup_policy.compact && in_force.cleanup_policy.delete);
+        let effective = host.logs().partition(partition).config.clone();
+        assert_eq!(effective.max_message_bytes.to_string(), size);
+        assert_eq!(effective.retention_ms, 604_800_000);
+        assert!(effective.cleanup_policy.compact && effective.cleanup_policy.delete);
     }
     host.restart();
     let partition = host.partition(topic, 0);

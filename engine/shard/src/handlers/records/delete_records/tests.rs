@@ -130,8 +130,8 @@ fn per_partition_errors() {
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
     host.create_topic("both", 1, &[("cleanup.policy", "compact,delete")]);
     host.create_topic("__consumer_offsets", 1, &[]);
-    let away = host.create_topic("away", 1, &[]);
-    host.lose_partition(away, 0);
+    let remote = host.create_topic("away", 1, &[]);
+    host.lose_partition(remote, 0);
     let requested = [
         ("t", 0, 11),
         ("t", 0, -2),

@@ -98,7 +98,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
 impl DelayedFetch {
     /// Creates a sub-fetch for every other shard that owns a requested partition.
     pub(super) fn plan_subrequests(&mut self) {
-        let mut shards: Vec<ShardId> = self.state.iter().filter_map(|found| found.remote_shard).collect();
+        let mut shards: Vec<ShardId> = self.state.iter().filter_map(|state| state.remote_shard).collect();
         shards.sort_unstable();
         shards.dedup();
         let remote = |shard| OutboundSubFetch { shard, stage: SubFetchStage::NotSent, available: 0 };
@@ -112,8 +112,8 @@ impl DelayedFetch {
 
     /// Divides a byte limit evenly among the participating shards.
     pub(super) fn per_shard_bytes(&self, bytes: usize) -> usize {
-        let here = self.state.iter().any(|found| found.id.is_some());
-        bytes / (self.outbound.len() + usize::from(here)).max(1)
+        let has_local = self.state.iter().any(|state| state.id.is_some());
+        bytes / (self.outbound.len() + usize::from(has_local)).max(1)
     }
 
     /// Sends unsent sub-fetches, limited to `bytes_max` in total, and notifies waiting owners if the fetch is due.
@@ -129,7 +129,7 @@ impl DelayedFetch {
             let request = match remote.stage {
                 SubFetchStage::NotSent => {
                     let requested = self.partitions.iter().zip(&self.state).enumerate();
-                    let remote = requested.filter(|(_, (_, found))| found.remote_shard == Some(remote.shard));
+                    let remote = requested.filter(|(_, (_, state))| state.remote_shard == Some(remote.shard));
                     ShardRequest::Fetch(
                         self.id,
                         SubFetch {
@@ -152,31 +152,31 @@ impl DelayedFetch {
     }
 
     /// Returns the shards with a sub-fetch in flight.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = ShardId> {
+    pub(crate) fn pending_shards(&self) -> impl Iterator<Item = ShardId> {
         let is_awaited =
             |remote: &&OutboundSubFetch| !matches!(remote.stage, SubFetchStage::NotSent | SubFetchStage::Ended);
         self.outbound.iter().filter(is_awaited).map(|remote| remote.shard)
     }
 
     /// Returns the number of incomplete sub-fetches.
-    pub(super) fn open_sub_fetches(&self) -> usize {
+    pub(super) fn pending_sub_fetches(&self) -> usize {
         self.outbound.iter().filter(|remote| remote.stage != SubFetchStage::Ended).count()
     }
 
     /// Drops records beyond `max_bytes`. Each shard returns at least one batch, so the total can exceed the limit.
-    pub(super) fn keep_within_limit(&mut self) {
+    pub(super) fn enforce_max_bytes(&mut self) {
         if self.outbound.is_empty() {
             return;
         }
         let mut remaining = self.max_bytes;
         let mut is_first = true;
-        for found in &mut self.state {
-            let bytes = found.records.len();
+        for state in &mut self.state {
+            let bytes = state.records.len();
             if bytes == 0 {
                 continue;
             }
-            if bytes > remaining && !is_first && found.zero_copy().is_none() {
-                found.records = Fetched::empty();
+            if bytes > remaining && !is_first && state.zero_copy().is_none() {
+                state.records = Fetched::empty();
                 continue;
             }
             is_first = false;
@@ -228,9 +228,9 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
             && remote.stage != SubFetchStage::Ended
         {
             remote.stage = SubFetchStage::Ended;
-            for (entry, found) in results {
-                self.gathered_bytes += found.records.len();
-                self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..found };
+            for (entry, state) in results {
+                self.gathered_bytes += state.records.len();
+                self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..state };
             }
             if let Stage::Reading { outstanding, .. } = &mut self.stage {
                 *outstanding -= 1;
@@ -250,8 +250,8 @@ impl TryComplete<Expired> for DelayedFetch {
             env.send_request(remote.shard, ShardRequest::Cancel(self.id));
             remote.stage = SubFetchStage::Ended;
             *outstanding -= 1;
-            let missing = self.state.iter_mut().filter(|found| found.remote_shard == Some(remote.shard));
-            missing.for_each(|found| found.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+            let missing = self.state.iter_mut().filter(|state| state.remote_shard == Some(remote.shard));
+            missing.for_each(|state| state.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
         Status::complete_if(*outstanding == 0)
     }

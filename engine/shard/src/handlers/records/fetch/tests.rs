@@ -431,9 +431,9 @@ fn leader_epochs_are_compared() {
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, NEWEST, &reply);
         let data = response.responses.first().unwrap().partitions.first().unwrap();
         assert_eq!(data.error_code, expected);
-        let is_behind = expected == ErrorCode::FENCED_LEADER_EPOCH;
-        assert_eq!(data.current_leader.leader_id, if is_behind { 1 } else { -1 });
-        assert_eq!(response.node_endpoints.len(), usize::from(is_behind), "KIP-951");
+        let is_stale = expected == ErrorCode::FENCED_LEADER_EPOCH;
+        assert_eq!(data.current_leader.leader_id, if is_stale { 1 } else { -1 });
+        assert_eq!(response.node_endpoints.len(), usize::from(is_stale), "KIP-951");
         fetcher.version = 15;
         assert_eq!(fetcher.fetch_one(PartitionRequest { leader_epoch, ..Default::default() }).error, expected);
     }

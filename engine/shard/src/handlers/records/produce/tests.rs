@@ -228,8 +228,9 @@ fn rejects_invalid_requests() {
         let response = response(request.version, &reply);
         assert_eq!(response.error, expected, "{case}: {response:?}");
         assert_eq!(response.base_offset, -1, "{case}");
-        let explains = !matches!(response.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
-        assert_eq!(response.message.is_some(), explains, "{case}");
+        let has_message =
+            !matches!(response.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+        assert_eq!(response.message.is_some(), has_message, "{case}");
     }
     let partition = host.partition(topic_id, 0);
     assert_eq!(host.logs().log_end_offset(partition), Offset(0), "nothing is stored");

@@ -32,7 +32,7 @@ fn send(host: &mut TestBroker, id: ConnectionId, topics: &[DeleteTopicState<'_>]
 
 fn send_names(host: &mut TestBroker, id: ConnectionId, version: i16, names: &[&str]) {
     let topics: Vec<_> = names.iter().map(|name| by_name(name)).collect();
-    let request = match version >= FIRST_WITH_IDS {
+    let request = match version >= FIRST_WITH_TOPIC_IDS {
         true => DeleteTopicsRequest { topics: (&topics).into(), timeout_ms: 5_000, ..Default::default() },
         false => DeleteTopicsRequest { topic_names: names.into(), timeout_ms: 5_000, ..Default::default() },
     };
@@ -44,9 +44,9 @@ fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(Option
     let reply = host.reply(id);
     let response: DeleteTopicsResponse<'_> = decode(ApiKey::DeleteTopics, version, &reply);
     let row = |topic: DeletableTopicResult<'_>| {
-        let explained = !topic.error_code.is_none() && version >= 5;
+        let has_message = !topic.error_code.is_none() && version >= 5;
         let is_disabled = topic.error_code == ErrorCode::TOPIC_DELETION_DISABLED;
-        assert_eq!(topic.error_message.is_some(), explained && !is_disabled, "{topic:?}");
+        assert_eq!(topic.error_message.is_some(), has_message && !is_disabled, "{topic:?}");
         (topic.name.map(Into::into), topic.topic_id, topic.error_code)
     };
     response.responses.iter().map(row).collect()
@@ -54,7 +54,7 @@ fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(Option
 
 /// The expected result for a topic in the given response version.
 fn row(version: i16, name: &str, id: TopicId, error: ErrorCode) -> (Option<String>, TopicId, ErrorCode) {
-    (Some(name.into()), if version >= FIRST_WITH_IDS { id } else { TopicId::ZERO }, error)
+    (Some(name.into()), if version >= FIRST_WITH_TOPIC_IDS { id } else { TopicId::ZERO }, error)
 }
 
 /// The frame of a produce request.

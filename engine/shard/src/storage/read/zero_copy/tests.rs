@@ -149,9 +149,9 @@ fn requires_sealed_segment_below_bound() {
 
 #[test]
 fn detects_inconsistent_headers() {
-    let fine = sealed(&[(2, 100), (2, 100), (2, 100)]);
-    let (_, second, size) = fine.batches[1];
-    let look_at = |sealed: &Sealed, position: u64| {
+    let intact = sealed(&[(2, 100), (2, 100), (2, 100)]);
+    let (_, second, size) = intact.batches[1];
+    let scan_at = |sealed: &Sealed, position: u64| {
         scan_headers(
             &sealed.partition,
             Offset(0),
@@ -161,16 +161,16 @@ fn detects_inconsistent_headers() {
             &sealed.bytes[position as usize..],
         )
     };
-    assert_eq!(look_at(&fine, second), HeaderScan::Found { position: second, size });
+    assert_eq!(scan_at(&intact, second), HeaderScan::Found { position: second, size });
     let mut shifted = sealed(&[(2, 100), (2, 100), (2, 100)]);
     shifted.bytes[second as usize + 7] ^= 3;
-    assert_eq!(look_at(&shifted, second), HeaderScan::Inconsistent, "other offsets than the index says");
-    assert_eq!(look_at(&fine, second + 1), HeaderScan::Inconsistent, "not the beginning of a batch");
-    assert_eq!(look_at(&fine, fine.batches[2].1), HeaderScan::Inconsistent, "an index that points too far");
+    assert_eq!(scan_at(&shifted, second), HeaderScan::Inconsistent, "other offsets than the index says");
+    assert_eq!(scan_at(&intact, second + 1), HeaderScan::Inconsistent, "not the beginning of a batch");
+    assert_eq!(scan_at(&intact, intact.batches[2].1), HeaderScan::Inconsistent, "an index that points too far");
     let corrupt = |at: usize, bytes: &[u8]| {
         let mut sealed = sealed(&[(2, 100), (2, 100), (2, 100)]);
         sealed.bytes[second as usize + at..][..bytes.len()].copy_from_slice(bytes);
-        look_at(&sealed, 0)
+        scan_at(&sealed, 0)
     };
     assert_eq!(corrupt(0, &1_i64.to_be_bytes()), HeaderScan::Inconsistent, "an offset that was passed");
     assert_eq!(corrupt(0, &9_i64.to_be_bytes()), HeaderScan::Inconsistent, "an offset of another segment");
@@ -179,7 +179,7 @@ fn detects_inconsistent_headers() {
     assert_eq!(corrupt(16, &[1]), HeaderScan::Inconsistent, "another format");
     assert_eq!(corrupt(23, &(-1_i32).to_be_bytes()), HeaderScan::Inconsistent, "it ends before it begins");
     assert_eq!(
-        scan_headers(&fine.partition, Offset(0), Offset(2), second, (None, None), &[]),
+        scan_headers(&intact.partition, Offset(0), Offset(2), second, (None, None), &[]),
         HeaderScan::Inconsistent,
         "the file is shorter"
     );

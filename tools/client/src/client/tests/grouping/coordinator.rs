@@ -16,36 +16,36 @@ pub(super) fn set(partitions: &[i32]) -> Partitions {
 impl MockCluster {
     /// Creates a client that is starting to join. Broker 3 leads all partitions, so pending fetches block no other
     /// request.
-    pub(super) fn joining(partitions: usize, change: impl FnOnce(&mut GroupConfig)) -> Self {
+    pub(super) fn joining(partitions: usize, configure: impl FnOnce(&mut GroupConfig)) -> Self {
         let mut mock = Self::ready(&vec![3; partitions], |_| {});
         let mut config = GroupConfig::new(GROUP, vec![TOPIC.to_owned()]);
         config.assignors = vec![Assignor::Range];
-        change(&mut config);
+        configure(&mut config);
         mock.client.join_group(config);
         mock.run();
         mock
     }
 
     /// Responds to FindCoordinator with `broker`.
-    pub(super) fn coordinate(&mut self, broker: i32) {
+    pub(super) fn discover_coordinator(&mut self, broker: i32) {
         self.respond_coordinator(ErrorCode::NONE, broker);
     }
 
     pub(super) fn respond_coordinator(&mut self, error_code: ErrorCode, node_id: i32) {
         let sent = self.next(ApiKey::FindCoordinator);
-        self.name_coordinator(&sent, error_code, node_id);
+        self.send_coordinator_response(&sent, error_code, node_id);
         self.run();
     }
 
-    pub(super) fn name_coordinator(&mut self, sent: &SentRequest, error_code: ErrorCode, node_id: i32) {
+    pub(super) fn send_coordinator_response(&mut self, sent: &SentRequest, error_code: ErrorCode, node_id: i32) {
         let request: FindCoordinatorRequest<'_> = sent.decode();
-        let has_many = sent.version >= 4;
-        let key = if has_many { request.coordinator_keys.first().unwrap() } else { request.key };
+        let is_batched = sent.version >= 4;
+        let key = if is_batched { request.coordinator_keys.first().unwrap() } else { request.key };
         assert_eq!((key, request.key_type), (GROUP, 0));
         let port = 9000 + node_id;
-        let one = [Coordinator { key: GROUP, node_id, host: "b", port, error_code, error_message: None }];
-        let response = match has_many {
-            true => FindCoordinatorResponse { coordinators: (&one).into(), ..Default::default() },
+        let coordinators = [Coordinator { key: GROUP, node_id, host: "b", port, error_code, error_message: None }];
+        let response = match is_batched {
+            true => FindCoordinatorResponse { coordinators: (&coordinators).into(), ..Default::default() },
             false => FindCoordinatorResponse { error_code, node_id, host: "b", port, ..Default::default() },
         };
         self.respond(sent, &response);
@@ -71,7 +71,13 @@ impl MockCluster {
     }
 
     /// Makes the member a follower in a generation, with these partitions.
-    pub(super) fn follow(&mut self, sent: &SentRequest, generation_id: i32, protocol: &str, partitions: &[i32]) {
+    pub(super) fn join_as_follower(
+        &mut self,
+        sent: &SentRequest,
+        generation_id: i32,
+        protocol: &str,
+        partitions: &[i32],
+    ) {
         let response = JoinGroupResponse {
             generation_id,
             protocol_name: Some(protocol),
@@ -100,13 +106,13 @@ impl MockCluster {
     pub(super) fn respond_offsets(&mut self, offsets: &[(i32, i64)]) {
         let sent = self.next(ApiKey::OffsetFetch);
         let request: OffsetFetchRequest<'_> = sent.decode();
-        let mut asked: Vec<i32> = match request.groups.first() {
+        let mut requested: Vec<i32> = match request.groups.first() {
             Some(group) => group.topics.unwrap().iter().flat_map(|topic| topic.partition_indexes).collect(),
             None => request.topics.unwrap().iter().flat_map(|topic| topic.partition_indexes).collect(),
         };
-        asked.sort_unstable();
-        assert!(offsets.iter().map(|(partition, _)| *partition).eq(asked));
-        let newer: Vec<_> = offsets
+        requested.sort_unstable();
+        assert!(offsets.iter().map(|(partition, _)| *partition).eq(requested));
+        let batched: Vec<_> = offsets
             .iter()
             .map(|(partition_index, committed_offset)| OffsetFetchResponsePartitions {
                 partition_index: *partition_index,
@@ -115,7 +121,7 @@ impl MockCluster {
                 ..Default::default()
             })
             .collect();
-        let older: Vec<_> = offsets
+        let legacy: Vec<_> = offsets
             .iter()
             .map(|(partition_index, committed_offset)| OffsetFetchResponsePartition {
                 partition_index: *partition_index,
@@ -125,11 +131,11 @@ impl MockCluster {
             })
             .collect();
         if sent.version < 8 {
-            let topics = [OffsetFetchResponseTopic { name: TOPIC, partitions: (&older).into() }];
+            let topics = [OffsetFetchResponseTopic { name: TOPIC, partitions: (&legacy).into() }];
             self.respond(&sent, &OffsetFetchResponse { topics: (&topics).into(), ..Default::default() });
         } else {
             let (name, topic_id) = if sent.version > 9 { ("", TOPIC_ID) } else { (TOPIC, TopicId::ZERO) };
-            let topics = [OffsetFetchResponseTopics { name, topic_id, partitions: (&newer).into() }];
+            let topics = [OffsetFetchResponseTopics { name, topic_id, partitions: (&batched).into() }];
             let groups =
                 [OffsetFetchResponseGroup { group_id: GROUP, topics: (&topics).into(), error_code: ErrorCode::NONE }];
             self.respond(&sent, &OffsetFetchResponse { groups: (&groups).into(), ..Default::default() });
@@ -142,20 +148,20 @@ impl MockCluster {
         let sent = self.next(ApiKey::OffsetCommit);
         let request: OffsetCommitRequest<'_> = sent.decode();
         assert_eq!((request.group_id, request.member_id), (GROUP, "me"));
-        let lines = request.topics.iter().flat_map(|topic| topic.partitions);
-        let offsets = lines.map(|line| (line.partition_index, line.committed_offset)).collect();
+        let entries = request.topics.iter().flat_map(|topic| topic.partitions);
+        let offsets = entries.map(|entry| (entry.partition_index, entry.committed_offset)).collect();
         (sent, offsets)
     }
 
     pub(super) fn respond_commit(&mut self, sent: &SentRequest, error_code: ErrorCode) {
         let request: OffsetCommitRequest<'_> = sent.decode();
         let topic = request.topics.first().unwrap();
-        let lines = topic.partitions.iter();
-        let lines: Vec<_> = lines
-            .map(|line| OffsetCommitResponsePartition { partition_index: line.partition_index, error_code })
+        let entries = topic.partitions.iter();
+        let entries: Vec<_> = entries
+            .map(|entry| OffsetCommitResponsePartition { partition_index: entry.partition_index, error_code })
             .collect();
         let topics =
-            [OffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions: (&lines).into() }];
+            [OffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions: (&entries).into() }];
         self.respond(sent, &OffsetCommitResponse { topics: (&topics).into(), ..Default::default() });
         self.run();
     }
@@ -186,15 +192,15 @@ impl MockCluster {
     }
 
     /// Creates a stable follower that owns `partitions`, each committed at offset 10.
-    pub(super) fn member(partitions: &[i32], change: impl FnOnce(&mut GroupConfig)) -> Self {
+    pub(super) fn member(partitions: &[i32], configure: impl FnOnce(&mut GroupConfig)) -> Self {
         let mut protocol = "";
         let mut mock = Self::joining(4, |config| {
-            change(config);
+            configure(config);
             protocol = config.assignors[0].name();
         });
-        mock.coordinate(1);
+        mock.discover_coordinator(1);
         let (sent, ..) = mock.join();
-        mock.follow(&sent, 5, protocol, partitions);
+        mock.join_as_follower(&sent, 5, protocol, partitions);
         let offsets: Vec<_> = partitions.iter().map(|partition| (*partition, 10)).collect();
         mock.respond_offsets(&offsets);
         assert_eq!(mock.events(), [GroupEvent::Assigned(topic_partitions(partitions))]);

@@ -161,14 +161,14 @@ fn leave_fails_waiting_requests() {
 #[test]
 fn pending_member_can_leave() {
     let (mut fixture, ids) = Fixture::stable(&[client()]);
-    let told = fixture.join_now(&client().requiring_id()).member_id;
+    let pending_id = fixture.join_now(&client().requiring_id()).member_id;
     let rejoins = fixture.join(&client().with_id(&ids[0]));
     assert!(!fixture.has_response(rejoins));
-    assert_eq!(fixture.leave(&[(&told, None), ("stranger", None)]), [OK, ErrorCode::UNKNOWN_MEMBER_ID]);
+    assert_eq!(fixture.leave(&[(&pending_id, None), ("stranger", None)]), [OK, ErrorCode::UNKNOWN_MEMBER_ID]);
     assert_eq!(fixture.join_response(rejoins).members.len(), 1);
     fixture.sync_own(&ids[0]);
-    let told = fixture.join_now(&client().requiring_id()).member_id;
-    assert_eq!(fixture.leave(&[(&told, None)]), [OK]);
+    let pending_id = fixture.join_now(&client().requiring_id()).member_id;
+    assert_eq!(fixture.leave(&[(&pending_id, None)]), [OK]);
     assert_eq!((fixture.state(), fixture.group.generation), (GroupState::Stable, 2), "no rebalance");
 }
 

@@ -140,15 +140,18 @@ impl Model {
         match phase {
             Phase::Unjoined => self.join(index),
             Phase::Joined { is_leader, members } => {
-                let given = |id: &MemberId| (MemberId::clone(id), format!("{generation}:{id}"));
-                let assignments: Vec<_> = members.iter().filter(|_| is_leader).map(given).collect();
+                let assignment_for = |id: &MemberId| (MemberId::clone(id), format!("{generation}:{id}"));
+                let assignments: Vec<_> = members.iter().filter(|_| is_leader).map(assignment_for).collect();
                 let waiter = self.fixture.sync_with(SyncParams {
                     member_id: &client.member_id,
                     instance_id: client.instance_id,
                     generation,
                     protocol_type: Some("consumer"),
                     protocol_name: None,
-                    assignments: assignments.iter().map(|(id, given)| (&**id, given.as_bytes())).collect(),
+                    assignments: assignments
+                        .iter()
+                        .map(|(id, assignment_for)| (&**id, assignment_for.as_bytes()))
+                        .collect(),
                 });
                 self.clients[index].phase = Phase::Syncing(waiter);
             }
@@ -275,8 +278,9 @@ impl Model {
 
     fn has_converged(&self) -> bool {
         let generation = self.fixture.group.generation;
-        let are_in = self.clients.iter().all(|client| client.phase == Phase::Stable && client.generation == generation);
-        are_in && self.fixture.state() == GroupState::Stable && self.fixture.group.size() == CLIENTS
+        let all_stable =
+            self.clients.iter().all(|client| client.phase == Phase::Stable && client.generation == generation);
+        all_stable && self.fixture.state() == GroupState::Stable && self.fixture.group.size() == CLIENTS
     }
 
     fn converge(&mut self) {
