@@ -256,8 +256,8 @@ fn recover(
             accept_loss: options.accept_loss,
         };
         let mut config = options.config.clone();
-        if !is_single_file_system(directory) {
-            // `syncfs` covers only one file system.
+        if !is_single_file_system(directory) || !disk.has_reliable_syncfs() {
+            // Sync each file separately instead.
             config.syncfs_partitions_min = usize::MAX;
         }
         match recovery::start(&mut disk, config, &start_options) {

@@ -152,9 +152,14 @@ fn has_ipc_lock(status: &str) -> bool {
     mask.is_some_and(|mask| mask & CAP_IPC_LOCK != 0)
 }
 
-fn check_requirements(release: &str, locked_bytes: u64, shards: u32) -> Result<(), Unavailable> {
+/// Parses the major and minor version from a kernel release. Returns `(0, 0)` if it is malformed.
+pub(super) fn kernel_version(release: &str) -> (u32, u32) {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
-    let version = numbers.next().zip(numbers.next()).unwrap_or_default();
+    numbers.next().zip(numbers.next()).unwrap_or_default()
+}
+
+fn check_requirements(release: &str, locked_bytes: u64, shards: u32) -> Result<(), Unavailable> {
+    let version = kernel_version(release);
     if version < KERNEL_MIN {
         return Err(Unavailable { cause: format!("Linux {release} is too old"), fix: "upgrade to Linux 6.1 or newer" });
     }

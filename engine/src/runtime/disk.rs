@@ -16,8 +16,10 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag};
 use nix::libc;
 use nix::sys::stat::{FileStat, Mode, SFlag, fstatat};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, fstatfs};
 use nix::unistd::UnlinkatFlags;
 
+use super::backend::{kernel_release, kernel_version};
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Phase};
 use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, sync_all, to_file_offset};
@@ -48,6 +50,16 @@ impl DirectDisk {
         let direct = direct_io(&directory)?;
         let block = direct.offset.max(direct.memory).max(BLOCK_BYTES_MIN).next_power_of_two();
         Ok(Self { files: DiskFiles { directory, open: HashMap::new(), block, direct_io: direct.offset > 0 } })
+    }
+
+    /// Whether a successful `syncfs` can be trusted in place of an `fdatasync` of each file.
+    ///
+    /// Kernels before 5.17 discard some of its errors, and FUSE does not forward it to most file systems. Other file
+    /// systems without `O_DIRECT` are not trusted either.
+    pub(crate) fn has_reliable_syncfs(&self) -> bool {
+        self.files.direct_io
+            && kernel_version(&kernel_release()) >= (5, 17)
+            && fstatfs(&self.files.directory).is_ok_and(|fs| fs.filesystem_type() != FUSE_SUPER_MAGIC)
     }
 
     /// Like [`DirectDisk::open`], but first creates the directory and its parents.

@@ -37,7 +37,7 @@ impl CheckResult {
 }
 
 /// Checks the requirements of a broker with `shards` shards. The data directory `data` need not exist yet.
-pub fn findings(data: &Path, backend: BackendChoice, shards: u32) -> Vec<CheckResult> {
+pub fn check_system(data: &Path, backend: BackendChoice, shards: u32) -> Vec<CheckResult> {
     let kernel = CheckResult::passed("kernel", format!("Linux {}", kernel_release()));
     vec![kernel, io_backend(backend, shards), open_files(), direct(data)]
 }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn this_machine_can_run_a_broker() {
-        let checks = findings(Path::new("does/not/exist/yet"), BackendChoice::Auto, 1);
+        let checks = check_system(Path::new("does/not/exist/yet"), BackendChoice::Auto, 1);
         assert_eq!(checks.len(), 4);
         for check in &checks {
             assert!(check.ok && !check.observed.is_empty() && check.remediation.is_empty(), "{check:?}");

@@ -6,7 +6,7 @@ use crate::size;
 use clap::Args;
 use corelog_engine::config;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
-use corelog_engine::runtime::preflight::{CheckResult, findings};
+use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_shard::config::BrokerConfig;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -36,9 +36,9 @@ impl Check {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
-        let findings = run_checks(&config, self.cores, self.io_backend);
+        let results = run_checks(&config, self.cores, self.io_backend);
         let mut out = std::io::stdout().lock();
-        for finding in &findings {
+        for finding in &results {
             let CheckResult { name, ok, observed, remediation } = finding;
             let written = match ok {
                 true => writeln!(out, "ok       {name}: {observed}"),
@@ -47,9 +47,9 @@ impl Check {
             // Ignore a closed pipe: the exit status still reports the result.
             let _ = written;
         }
-        match findings.iter().filter(|finding| !finding.ok).count() {
+        match results.iter().filter(|finding| !finding.ok).count() {
             0 => Ok(()),
-            missing => Err(Failure::new(format!("{missing} of {} checks failed", findings.len()))),
+            missing => Err(Failure::new(format!("{missing} of {} checks failed", results.len()))),
         }
     }
 }
@@ -71,10 +71,10 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
 
 fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
     let data_dir = Path::new(&config.data_dir);
-    let mut findings = findings(data_dir, backend, shards(config, cores));
-    findings.push(free_space(&with_existing_file_sizes(config, data_dir), shards(config, cores), data_dir));
-    findings.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
-    findings
+    let mut results = check_system(data_dir, backend, shards(config, cores));
+    results.push(free_space(&with_existing_file_sizes(config, data_dir), shards(config, cores), data_dir));
+    results.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
+    results
 }
 
 /// Checks that the memory budget fits the machine or container.

@@ -247,7 +247,7 @@ fn message_size_is_bounded_by_journal_and_memory() {
     assert!(rejection(&small).starts_with("message.max.bytes: 262145 is above 262144, a quarter of a journal file"));
     assert!(configured(&[small[0], ("message.max.bytes", "262144")]).is_ok());
     let low_memory = [("corelog.memory.bytes", "67108864"), ("message.max.bytes", "5000000")];
-    assert!(rejection(&low_memory).contains("above 2097152, a thirty-second of the broker's memory"));
+    assert!(rejection(&low_memory).contains("above 2097152, 1/32 of the broker's memory"));
     let high_memory = configured(&[("corelog.memory.bytes", "4294967296")]).unwrap();
     assert_eq!(high_memory.request_bytes_max, 104_857_600);
     assert_eq!(configured(&low_memory[..1]).unwrap().request_bytes_max, 4 << 20);

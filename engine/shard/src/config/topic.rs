@@ -90,7 +90,7 @@ impl TopicBounds {
                 "a quarter of a journal file; raise corelog.journal.file.bytes before creating the data \
                  directory"
             }
-            false => "a thirty-second of the broker's memory (less with many cores); raise --memory",
+            false => "1/32 of the broker's memory (less with many cores); raise --memory",
         }
     }
 }

@@ -131,7 +131,7 @@ pub enum FormatError {
     BadMagic,
     #[error("checksum mismatch")]
     Checksum,
-    #[error("unsupported format version {found} (expected at most version {VERSION})")]
+    #[error("unsupported format version {found} (expected version {VERSION})")]
     Version { found: u16 },
     #[error("invalid value in field '{0}'")]
     Field(&'static str),
@@ -553,10 +553,7 @@ mod tests {
     #[test]
     fn rejects_unsupported_versions() {
         let mut bytes = file_header().encode();
-        bytes[8] = 1;
-        seal(&mut bytes);
-        assert_eq!(FileHeader::decode(&bytes), Ok(file_header()));
-        for found in [0, 3] {
+        for found in [0, 1, 3] {
             bytes[8] = found as u8;
             seal(&mut bytes);
             assert_eq!(FileHeader::decode(&bytes), Err(FormatError::Version { found }));

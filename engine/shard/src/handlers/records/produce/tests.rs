@@ -627,7 +627,7 @@ fn broker_limit_caps_max_message_bytes() {
     let all = ("max.message.bytes", "2147483647");
     host.create_topic("t", 1, &[all]);
     host.create_topic("plain", 1, &[all, ("compression.type", "uncompressed")]);
-    let warned = "topic t: max.message.bytes: 2147483647 is above 2097152, a thirty-second of the broker's memory";
+    let warned = "topic t: max.message.bytes: 2147483647 is above 2097152, 1/32 of the broker's memory";
     assert_eq!(host.messages.iter().filter(|(_, message)| message.starts_with(warned)).count(), 1);
     let id = host.open(1);
     let records = |bytes: usize, codec| {
