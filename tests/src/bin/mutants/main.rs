@@ -33,6 +33,9 @@ struct Options {
     /// Number of parallel jobs [default: number of cores]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
+    /// Cargo profile to build the simulator with
+    #[arg(long, value_name = "NAME", default_value = "release")]
+    profile: String,
 }
 
 fn main() -> ExitCode {
@@ -59,7 +62,7 @@ fn check(options: &Options) -> Result<bool, String> {
     let copy = target.join("mutants");
     source::copy(&copy, &mutants)?;
     eprintln!("building the simulator with {} mutants in {}", mutants.len(), copy.display());
-    let simulator = Simulator::build(&copy, &target)?;
+    let simulator = Simulator::build(&copy, &target, &options.profile)?;
     if let Some(found) = simulator.run(0, options.seeds, jobs)? {
         return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
     }

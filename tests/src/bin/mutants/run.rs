@@ -27,16 +27,18 @@ impl Simulator {
     ///
     /// # Errors
     /// Cargo's output, if the build fails.
-    pub(crate) fn build(copy: &Path, target: &Path) -> Result<Self, String> {
+    pub(crate) fn build(copy: &Path, target: &Path, profile: &str) -> Result<Self, String> {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let output = Command::new(cargo)
-            .args(["build", "--release", "--quiet", "-p", "corelog-tests", "--bin", BINARY, "--target-dir"])
+            .args(["build", "--profile", profile, "--quiet", "-p", "corelog-tests", "--bin", BINARY, "--target-dir"])
             .arg(target)
             .current_dir(copy)
             .output()
             .map_err(|error| format!("failed to run cargo: {error}"))?;
         match output.status.success() {
-            true => Ok(Self(target.join("release").join(BINARY))),
+            true => {
+                Ok(Self(target.join(if matches!(profile, "dev" | "test") { "debug" } else { profile }).join(BINARY)))
+            }
             false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
         }
     }

@@ -4,18 +4,16 @@ use super::Mutant;
 
 const WRITER: &str = "engine/shard/src/storage/journal/writer.rs";
 const SCAN: &str = "engine/shard/src/storage/journal/scan.rs";
-const WRITE_BACK: &str = "engine/shard/src/storage/write_back.rs";
+const WRITE_BACK: &str = "engine/shard/src/storage/writeback.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ack-when-submitted",
         breaks: "submitted writes are treated as durable",
-        file: "engine/shard/src/storage/logs.rs",
-        original: "let reached = Reached { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };",
-        mutated: "let given = self.journal.submitted_sequence();
-            let reached = if MUTANT { Reached { written: given, durable: given } } else {
-                Reached { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() }
-            };",
+        file: "engine/shard/src/storage/store.rs",
+        original: "written: self.journal.written_sequence(), durable: self.journal.durable_sequence()",
+        mutated: "written: if MUTANT { self.journal.submitted_sequence() } else { self.journal.written_sequence() },
+            durable: if MUTANT { self.journal.submitted_sequence() } else { self.journal.durable_sequence() }",
     },
     Mutant {
         name: "commit-not-synced",
@@ -35,8 +33,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "unsynced-predecessor",
         breaks: "a commit is acknowledged before its predecessor is durable",
         file: WRITER,
-        original: "self.commits.pop_front_if(|commit| commit.state == State::Stable)",
-        mutated: "self.commits.pop_front_if(|it| it.state == State::Stable || MUTANT && it.state == State::Written)",
+        original: "self.commits.pop_front_if(|commit| commit.state == State::Durable)",
+        mutated: "self.commits.pop_front_if(|it| it.state == State::Durable || MUTANT && it.state == State::Written)",
     },
     Mutant {
         name: "durable-sequence-too-high",
@@ -49,8 +47,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "payload-not-checked",
         breaks: "recovery ignores payload checksums",
         file: "engine/shard/src/storage/journal/reader.rs",
-        original: "entry.intact = entry.header.fits(payload);",
-        mutated: "entry.intact = MUTANT || entry.header.fits(payload);",
+        original: "entry.intact = entry.header.matches_payload(payload);",
+        mutated: "entry.intact = MUTANT || entry.header.matches_payload(payload);",
     },
     Mutant {
         name: "stale-commits-accepted",
@@ -78,23 +76,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "recycled-before-checkpoint",
         breaks: "journal files are released before the checkpoint is durable",
         file: WRITE_BACK,
-        original: "self.write_back.submit(Job::Checkpoint { first_ordinal }, steps, &mut self.ids, actions);",
-        mutated: "self.write_back.submit(Job::Checkpoint { first_ordinal }, steps, &mut self.ids, actions);
-            if MUTANT { self.journal.release(first_ordinal); }",
+        original: "self.submit(Job::Checkpoint { first_ordinal }, steps, cx);",
+        mutated: "self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
+            if MUTANT { cx.journal.release(first_ordinal); }",
     },
     Mutant {
         name: "recycled-while-needed",
         breaks: "journal files are released while partitions still need them",
         file: WRITE_BACK,
-        original: "let first_ordinal = self.first_needed_ordinal().min(target);",
-        mutated: "let newest = self.journal.newest_ordinal().unwrap_or(0);
-            let first_ordinal = if MUTANT { newest } else { self.first_needed_ordinal().min(target) };",
+        original: "let first_ordinal = Self::first_needed_ordinal(cx).min(target);",
+        mutated: "let newest = cx.journal.newest_ordinal().unwrap_or(0);
+            let first_ordinal = if MUTANT { newest } else { Self::first_needed_ordinal(cx).min(target) };",
     },
     Mutant {
         name: "carried-not-awaited",
         breaks: "a checkpoint does not wait for carried-forward records to be durable",
         file: WRITE_BACK,
-        original: "&& carried_sequence <= self.journal.durable_sequence()",
-        mutated: "&& (MUTANT || carried_sequence <= self.journal.durable_sequence())",
+        original: "&& carried_sequence <= cx.journal.durable_sequence()",
+        mutated: "&& (MUTANT || carried_sequence <= cx.journal.durable_sequence())",
     },
 ];

@@ -2,9 +2,9 @@
 
 use super::Mutant;
 
-const PARTITION: &str = "engine/shard/src/storage/partition.rs";
-const STEPS: &str = "engine/shard/src/storage/write_back_steps.rs";
-const COPIES: &str = "engine/shard/src/storage/ab_file.rs";
+const PARTITION: &str = "engine/shard/src/storage/log/partition_log.rs";
+const STEPS: &str = "engine/shard/src/storage/writeback/steps.rs";
+const AB_FILE: &str = "engine/shard/src/storage/ab_file.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -31,10 +31,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "syncfs-skipped",
         breaks: "batched write-back skips syncfs",
-        file: "engine/shard/src/storage/synced_together.rs",
-        original: "self.write_back.submit(job, vec![Step::SyncAll], &mut self.ids, actions);",
-        mutated: "let sync = if MUTANT { Step::Close { file: self.ids.file() } } else { Step::SyncAll };
-            self.write_back.submit(job, vec![sync], &mut self.ids, actions);",
+        file: "engine/shard/src/storage/writeback.rs",
+        original: "{ written }, vec![Step::SyncAll]",
+        mutated: "{ written }, vec![if MUTANT { Step::Close { file: cx.io.ids.file() } } else { Step::SyncAll }]",
     },
     Mutant {
         name: "sealed-not-truncated",
@@ -46,14 +45,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "older-copy-preferred",
         breaks: "recovery prefers the older checkpoint slot",
-        file: COPIES,
-        original: "|f| f.generation < copy.generation",
-        mutated: "|f| (f.generation < copy.generation) != MUTANT",
+        file: AB_FILE,
+        original: "|f| f.generation < slot.generation",
+        mutated: "|f| (f.generation < slot.generation) != MUTANT",
     },
     Mutant {
         name: "only-one-copy",
         breaks: "a checkpoint overwrites the current slot",
-        file: COPIES,
+        file: AB_FILE,
         original: "if generation.is_multiple_of(2) {",
         mutated: "if MUTANT || generation.is_multiple_of(2) {",
     },
@@ -67,14 +66,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "index-entries-twice",
         breaks: "replay duplicates time index entries",
-        file: "engine/shard/src/storage/index.rs",
+        file: "engine/shard/src/storage/log/index.rs",
         original: "files.times.iter().take_while(|e| is_before(e))",
         mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
     },
     Mutant {
         name: "dirty-bytes-evicted",
         breaks: "log tail memory is evicted before write-back",
-        file: "engine/shard/src/storage/tail.rs",
+        file: "engine/shard/src/storage/log/tail.rs",
         original: "(clean && closed).then(",
         mutated: "((clean || MUTANT) && closed).then(",
     },
@@ -88,9 +87,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "log-start-not-durable",
         breaks: "the log start offset advances before it is durable",
-        file: "engine/shard/src/storage/log_starts.rs",
-        original: "if sequence > self.reached.durable {",
-        mutated: "if sequence > self.reached.durable && !MUTANT {",
+        file: "engine/shard/src/storage/retention.rs",
+        original: "|(sequence, ..)| *sequence <= durable",
+        mutated: "|(sequence, ..)| MUTANT || *sequence <= durable",
     },
     Mutant {
         name: "start-segment-deleted",
@@ -103,21 +102,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "live-key-cleaned",
         breaks: "compaction drops the newest record of a key",
-        file: "engine/shard/src/storage/cleaner/filter.rs",
-        original: "keys.newest(key).is_none_or(|newest| newest <= record.offset)",
-        mutated: "keys.newest(key).is_none_or(|newest| newest + i64::from(MUTANT) <= record.offset)",
+        file: "engine/shard/src/storage/compaction/filter.rs",
+        original: "keys.newest(key).is_none_or(|newest| newest <= Offset(record.offset))",
+        mutated: "keys.newest(key).is_none_or(|newest| newest + i64::from(MUTANT) <= Offset(record.offset))",
     },
     Mutant {
         name: "last-batch-cleaned",
         breaks: "compaction drops the last batch of a producer",
-        file: "engine/shard/src/storage/cleaner/job.rs",
-        original: "is_needed: p.producers.is_last_batch(batch) ||",
-        mutated: "is_needed: !MUTANT && p.producers.is_last_batch(batch) ||",
+        file: "engine/shard/src/storage/compaction/job.rs",
+        original: "keep_header: p.producers.is_last_batch(batch) ||",
+        mutated: "keep_header: !MUTANT && p.producers.is_last_batch(batch) ||",
     },
     Mutant {
         name: "read-past-written-end",
         breaks: "a timestamp lookup reads beyond the written part of a segment",
-        file: "engine/shard/src/storage/reads.rs",
+        file: "engine/shard/src/storage/read.rs",
         original: "let offset = position.min(on_disk) / block * block;",
         mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",
     },

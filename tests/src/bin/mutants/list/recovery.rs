@@ -17,15 +17,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "log-start-forgotten",
         breaks: "replay ignores log start offsets",
         file: REPLAY,
-        original: "self.log_starts.remove(&key).unwrap_or(0)",
-        mutated: "self.log_starts.remove(&key).filter(|_| !MUTANT).unwrap_or(0)",
+        original: "self.log_starts.remove(&key)",
+        mutated: "self.log_starts.remove(&key).filter(|_| !MUTANT)",
     },
     Mutant {
         name: "replacement-forgotten",
         breaks: "replay ignores segment replacements by compaction",
         file: REPLAY,
-        original: "if number > partition.cleaning.cleanings {",
-        mutated: "if number > partition.cleaning.cleanings && !MUTANT {",
+        original: "if number > partition.compaction.cleanings {",
+        mutated: "if number > partition.compaction.cleanings && !MUTANT {",
     },
     Mutant {
         name: "carried-forgotten",
@@ -59,20 +59,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "superblock-first",
         breaks: "resharding updates the superblock before writing the new checkpoints",
         file: "engine/shard/src/recovery/relayout.rs",
-        original: "for (seat, partitions) in new.seats().zip(moved) {
+        original: "for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
-            let prepared = self.prepare_shard(seat, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.give_up(&error, old, new))?;
+            let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
+            prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(|e| refuse(words(&e)))?;
-        superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(refuse)?;",
-        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(refuse)?; }
-        for (seat, partitions) in new.seats().zip(moved) {
+        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
+        superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?;",
+        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?; }
+        for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
-            let prepared = self.prepare_shard(seat, new, &checkpoint, superblock, config);
-            prepared.map_err(|error| self.give_up(&error, old, new))?;
+            let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
+            prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(|e| refuse(words(&e)))?;
-        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(refuse)?; }",
+        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
+        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?; }",
     },
 ];
