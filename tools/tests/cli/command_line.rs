@@ -50,7 +50,7 @@ fn usage_errors_exit_with_2() {
     assert_fails(&["start", "--set", "num.partitions"], 2, "expected KEY=VALUE");
     assert_fails(&["begin"], 2, "unrecognized subcommand");
     assert_fails(&["dump"], 2, "<FILE>");
-    assert_fails(&["bench", "produce", "--name", " "], 2, "a run needs a name");
+    assert_fails(&["bench", "produce", "--name", " "], 2, "run name must not be blank");
     for (arguments, expected_text) in [
         (&["topic"][..], "Usage: corelog topic"),
         (&["topic", "create"], "<NAME>"),
