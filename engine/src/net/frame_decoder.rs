@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn invalid_lengths_are_rejected_before_buffering() {
-        for (length, word) in [(-1i32, "size -1"), (i32::MIN, "Kafka"), (7, "shortest"), (LIMIT as i32 + 1, "limit")] {
+        for (length, word) in [(-1i32, "size -1"), (i32::MIN, "Kafka"), (7, "minimum"), (LIMIT as i32 + 1, "exceeds")] {
             let mut decoder = FrameDecoder::default();
             let error = decoder.feed(&length.to_be_bytes(), LIMIT, &mut VecDeque::new()).unwrap_err();
             assert!(error.to_string().contains(word), "{error}");
