@@ -4,7 +4,7 @@
 
 use core::fmt;
 
-pub use corelog_wire::ids::{DirectoryId, TopicId};
+pub use corelog_wire::ids::{ClusterId, DirectoryId, TopicId};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {

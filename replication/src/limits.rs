@@ -30,6 +30,24 @@ pub const SNAPSHOT_AFTER_ENTRIES: usize = 20_000;
 /// Bytes of the log after which a snapshot is due.
 pub const SNAPSHOT_AFTER_BYTES: usize = 8 << 20;
 
+/// Entries of the log at which appends are rejected until a snapshot is taken.
+pub const LOG_ENTRIES_MAX: usize = 8 * SNAPSHOT_AFTER_ENTRIES;
+
+/// Bytes of the log at which appends are rejected until a snapshot is taken.
+pub const LOG_BYTES_MAX: usize = 8 * SNAPSHOT_AFTER_BYTES;
+
+/// Maximum size of a snapshot received from the leader. The snapshot format has the same limit.
+pub const SNAPSHOT_BYTES_MAX: u64 = 2 << 30;
+
+/// Maximum number of voters and learners.
+pub const QUORUM_MEMBERS_MAX: usize = 1024;
+
+/// Maximum encoded size of a message between quorum nodes.
+pub const QUORUM_MESSAGE_BYTES_MAX: usize = 4 * ENTRY_BYTES_MAX;
+
+/// Maximum total size of unsent quorum messages. Further messages are dropped.
+pub const QUORUM_OUTBOX_BYTES_MAX: usize = 32 << 20;
+
 /// Maximum attempts to generate a topic id that is neither reserved nor in use.
 pub const TOPIC_ID_ATTEMPTS_MAX: usize = 16;
 

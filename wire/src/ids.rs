@@ -54,6 +54,8 @@ macro_rules! ids {
 ids! {
     /// A topic id. A topic recreated under the same name gets a new id (KIP-516).
     TopicId;
+    /// Identifies a cluster (KIP-78).
+    ClusterId;
     /// Identifies a log directory of a broker (KIP-858).
     DirectoryId;
     /// Identifies a client that pushes metrics (KIP-714).

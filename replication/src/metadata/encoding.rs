@@ -96,6 +96,8 @@ pub enum DecodeError {
     InvalidString,
     #[error("invalid flag {0} in metadata record")]
     InvalidFlag(u8),
+    #[error("invalid quorum membership")]
+    InvalidMembership,
     #[error("metadata entry is too large")]
     TooLarge,
 }

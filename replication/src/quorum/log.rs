@@ -3,47 +3,53 @@
 //! Invariants: offsets are contiguous and terms never decrease. Entries here may not be durable yet.
 
 use alloc::collections::VecDeque;
-use alloc::vec;
 use alloc::vec::Vec;
+use core::cell::Cell;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use raft::eraftpb::{self, ConfState, Entry, EntryType, HardState};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use super::{LogEntry, RecoverError, Recovered, SnapshotMeta, decode_payload};
+use super::message::ENTRY_OVERHEAD_BYTES;
+use super::{
+    LogEntry, Membership, RecoverError, Recovered, Snapshot, SnapshotMeta, decode_payload, node_id, raft_entry,
+};
 use crate::ids::MetadataOffset;
 use crate::limits;
 
-/// Log entries, hard state and voter set.
+/// Log entries, hard state and snapshot position.
 pub(super) struct Log {
     hard_state: HardState,
-    voters: ConfState,
+    initial_members: ConfState,
     snapshot: SnapshotMeta,
     entries: VecDeque<Entry>,
     payload_bytes: usize,
+    /// The snapshot for lagging nodes. Set only while the caller provides it.
+    pub(super) provided: Option<Snapshot>,
+    /// Whether Raft needed a snapshot and found no suitable one.
+    pub(super) snapshot_requested: Cell<bool>,
 }
 
 impl Log {
     /// Validates the recovered state and builds the log.
-    pub(super) fn recover(raft_id: u64, recovered: Recovered) -> Result<Self, RecoverError> {
+    pub(super) fn recover(membership: &Membership, recovered: Recovered) -> Result<Self, RecoverError> {
         let Recovered { hard_state, entries, snapshot } = recovered;
         let first_start = hard_state.is_none();
         if first_start && (snapshot.is_some() || !entries.is_empty()) {
             return Err(RecoverError::HardStateMissing);
         }
         let hard_state = hard_state.unwrap_or_default();
-        if hard_state.vote != raft_id && hard_state.vote != 0 {
-            return Err(RecoverError::ForeignVote(hard_state.vote));
-        }
         if hard_state.term > limits::LOG_NUMBER_MAX {
             return Err(RecoverError::TermOutOfRange(hard_state.term));
         }
         let snapshot = snapshot.unwrap_or(SnapshotMeta { offset: MetadataOffset(0), term: 0 });
         let mut log = Self {
             hard_state: HardState::default(),
-            voters: ConfState { voters: vec![raft_id], ..ConfState::default() },
+            initial_members: membership.conf_state(),
             snapshot,
             entries: VecDeque::with_capacity(entries.len()),
             payload_bytes: 0,
+            provided: None,
+            snapshot_requested: Cell::new(false),
         };
         log.recover_entries(entries)?;
 
@@ -55,11 +61,15 @@ impl Log {
         if committed > last {
             return Err(RecoverError::CommittedEntriesMissing { committed, last });
         }
+        // A membership change is proposed only after the previous one has committed. The stored commit offset may be
+        // older, and a node that campaigned two changes behind could win with a disjoint majority.
+        let mut changes = log.entries.iter().filter(|entry| entry.entry_type == EntryType::EntryConfChange);
+        let implied = changes.nth_back(1).map_or(0, |entry| entry.index);
         log.hard_state = HardState {
             term: hard_state.term,
             vote: hard_state.vote,
             // A snapshot holds committed entries only.
-            commit: committed.max(snapshot.offset).0,
+            commit: committed.max(snapshot.offset).0.max(implied),
             ..HardState::default()
         };
         Ok(log)
@@ -83,7 +93,7 @@ impl Log {
             previous = Some((offset, term));
             if offset > snapshot_offset {
                 decode_payload(&entry.payload).map_err(|error| RecoverError::Undecodable(offset, error))?;
-                self.push(Entry { index: offset.0, term, data: entry.payload, ..Entry::default() });
+                self.push(raft_entry(offset.0, term, entry.payload));
             }
         }
         Ok(())
@@ -119,7 +129,9 @@ impl Log {
 
     /// Discards the entries covered by `snapshot`.
     pub(super) fn compact(&mut self, snapshot: SnapshotMeta) {
-        assert!(snapshot.offset >= self.snapshot.offset, "snapshot offset decreased");
+        if snapshot.offset < self.snapshot.offset {
+            return;
+        }
         let term = self.term_at(snapshot.offset.0).expect("the snapshot's last entry is in the log");
         assert_eq!(term, snapshot.term, "snapshot term does not match the log");
         while self.entries.front().is_some_and(|oldest| oldest.index <= snapshot.offset.0) {
@@ -127,6 +139,17 @@ impl Log {
             self.payload_bytes -= oldest.data.len();
         }
         self.snapshot = snapshot;
+    }
+
+    /// Replaces the whole log with a snapshot from the leader.
+    pub(super) fn reset(&mut self, snapshot: SnapshotMeta) {
+        self.entries.clear();
+        self.payload_bytes = 0;
+        self.snapshot = snapshot;
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.entries.len() >= limits::LOG_ENTRIES_MAX || self.payload_bytes >= limits::LOG_BYTES_MAX
     }
 
     pub(super) fn entry_count(&self) -> usize {
@@ -148,7 +171,7 @@ impl Log {
         self.snapshot.offset.0 + 1
     }
 
-    fn last_offset(&self) -> u64 {
+    pub(super) fn last_offset(&self) -> u64 {
         self.entries.back().map_or(self.snapshot.offset.0, |entry| entry.index)
     }
 
@@ -172,7 +195,7 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState::new(self.hard_state.clone(), self.voters.clone()))
+        Ok(RaftState::new(self.hard_state.clone(), self.initial_members.clone()))
     }
 
     fn entries(
@@ -189,7 +212,7 @@ impl Storage for Log {
         let mut budget = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for entry in self.entries.range(low..high) {
-            let size = entry.data.len() as u64;
+            let size = (entry.data.len() + ENTRY_OVERHEAD_BYTES) as u64;
             // Always return at least one entry, so that an oversized one cannot stall the log.
             if !entries.is_empty() && size > budget {
                 break;
@@ -212,8 +235,15 @@ impl Storage for Log {
         Ok(self.last_offset())
     }
 
-    fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // Only needed for lagging followers, and a single-node quorum has none.
+    fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
+        // Raft ignores a snapshot that predates the receiver's membership.
+        if let Some(provided) = &self.provided
+            && provided.meta.offset >= self.snapshot.offset
+            && provided.membership.role(node_id(to)).is_some()
+        {
+            return Ok(provided.to_raft());
+        }
+        self.snapshot_requested.set(true);
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }

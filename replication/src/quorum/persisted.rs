@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! hard state = u8 format (1), u64 term, u64 vote (0: none), u64 committed offset
-//! entry      = u8 format (1), u64 offset, u64 term, payload (a batch of records, or nothing)
+//! entry      = u8 format (1), u64 offset, u64 term, payload (a batch of records, a membership, or nothing)
 //! ```
 
 use alloc::vec::Vec;
@@ -27,7 +27,7 @@ pub struct HardState {
     pub term: u64,
     /// The Raft id (broker id + 1) voted for in this term, or 0.
     pub vote: u64,
-    /// The commit offset at the time of writing.
+    /// A lower bound of the commit offset. Covers only entries that were durable before this write.
     pub committed: MetadataOffset,
 }
 
@@ -38,7 +38,7 @@ pub struct LogEntry {
     pub offset: MetadataOffset,
     /// The term in which it was proposed.
     pub term: u64,
-    /// An encoded batch of records. Empty for a new leader's no-op entry.
+    /// An encoded batch of records or [`super::Membership`]. Empty for a new leader's no-op entry.
     pub payload: Bytes,
 }
 
@@ -80,8 +80,8 @@ impl HardState {
         })
     }
 
-    pub(super) fn of(hard_state: &eraftpb::HardState) -> Self {
-        Self { term: hard_state.term, vote: hard_state.vote, committed: MetadataOffset(hard_state.commit) }
+    pub(super) fn of(hard_state: &eraftpb::HardState, durable: u64) -> Self {
+        Self { term: hard_state.term, vote: hard_state.vote, committed: MetadataOffset(hard_state.commit.min(durable)) }
     }
 }
 

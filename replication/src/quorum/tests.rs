@@ -1,5 +1,9 @@
 //! Quorum tests against a simulated disk, with crashes at arbitrary points.
 
+mod cluster;
+mod scenarios;
+mod simulation;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::ToString;
@@ -46,6 +50,8 @@ struct Disk {
     hard_state: Option<Vec<u8>>,
     entries: BTreeMap<MetadataOffset, Vec<u8>>,
     snapshot: Option<Vec<u8>>,
+    /// The membership stored with the snapshot.
+    membership: Vec<u8>,
 }
 
 impl Disk {
@@ -53,11 +59,16 @@ impl Disk {
         self.write_part(ready, usize::MAX);
     }
 
-    /// Performs only the first `writes` writes: the hard state, then one per entry.
+    /// Performs only the first `writes` writes: the hard state, the snapshot, then one per entry.
     fn write_part(&mut self, ready: &Ready, writes: usize) {
         let mut left = writes;
         if let Some(hard_state) = ready.hard_state.filter(|_| left > 0) {
             self.hard_state = Some(hard_state.to_bytes().to_vec());
+            left -= 1;
+        }
+        if let Some(snapshot) = ready.snapshot.as_ref().filter(|_| left > 0) {
+            (self.snapshot, self.membership) = (Some(snapshot.data.to_vec()), snapshot.membership.to_bytes());
+            self.entries.clear();
             left -= 1;
         }
         for entry in ready.entries.iter().take(left) {

@@ -1,0 +1,43 @@
+//! Raft ticks and election timeouts, derived from the caller's clock and seed.
+
+use core::time::Duration;
+
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
+pub(super) const TICK: Duration = Duration::from_millis(20);
+/// Ticks between a leader's heartbeats.
+pub(super) const HEARTBEAT_TICKS: usize = 5;
+/// Minimum election timeout and check-quorum interval. Each election adds jitter of up to the same amount.
+pub(super) const ELECTION_TICKS_MIN: usize = 15;
+
+pub(super) struct Timer {
+    random: SplitMix64,
+    pub(super) next_tick: Duration,
+    pub(super) election_ticks: usize,
+}
+
+impl Timer {
+    pub(super) fn new(seed: u64) -> Self {
+        let mut timer = Self { random: SplitMix64::seed_from_u64(seed), next_tick: Duration::ZERO, election_ticks: 0 };
+        timer.redraw();
+        timer
+    }
+
+    pub(super) fn redraw(&mut self) {
+        self.election_ticks = ELECTION_TICKS_MIN + self.random.next_u32() as usize % ELECTION_TICKS_MIN;
+    }
+
+    /// Returns the number of ticks that are due. A pause counts as one heartbeat interval at most, so that a node reads
+    /// its queued messages before it suspects its peers.
+    pub(super) fn advance(&mut self, now: Duration) -> usize {
+        for ticks in 0..HEARTBEAT_TICKS {
+            if now < self.next_tick {
+                return ticks;
+            }
+            self.next_tick += TICK;
+        }
+        self.next_tick = now + TICK;
+        HEARTBEAT_TICKS
+    }
+}
