@@ -534,7 +534,7 @@ impl Quorum {
     }
 
     /// Checks a message against the local state and passes it to Raft.
-    fn handle_raft(&mut self, message: eraftpb::Message) -> Result<(), MessageError> {
+    fn handle_raft(&mut self, mut message: eraftpb::Message) -> Result<(), MessageError> {
         let (term, last, log) = (self.term(), self.last(), self.raft.store());
         let within_log = |offset| {
             let expected = MetadataOffset(offset);
@@ -550,6 +550,11 @@ impl Quorum {
             }
             // Vote requests are sent after all writes complete, so this is not a response to a current one.
             MessageType::MsgRequestVoteResponse if !self.unpersisted.is_empty() => return Ok(()),
+            // Raft discards a rejection from an older term together with its commit offset. After a restart, that offset
+            // may be the only way to learn that the sender was removed and that its vote is no longer needed.
+            MessageType::MsgRequestPreVoteResponse if message.reject && message.commit > log.hard_state().commit => {
+                message.term = message.term.max(term);
+            }
             MessageType::MsgTimeoutNow => {
                 if message.term == term && !self.is_leader() {
                     self.timeout_now = Some(message);

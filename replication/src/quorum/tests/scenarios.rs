@@ -111,6 +111,19 @@ fn removed_leader_hands_over_without_timeout() {
     }
 }
 
+/// Found by simulation seed 1610.
+#[test]
+fn learns_of_removal_from_voter_in_older_term() {
+    let mut cluster = Cluster::new(1, 2, 2);
+    let removal = LogEntry { payload: Membership::from_voters([id(1)]).to_bytes().into(), ..entry(1, 1) };
+    let logs = [(state(1, 1), vec![removal.clone(), entry(2, 1)]), (state(2, 0), vec![removal])];
+    for (index, (hard_state, entries)) in logs.into_iter().enumerate() {
+        cluster.nodes[index].disk.write(&Ready { number: ReadyNumber(0), hard_state, snapshot: None, entries });
+        cluster.crash(index);
+    }
+    assert_eq!(cluster.converge(), 1);
+}
+
 #[test]
 fn rejects_invalid_membership_changes() {
     let mut cluster = started(1, 3);
