@@ -1,6 +1,6 @@
 //! The metadata quorum: a sans-I/O wrapper around the `raft` crate.
 //!
-//! The counterpart of KRaft (KIP-595), with pre-vote (KIP-996), check-quorum, learners and membership changes (KIP-853).
+//! Comparable to KRaft (KIP-595), with pre-vote (KIP-996), check-quorum, learners and membership changes (KIP-853).
 //! A single node follows the same path: propose, persist, commit, apply.
 //!
 //! Invariants:
@@ -550,7 +550,7 @@ impl Quorum {
             }
             // Vote requests are sent after all writes complete, so this is not a response to a current one.
             MessageType::MsgRequestVoteResponse if !self.unpersisted.is_empty() => return Ok(()),
-            // Raft discards a rejection from an older term together with its commit offset. After a restart, that offset
+            // Raft discards a rejection from an older term together with its commit offset. After a restart, that
             // may be the only way to learn that the sender was removed and that its vote is no longer needed.
             MessageType::MsgRequestPreVoteResponse if message.reject && message.commit > log.hard_state().commit => {
                 message.term = message.term.max(term);
