@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads};
 use corelog_shard::io::Action;
 use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
@@ -20,6 +20,7 @@ use corelog_shard::storage::paths::TOPICS;
 use corelog_shard::types::{Now, SHARDS_MAX};
 
 use nix::sched::{CpuSet, sched_getaffinity};
+use nix::sys::utsname::uname;
 use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer};
@@ -57,8 +58,10 @@ pub struct BrokerOptions {
 /// Startup summary, reported once the broker accepts clients.
 #[derive(Debug)]
 pub struct Ready {
-    /// The bound Kafka address.
+    /// The bound address of the first listener.
     pub address: SocketAddr,
+    /// The name and bound address of every listener.
+    pub listeners: Vec<(String, SocketAddr)>,
     /// The bound metrics address.
     pub metrics: Option<SocketAddr>,
     /// Number of shards.
@@ -80,7 +83,7 @@ pub enum BrokerError {
     /// The requested I/O backend is not usable.
     #[error(transparent)]
     Backend(Unavailable),
-    /// The Kafka listener could not be bound.
+    /// A Kafka listener could not be bound.
     #[error(transparent)]
     Listen(ListenError),
     /// The metrics server could not be started.
@@ -119,7 +122,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let cores = cores(&options.config, options.cores, usable).map_err(BrokerError::Cores)?;
     let features = select_features(options.io_backend, cores)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
-    let listener = Listener::bind(resolve(&options.config.listen)?).map_err(BrokerError::Listen)?;
+    let bind = |listener: &NamedEndpoint| Listener::bind(resolve(&listener.endpoint)?).map_err(BrokerError::Listen);
+    let sockets = options.config.listeners.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+    let advertised = advertised(&options.config, &sockets)?;
     let metrics = start_metrics(options.metrics.as_ref(), cores)?;
     let started = Instant::now();
     let directory = PathBuf::from(&options.config.data_dir);
@@ -130,7 +135,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         options.config.data_dir = absolute;
     }
     let _lock = stop.run_interruptible(|| lock_directory(&directory))?;
-    let recovered = stop.run_interruptible(|| recover(&options, &directory, listener.address(), cores));
+    let recovered = stop.run_interruptible(|| recover(&options, &directory, &advertised, cores));
     let (shards, report, files) = recovered?;
     if !files.direct_io {
         tracing::warn!("{} does not support O_DIRECT: using buffered writes with fdatasync", directory.display());
@@ -158,13 +163,14 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         metrics: collector.clone(),
         ..reactor_config(&options.config, cores)
     };
-    node::run(config, listener, shard_specs, stop, |address| {
+    let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
+    node::run(config, sockets, shard_specs, stop, |address| {
         if let Some(collector) = collector {
             collector.enter(Phase::Serving);
         }
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        ready(&Ready { address, metrics, cores, io_backend, report, recovery });
+        ready(&Ready { address, listeners, metrics, cores, io_backend, report, recovery });
     })
     .map_err(BrokerError::Reactor)
 }
@@ -237,7 +243,7 @@ fn cores(config: &BrokerConfig, requested: Option<u32>, allowed: usize) -> Resul
 fn recover(
     options: &BrokerOptions,
     directory: &Path,
-    address: SocketAddr,
+    advertised: &[(String, u16)],
     shards: u32,
 ) -> Result<(Vec<Shard>, StartReport, DiskFiles), BrokerError> {
     let random: [u8; 40] = random().map_err(|error| BrokerError::System("cannot read random numbers", error))?;
@@ -251,7 +257,7 @@ fn recover(
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
             cluster_id: part(0),
             directory_id: part(16),
-            advertised: advertised(&options.config, address),
+            advertised: advertised.to_vec(),
             shards,
             accept_loss: options.accept_loss,
         };
@@ -304,13 +310,12 @@ fn wildcard_address() -> IpAddr {
     }
 }
 
-/// Returns the host and port advertised to clients.
-fn advertised(config: &BrokerConfig, address: SocketAddr) -> (String, u16) {
-    match &config.advertised {
-        Some(endpoint) => (endpoint.host.clone(), if endpoint.port == 0 { address.port() } else { endpoint.port }),
-        None if config.listen.is_wildcard() => ("localhost".to_owned(), address.port()),
-        None => (config.listen.host.clone(), address.port()),
-    }
+/// Returns the host and port advertised to the clients of each listener.
+fn advertised(config: &BrokerConfig, sockets: &[Listener]) -> Result<Vec<(String, u16)>, BrokerError> {
+    let system = uname().map_err(|errno| BrokerError::System("cannot read the host name", errno.into()))?;
+    let host_name = system.nodename().to_string_lossy();
+    let bound = config.listeners.iter().zip(sockets.iter().map(|socket| socket.address().port()));
+    Ok(bound.map(|(listener, port)| config.listeners.resolve_advertised(listener, &host_name, port)).collect())
 }
 
 /// Derives the configuration of one reactor out of `cores`.
@@ -329,6 +334,7 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
         // Bounded by the quota and the open file limit instead.
         connections_max: usize::MAX,
         quota,
+        listener_names: config.listeners.iter().map(|listener| listener.name.clone()).collect(),
         ..ReactorConfig::default()
     }
 }

@@ -59,7 +59,7 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
     }
     for (key, value) in settings {
         if key == "listeners" {
-            config.check_protocols().map_err(LoadError::Validation)?;
+            config.listeners.check_protocols().map_err(LoadError::Validation)?;
         }
         config.set(key, value).map_err(LoadError::Setting)?;
     }
@@ -146,8 +146,11 @@ mod tests {
             &[],
         )
         .unwrap();
-        assert_eq!(config.listen.port, 9092);
-        assert_eq!(config.advertised.as_ref().map(ToString::to_string).as_deref(), Some("localhost:9092"));
+        assert_eq!(config.listeners.iter().next().unwrap().endpoint.port, 9092);
+        assert_eq!(
+            config.listeners.advertised("PLAINTEXT").map(ToString::to_string).as_deref(),
+            Some("localhost:9092")
+        );
         assert_eq!(config.data_dir, "/tmp/kraft-combined-logs");
         assert!(config.unused().any(|key| key == "num.io.threads"));
     }

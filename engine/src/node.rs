@@ -2,7 +2,7 @@
 //!
 //! The calling thread accepts connections and handles shutdown. Invariants:
 //! - Connections are accepted only after every reactor has started.
-//! - Shutdown closes the listener first and completes when all reactors have stopped.
+//! - Shutdown closes the listeners first and completes when all reactors have stopped.
 //! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
 //! - A single shard runs directly on the calling thread.
 
@@ -39,8 +39,8 @@ pub struct ShardSpec<D> {
     pub cpu: Option<usize>,
 }
 
-/// Runs `shards`, given in id order, until all have stopped or one fails. Calls `ready` once clients are accepted.
-/// `config.cpu` is ignored.
+/// Runs `shards`, given in id order, until all have stopped or one fails. Calls `ready` with the first listener's
+/// address once clients are accepted. `config.cpu` is ignored.
 ///
 /// After [`Exit::Fatal`] or an error, other reactors may still be running and the caller must exit the process.
 ///
@@ -48,7 +48,7 @@ pub struct ShardSpec<D> {
 /// A reactor could not start, or its I/O backend failed.
 pub fn run<D: StateMachine + Send + 'static>(
     config: ReactorConfig,
-    listener: Listener,
+    listeners: Vec<Listener>,
     mut shards: Vec<ShardSpec<D>>,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
@@ -56,9 +56,9 @@ pub fn run<D: StateMachine + Send + 'static>(
     if shards.len() == 1
         && let Some(ShardSpec { machine, files, cpu }) = shards.pop()
     {
-        return reactor::run(ReactorConfig { cpu, ..config }, listener, files, machine, stop, ready);
+        return reactor::run(ReactorConfig { cpu, ..config }, listeners, files, machine, stop, ready);
     }
-    Node::start(config, listener, shards, stop)?.run(ready)
+    Node::start(config, listeners, shards, stop)?.run(ready)
 }
 
 /// Status report of a reactor thread.
@@ -111,7 +111,7 @@ struct Node {
 impl Node {
     fn start<D: StateMachine + Send + 'static>(
         config: ReactorConfig,
-        listener: Listener,
+        listeners: Vec<Listener>,
         shards: Vec<ShardSpec<D>>,
         stop: Stop,
     ) -> Result<Self, ReactorError> {
@@ -126,9 +126,9 @@ impl Node {
         let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let wakeup = Arc::new(wakeup.map_err(|errno| failed(errno.into()))?);
         let (sender, status) = mpsc::channel();
-        let address = listener.address();
+        let address = reactor::first_address(&config, &listeners);
         let distributor = ConnectionDistributor::new(
-            listener.into_nonblocking().map_err(failed)?,
+            listeners.into_iter().map(Listener::into_nonblocking).collect::<Result<_, _>>().map_err(failed)?,
             &inboxes,
             reactor::limiter(&config),
         );
@@ -209,7 +209,7 @@ impl Node {
     fn wait(&self) -> Result<(), ReactorError> {
         let failed = |errno: Errno| ReactorError::new("cannot wait for connections", errno.into());
         let mut descriptors = vec![self.wakeup.as_fd(), self.stop.descriptor()];
-        descriptors.extend(self.distributor.socket().filter(|_| self.starting == 0));
+        descriptors.extend(self.distributor.sockets().filter(|_| self.starting == 0));
         let mut polled: Vec<_> =
             descriptors.into_iter().map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
         let remaining_us = self.distributor.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));

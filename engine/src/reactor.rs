@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event, LogLevel};
 use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::{Now, ShardTopology};
+use corelog_shard::types::{ListenerId, Now, ShardTopology};
 
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
@@ -103,6 +103,8 @@ pub struct ReactorConfig {
     pub features: Features,
     /// Decides whether a lack of locked memory causes a fallback to epoll or an error.
     pub backend_choice: BackendChoice,
+    /// The name of each listener, in order, for metrics.
+    pub listener_names: Vec<String>,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
 }
@@ -119,6 +121,7 @@ impl Default for ReactorConfig {
             quota: ConnectionQuota::default(),
             features: Features::NEWEST,
             backend_choice: BackendChoice::Auto,
+            listener_names: vec!["PLAINTEXT".to_owned()],
             metrics: None,
         }
     }
@@ -159,12 +162,13 @@ impl ReactorError {
     }
 }
 
-/// Runs a single-shard reactor on the calling thread until it stops. Calls `ready` once it accepts clients.
+/// Runs a single-shard reactor on the calling thread until it stops. Calls `ready` with the first listener's address
+/// once it accepts clients.
 ///
 /// Raises the soft open file limit.
 pub fn run<D: StateMachine>(
     config: ReactorConfig,
-    listener: Listener,
+    listeners: Vec<Listener>,
     files: DiskFiles,
     machine: D,
     stop: Stop,
@@ -172,9 +176,17 @@ pub fn run<D: StateMachine>(
 ) -> Result<Exit, ReactorError> {
     let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
     warn_if_requests_capped(&config, &memory);
-    let address = listener.address();
-    let mode = Mode::SingleShard { acceptor: Acceptor::new(listener), limiter: limiter(&config), stop };
+    let address = first_address(&config, &listeners);
+    let acceptors =
+        (0..=u8::MAX).zip(listeners).map(|(id, listener)| Acceptor::new(ListenerId(id), listener)).collect();
+    let mode = Mode::SingleShard { acceptors, limiter: limiter(&config), stop };
     run_with_mode(&config, ShardTopology::SINGLE, mode, memory, files, machine, || ready(address))
+}
+
+/// Returns the address of the first listener. Panics unless every listener has a name and a [`ListenerId`].
+pub(crate) fn first_address(config: &ReactorConfig, listeners: &[Listener]) -> SocketAddr {
+    assert!(listeners.len() == config.listener_names.len() && listeners.len() <= 1 << u8::BITS);
+    listeners[0].address()
 }
 
 /// Runs a reactor in either mode on the calling thread until it stops.
@@ -226,7 +238,7 @@ enum State {
 /// Source of connections, cross-shard messages and shutdown requests.
 pub(crate) enum Mode<M> {
     /// The reactor's own ring.
-    SingleShard { acceptor: Acceptor, limiter: ConnectionLimiter, stop: Stop },
+    SingleShard { acceptors: Vec<Acceptor>, limiter: ConnectionLimiter, stop: Stop },
     /// Other threads, which signal the inbox's notifier.
     MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<M> },
 }
@@ -268,7 +280,7 @@ impl<D: StateMachine> Reactor<D> {
         Self {
             machine,
             files: FileOps::new(files, &ring),
-            connections: Connections::new(config.connections, memory, topology.shard_id),
+            connections: Connections::new(config.connections, memory, topology.shard_id, &config.listener_names),
             mode,
             ring,
             actions: Vec::new(),
@@ -287,9 +299,9 @@ impl<D: StateMachine> Reactor<D> {
 
     fn run(mut self, ready: impl FnOnce()) -> Result<Exit, ReactorError> {
         match &mut self.mode {
-            Mode::SingleShard { acceptor, stop, .. } => {
+            Mode::SingleShard { acceptors, stop, .. } => {
                 self.ring.poll_readable(stop.descriptor().as_raw_fd(), Token::Stop);
-                acceptor.start(&mut self.ring, self.now.monotonic.0);
+                acceptors.iter_mut().for_each(|acceptor| acceptor.start(&mut self.ring, self.now.monotonic.0));
             }
             Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
         }
@@ -365,7 +377,7 @@ impl<D: StateMachine> Reactor<D> {
             Token::File(index) => self.files.completed(&mut self.ring, index, completion.outcome()),
             Token::Receive(index) => self.connections.received(&mut self.ring, index, completion, now_us),
             Token::Send(index) => self.connections.sent(&mut self.ring, index, completion, now_us),
-            Token::Accept => self.handle_accept(completion),
+            Token::Accept(index) => self.handle_accept(index, completion),
             Token::Stop => self.handle_stop(),
             // Only a wake-up: the inbox is polled in every iteration.
             Token::Wakeup => {
@@ -387,16 +399,17 @@ impl<D: StateMachine> Reactor<D> {
         }
     }
 
-    fn handle_accept(&mut self, completion: &Completion) {
-        let Mode::SingleShard { acceptor, limiter, .. } = &mut self.mode else {
+    fn handle_accept(&mut self, index: u32, completion: &Completion) {
+        let Mode::SingleShard { acceptors, limiter, .. } = &mut self.mode else {
             unreachable!("only a single-shard reactor accepts")
         };
         let now_us = self.now.monotonic.0;
+        let acceptor = &mut acceptors[index as usize];
         match acceptor.accepted(completion, now_us) {
             Accepted::Connection(stream, client_addr) if matches!(self.state, State::Running) => {
                 self.connections.open(
                     &mut self.ring,
-                    AcceptedConnection::admit(limiter, (stream, client_addr), now_us),
+                    AcceptedConnection::admit(limiter, (stream, client_addr), acceptor.id, now_us),
                     now_us,
                 );
             }
@@ -409,25 +422,27 @@ impl<D: StateMachine> Reactor<D> {
     }
 
     fn handle_stop(&mut self) {
-        let Mode::SingleShard { acceptor, stop, .. } = &mut self.mode else {
+        let Mode::SingleShard { acceptors, stop, .. } = &mut self.mode else {
             unreachable!("only a single-shard reactor watches the shutdown signal")
         };
         if let Some(cause) = stop.take()
             && matches!(self.state, State::Running)
         {
             tracing::info!("stopping: {cause}");
-            acceptor.close(&mut self.ring);
+            acceptors.iter_mut().for_each(|acceptor| acceptor.close(&mut self.ring));
             self.state = State::Stopping;
             self.set_phase(Phase::Stopping);
             self.deliver(Event::Stop);
         }
     }
 
-    /// Rearms the acceptor, or collects connections, messages and commands from other threads.
+    /// Rearms the acceptors, or collects connections, messages and commands from other threads.
     fn poll_inbox(&mut self) {
         let now_us = self.now.monotonic.0;
         let (inbox, mesh) = match &mut self.mode {
-            Mode::SingleShard { acceptor, .. } => return acceptor.start(&mut self.ring, now_us),
+            Mode::SingleShard { acceptors, .. } => {
+                return acceptors.iter_mut().for_each(|acceptor| acceptor.start(&mut self.ring, now_us));
+            }
             Mode::MultiShard { inbox, mesh } => (inbox, mesh),
         };
         let notified = inbox.notifier().take_pending();
@@ -476,6 +491,7 @@ impl<D: StateMachine> Reactor<D> {
             ring_in_flight: self.ring.in_flight() as u64,
             ring_backlog: self.ring.backlog() as u64,
             connections: self.connections.len() as u64,
+            listener_connections: self.connections.per_listener.clone(),
             frames_waiting: self.connections.frames_waiting() as u64,
             partial_request_bytes: self.connections.unfinished_bytes() as u64,
             frame_bytes: self.connections.frame_bytes() as u64,
@@ -518,8 +534,8 @@ impl<D: StateMachine> Reactor<D> {
         }
         while let Some(event) = self.connections.poll_event() {
             match event {
-                ConnectionEvent::Opened(connection, client_addr) => {
-                    self.deliver(Event::ConnectionOpened { connection, peer: client_addr })
+                ConnectionEvent::Opened(connection, client_addr, listener) => {
+                    self.deliver(Event::ConnectionOpened { connection, peer: client_addr, listener })
                 }
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
                 ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),
@@ -634,7 +650,7 @@ impl<D: StateMachine> Reactor<D> {
             false => (None, None),
         };
         let accepts = match &self.mode {
-            Mode::SingleShard { acceptor, .. } => acceptor.next_deadline_us(),
+            Mode::SingleShard { acceptors, .. } => acceptors.iter().filter_map(Acceptor::next_deadline_us).min(),
             Mode::MultiShard { .. } => None,
         };
         let deadlines = [shard, space, last, self.connections.next_deadline_us(), accepts];

@@ -170,8 +170,7 @@ pub fn start_broker(broker: &BrokerImage, stopped_clean: bool) -> Vec<MetadataRe
     let mut records = vec![MetadataRecord::RegisterBroker {
         broker_id: broker.id,
         incarnation: broker.incarnation,
-        host: broker.host.clone(),
-        port: broker.port,
+        endpoints: broker.endpoints.clone(),
         directory_id: broker.directory_id,
     }];
     if !stopped_clean {

@@ -14,7 +14,7 @@ pub mod topic_name;
 
 pub use delta::{MetadataChange, MetadataDelta};
 pub use image::{BrokerImage, MetadataImage};
-pub use record::{MetadataRecord, PartitionAssignment};
+pub use record::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
 pub use replay::ApplyError;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;

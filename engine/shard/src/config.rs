@@ -19,7 +19,10 @@ mod resource;
 mod topic;
 mod undocumented;
 
-pub use broker::{BROKER_KEYS, BrokerConfig, CleanerConfig, ConnectionBounds, Endpoint, JournalConfig, SegmentReads};
+pub use broker::{
+    BROKER_KEYS, BrokerConfig, CleanerConfig, ConnectionBounds, Endpoint, JournalConfig, Listeners, NamedEndpoint,
+    SegmentReads,
+};
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_ignored};
 pub use error::{ConfigError, ConfigErrorKind, Hint};

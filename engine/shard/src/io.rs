@@ -4,7 +4,7 @@
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
 use crate::config::ConnectionBounds;
-use crate::types::{ConnectionId, ShardId};
+use crate::types::{ConnectionId, ListenerId, ShardId};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -102,6 +102,8 @@ pub enum Event<M> {
         connection: ConnectionId,
         /// The client's address, for logs.
         peer: SocketAddr,
+        /// The listener that accepted the connection.
+        listener: ListenerId,
     },
     /// The connection was closed by the client, by an error or by [`Action::Close`]. This is its last event.
     ConnectionClosed {

@@ -176,7 +176,7 @@ impl ConnectionId {
     }
 }
 
-/// Index of a listener in the broker's configuration.
+/// Index of a listener in `listeners`, not counting controller listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerId(pub u8);
 
@@ -210,9 +210,9 @@ pub struct Session {
 }
 
 impl Session {
-    /// Returns the session of an unauthenticated client on the first listener.
-    pub fn anonymous(address: SocketAddr) -> Self {
-        Self { address, listener: ListenerId(0), principal: Principal::Anonymous }
+    /// Returns the session of an unauthenticated client.
+    pub fn anonymous(address: SocketAddr, listener: ListenerId) -> Self {
+        Self { address, listener, principal: Principal::Anonymous }
     }
 }
 

@@ -37,6 +37,8 @@ pub struct ReactorSnapshot {
     pub ring_backlog: u64,
     /// Open connections.
     pub connections: u64,
+    /// Open connections by listener name, except those delayed by a creation rate limit.
+    pub listener_connections: Vec<(String, u64)>,
     /// Requests over 16 KiB waiting for memory.
     pub frames_waiting: u64,
     /// Bytes of partially received small requests.

@@ -13,7 +13,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
 use corelog_shard::io::FileId;
-use corelog_shard::types::ConnectionId;
+use corelog_shard::types::{ConnectionId, ListenerId};
 use corelog_wire::encoder::Segments;
 use corelog_wire::frame::{FrameError, frame_length};
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
@@ -115,6 +115,7 @@ struct LargeFrame {
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
     pub(crate) client_addr: SocketAddr,
+    pub(crate) listener: ListenerId,
     socket: Socket,
     key: u32,
     phase: Phase,
@@ -150,10 +151,17 @@ fn progress_bytes(length: usize) -> usize {
 }
 
 impl Connection {
-    pub(crate) fn new(id: ConnectionId, client_addr: SocketAddr, stream: TcpStream, key: u32) -> Self {
+    pub(crate) fn new(
+        id: ConnectionId,
+        client_addr: SocketAddr,
+        listener: ListenerId,
+        stream: TcpStream,
+        key: u32,
+    ) -> Self {
         Self {
             id,
             client_addr,
+            listener,
             socket: Socket::new(stream, key),
             key,
             phase: Phase::Open,

@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
 use corelog_shard::io::FileId;
-use corelog_shard::types::{ConnectionId, ShardId};
+use corelog_shard::types::{ConnectionId, ListenerId, ShardId};
 use corelog_wire::encoder::Segments;
 use slab::Slab;
 
@@ -71,6 +71,7 @@ impl Default for ConnectionLimits {
 /// An accepted connection with the limiter's decision.
 pub(crate) struct AcceptedConnection {
     client_addr: SocketAddr,
+    listener: ListenerId,
     /// The socket, its permit and, if rate-limited, the time to start serving it.
     admitted: Result<(TcpStream, ConnectionPermit, Option<u64>), Rejection>,
 }
@@ -80,19 +81,20 @@ impl AcceptedConnection {
     pub(crate) fn admit(
         limiter: &mut ConnectionLimiter,
         (stream, client_addr): (TcpStream, SocketAddr),
+        listener: ListenerId,
         now_us: u64,
     ) -> Self {
         // A dual-stack socket reports IPv4 clients as mapped addresses.
         let client_addr = SocketAddr::new(client_addr.ip().to_canonical(), client_addr.port());
         let admitted = limiter.admit(client_addr.ip(), now_us);
         let admitted = admitted.map(|(permit, at_us)| (stream, permit, (at_us > now_us).then_some(at_us)));
-        Self { client_addr, admitted }
+        Self { client_addr, listener, admitted }
     }
 }
 
 /// A connection event awaiting delivery to the shard.
 pub(crate) enum ConnectionEvent {
-    Opened(ConnectionId, SocketAddr),
+    Opened(ConnectionId, SocketAddr, ListenerId),
     /// Frames are available from [`Connections::take_frame`].
     Frames(ConnectionId),
     /// All queued responses were sent.
@@ -141,7 +143,9 @@ pub(crate) struct Connections {
     /// Bytes of unfinished small frames.
     partial_bytes: usize,
     /// Connections delayed by a creation rate limit.
-    delayed: DelayQueue<(TcpStream, SocketAddr, ConnectionPermit)>,
+    delayed: DelayQueue<(TcpStream, SocketAddr, ListenerId, ConnectionPermit)>,
+    /// Name and number of registered connections of each listener.
+    pub(crate) per_listener: Vec<(String, u64)>,
     shard: ShardId,
     serial: u64,
     check_at_us: Option<u64>,
@@ -152,7 +156,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardId) -> Self {
+    pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardId, listeners: &[String]) -> Self {
         Self {
             limits,
             slab: Slab::new(),
@@ -163,6 +167,7 @@ impl Connections {
             to_send: Vec::new(),
             partial_bytes: 0,
             delayed: DelayQueue::new(),
+            per_listener: listeners.iter().map(|name| (name.clone(), 0)).collect(),
             shard,
             serial: 0,
             check_at_us: None,
@@ -197,7 +202,7 @@ impl Connections {
 
     /// Registers, delays or counts as rejected a new connection.
     pub(crate) fn open(&mut self, ring: &mut Ring, accepted: AcceptedConnection, now_us: u64) {
-        let AcceptedConnection { client_addr, admitted } = accepted;
+        let AcceptedConnection { client_addr, listener, admitted } = accepted;
         let (stream, permit, delayed_until_us) = match admitted {
             Ok(admitted) => admitted,
             Err(rejection) => {
@@ -208,8 +213,8 @@ impl Connections {
         };
         self.counts.accepted += 1;
         match delayed_until_us {
-            None => self.register(ring, stream, client_addr, permit, now_us),
-            Some(at_us) => self.delayed.add(at_us, (stream, client_addr, permit)),
+            None => self.register(ring, stream, client_addr, listener, permit, now_us),
+            Some(at_us) => self.delayed.add(at_us, (stream, client_addr, listener, permit)),
         }
     }
 
@@ -219,6 +224,7 @@ impl Connections {
         ring: &mut Ring,
         stream: TcpStream,
         client_addr: SocketAddr,
+        listener: ListenerId,
         permit: ConnectionPermit,
         now_us: u64,
     ) {
@@ -228,10 +234,11 @@ impl Connections {
         let shard = u64::from(self.shard.0) << (KEY_BITS + SERIAL_BITS);
         let id = ConnectionId(shard | self.serial << KEY_BITS | u64::from(key));
         assert_eq!(id.shard(), self.shard);
-        let mut connection = Box::new(Connection::new(id, client_addr, stream, key));
+        let mut connection = Box::new(Connection::new(id, client_addr, listener, stream, key));
         connection.permit = Some(permit);
         self.slab.insert(connection);
-        self.events.push_back(ConnectionEvent::Opened(id, client_addr));
+        self.per_listener[usize::from(listener.0)].1 += 1;
+        self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener));
         self.with(ring, key, now_us, |connection, io| {
             connection.receive(io);
             Ok(())
@@ -388,8 +395,8 @@ impl Connections {
 
     /// Registers the delayed connections that are due and enforces timeouts.
     pub(crate) fn handle_timers(&mut self, ring: &mut Ring, now_us: u64) {
-        while let Some((stream, client_addr, permit)) = self.delayed.take(now_us) {
-            self.register(ring, stream, client_addr, permit, now_us);
+        while let Some((stream, client_addr, listener, permit)) = self.delayed.take(now_us) {
+            self.register(ring, stream, client_addr, listener, permit, now_us);
         }
         let Some(at_us) = self.check_at_us.filter(|due| now_us >= *due) else { return };
         // If this process was paused, read what the clients sent in the meantime before timing them out.
@@ -503,6 +510,7 @@ impl Connections {
         }
         self.partial_bytes = self.partial_bytes - partial_bytes + connection.partial_bytes();
         if connection.can_drop() {
+            self.per_listener[usize::from(connection.listener.0)].1 -= 1;
             self.slab.remove(key as usize);
         }
     }

@@ -13,6 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use corelog_shard::types::ListenerId;
 use nix::errno::Errno;
 
 use super::connections::AcceptedConnection;
@@ -21,7 +22,7 @@ use super::listener::ACCEPT_BACKOFF_US;
 use crate::runtime::mesh::Mailbox;
 use crate::runtime::notifier::Notifier;
 
-/// Accepts per call, so that shutdown requests are not starved.
+/// Accepts per listener and call, so that shutdown requests are not starved.
 const ACCEPT_BATCH: usize = 64;
 /// A reactor that leaves a connection in its inbox for this long is skipped until it catches up.
 const STALLED_US: u64 = 50_000;
@@ -128,18 +129,21 @@ impl ReactorHandle {
     }
 }
 
-/// The listening socket of a multi-shard node.
+/// The listening sockets of a multi-shard node.
 pub(crate) struct ConnectionDistributor {
-    socket: Option<TcpListener>,
+    /// Indexed by [`ListenerId`]. Empty once closed.
+    sockets: Vec<TcpListener>,
     reactors: Vec<ReactorHandle>,
     limiter: ConnectionLimiter,
     /// End of the back-off after an accept error.
     retry_at_us: Option<u64>,
+    /// The listener served first. It rotates, so that none is starved while descriptors are scarce.
+    first: usize,
 }
 
 impl ConnectionDistributor {
-    /// `socket` must be non-blocking.
-    pub(crate) fn new(socket: TcpListener, inboxes: &[Arc<ReactorInbox>], limiter: ConnectionLimiter) -> Self {
+    /// `sockets` must be non-blocking.
+    pub(crate) fn new(sockets: Vec<TcpListener>, inboxes: &[Arc<ReactorInbox>], limiter: ConnectionLimiter) -> Self {
         let reactor = |inbox: &Arc<ReactorInbox>| ReactorHandle {
             inbox: Arc::clone(inbox),
             outgoing: VecDeque::new(),
@@ -147,12 +151,12 @@ impl ConnectionDistributor {
             taken: 0,
             taken_at_us: 0,
         };
-        Self { socket: Some(socket), reactors: inboxes.iter().map(reactor).collect(), limiter, retry_at_us: None }
+        Self { sockets, reactors: inboxes.iter().map(reactor).collect(), limiter, retry_at_us: None, first: 0 }
     }
 
-    /// Returns the socket to poll, unless backing off or closed.
-    pub(crate) fn socket(&self) -> Option<BorrowedFd<'_>> {
-        self.socket.as_ref().filter(|_| self.retry_at_us.is_none()).map(AsFd::as_fd)
+    /// Returns the sockets to poll, unless backing off or closed.
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.sockets.iter().filter(|_| self.retry_at_us.is_none()).map(AsFd::as_fd)
     }
 
     /// End of the current back-off.
@@ -166,11 +170,20 @@ impl ConnectionDistributor {
             return;
         }
         self.retry_at_us = None;
+        let count = self.sockets.len();
+        self.first = (self.first + 1) % count.max(1);
+        for index in (self.first..count).chain(0..self.first) {
+            if self.retry_at_us.is_none() {
+                self.accept_from(ListenerId(index as u8), now_us);
+            }
+        }
+    }
+
+    fn accept_from(&mut self, listener: ListenerId, now_us: u64) {
         for _ in 0..ACCEPT_BATCH {
-            let Some(socket) = &self.socket else { return };
-            match socket.accept() {
+            match self.sockets[usize::from(listener.0)].accept() {
                 Ok(connection) => {
-                    let accepted = AcceptedConnection::admit(&mut self.limiter, connection, now_us);
+                    let accepted = AcceptedConnection::admit(&mut self.limiter, connection, listener, now_us);
                     self.assign(accepted, now_us);
                 }
                 Err(error) => match error.kind() {
@@ -187,9 +200,9 @@ impl ConnectionDistributor {
         }
     }
 
-    /// Closes the listening socket.
+    /// Closes the listening sockets.
     pub(crate) fn close(&mut self) {
-        self.socket = None;
+        self.sockets.clear();
         self.retry_at_us = None;
     }
 
@@ -227,7 +240,7 @@ mod tests {
             let inboxes: Vec<_> = (0..reactors).map(inbox).collect();
             let address = socket.local_addr().unwrap();
             let distributor = ConnectionDistributor::new(
-                socket,
+                vec![socket],
                 &inboxes,
                 ConnectionLimiter::new(ConnectionQuota::default(), usize::MAX),
             );
@@ -244,7 +257,8 @@ mod tests {
         /// Connects a client, then lets the reactors in `run` drain their inboxes.
         fn connect(&mut self, now_us: u64, run: &[usize]) {
             self.clients.push(TcpStream::connect(self.address).unwrap());
-            let socket = nix::poll::PollFd::new(self.distributor.socket().unwrap(), nix::poll::PollFlags::POLLIN);
+            let socket =
+                nix::poll::PollFd::new(self.distributor.sockets().next().unwrap(), nix::poll::PollFlags::POLLIN);
             assert_eq!(nix::poll::poll(&mut [socket], 20_000u16), Ok(1));
             self.distributor.accept(now_us);
             for &reactor in run {

@@ -1,4 +1,4 @@
-//! The listening socket and the single-shard acceptor.
+//! Listening sockets and the single-shard acceptor.
 //!
 //! `SO_REUSEPORT` is not used: it would let a second broker bind the port, and it balances few connections poorly. When
 //! descriptors run out, accepting backs off and clients wait in the backlog.
@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_shard::types::ListenerId;
 use nix::errno::Errno;
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 
@@ -94,8 +95,9 @@ pub(crate) enum Accepted {
     Backoff(Errno),
 }
 
-/// Accepts connections on the ring.
+/// Accepts one listener's connections on the ring.
 pub(crate) struct Acceptor {
+    pub(crate) id: ListenerId,
     socket: Option<TcpListener>,
     multishot: bool,
     accepting: bool,
@@ -104,8 +106,8 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    pub(crate) fn new(listener: Listener) -> Self {
-        Self { socket: Some(listener.socket), multishot: true, accepting: false, retry_at_us: None }
+    pub(crate) fn new(id: ListenerId, listener: Listener) -> Self {
+        Self { id, socket: Some(listener.socket), multishot: true, accepting: false, retry_at_us: None }
     }
 
     /// Submits an accept unless one is in flight, or the acceptor is backing off or closed.
@@ -117,7 +119,7 @@ impl Acceptor {
             self.retry_at_us = None;
             self.accepting = true;
             let multishot = self.multishot && ring.features().multishot_accept;
-            socket::accept(ring, socket, multishot);
+            socket::accept(ring, socket, self.id.0.into(), multishot);
         }
     }
 
@@ -152,7 +154,7 @@ impl Acceptor {
         if let Some(socket) = self.socket.take()
             && self.accepting
         {
-            ring.cancel(socket.as_raw_fd(), Token::Accept);
+            ring.cancel(socket.as_raw_fd(), Token::Accept(self.id.0.into()));
         }
     }
 }

@@ -76,7 +76,8 @@ pub(super) fn probe_io_uring() -> Result<(), Errno> {
 /// Identifies the owner of an operation in its completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Token {
-    Accept,
+    /// An accept on the listener with this index.
+    Accept(u32),
     /// A shutdown request.
     Stop,
     /// A wake-up from another thread.
@@ -96,7 +97,7 @@ pub(crate) enum Token {
 impl Token {
     fn encode(self) -> u64 {
         let (kind, key) = match self {
-            Self::Accept => (1, 0),
+            Self::Accept(key) => (1, key),
             Self::Stop => (2, 0),
             Self::Ignored => (4, 0),
             Self::Receive(key) => (5, key),
@@ -111,7 +112,7 @@ impl Token {
     fn decode(value: u64) -> Self {
         let key = value as u32;
         match value >> 32 {
-            1 => Self::Accept,
+            1 => Self::Accept(key),
             2 => Self::Stop,
             5 => Self::Receive(key),
             6 => Self::Send(key),
@@ -375,7 +376,7 @@ mod tests {
     #[test]
     fn token_round_trip() {
         let tokens = [
-            Token::Accept,
+            Token::Accept(255),
             Token::Stop,
             Token::Wakeup,
             Token::Scrape,

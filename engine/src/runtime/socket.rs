@@ -29,9 +29,9 @@ const RECEIVE_BYTES_MAX: usize = 128 * 1024;
 const OUTBOX_CAPACITY_MAX: usize = 32;
 
 /// Submits an accept operation.
-pub(crate) fn accept(ring: &mut Ring, listener: &TcpListener, multishot: bool) {
+pub(crate) fn accept(ring: &mut Ring, listener: &TcpListener, index: u32, multishot: bool) {
     // SAFETY: The operation holds no pointer.
-    unsafe { ring.push(Op::Accept { fd: listener.as_raw_fd(), multishot }, Token::Accept) };
+    unsafe { ring.push(Op::Accept { fd: listener.as_raw_fd(), multishot }, Token::Accept(index)) };
 }
 
 /// The connection that an accept returned.

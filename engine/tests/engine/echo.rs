@@ -210,7 +210,7 @@ impl EchoServer {
             let mut disk = DirectDisk::open(&path).unwrap();
             let open = Step::Open { file: FILE, path: "f".into(), mode: OpenMode::WRITE };
             corelog_shard::io::Disk::run(&mut disk, open).unwrap();
-            reactor::run(config, listener, disk.into_files(), Echo::default(), stop, |address| {
+            reactor::run(config, vec![listener], disk.into_files(), Echo::default(), stop, |address| {
                 ready.send((address, handle)).unwrap();
             })
             .unwrap()

@@ -112,7 +112,7 @@ impl Node {
                 collector.enter(Phase::Serving);
                 ready.send(address).unwrap();
             };
-            node::run(config, listener, shard_specs, stop, ready).unwrap()
+            node::run(config, vec![listener], shard_specs, stop, ready).unwrap()
         });
         let address = is_ready.recv().unwrap();
         Self { address, handle, thread, stalled: stalled_rx, releases, _data: data }

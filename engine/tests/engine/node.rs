@@ -249,7 +249,7 @@ impl Node {
         let stop = Stop::new().unwrap();
         let handle = stop.handle();
         let thread = std::thread::spawn(move || {
-            node::run(config, listener, shard_specs, stop, |address| ready.send(address).unwrap()).unwrap()
+            node::run(config, vec![listener], shard_specs, stop, |address| ready.send(address).unwrap()).unwrap()
         });
         Self { address: is_ready.recv().unwrap(), handle, thread, stall, data }
     }

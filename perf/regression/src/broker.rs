@@ -12,7 +12,7 @@ use corelog_shard::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pi
 use corelog_shard::recovery::{StartOptions, recover, start};
 use corelog_shard::shard::{Event, Shard};
 use corelog_shard::storage::{LogStore, Volume};
-use corelog_shard::types::{ConnectionId, Instant, Now};
+use corelog_shard::types::{ConnectionId, Instant, ListenerId, Now};
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
@@ -69,7 +69,11 @@ impl Broker {
     pub fn connect(&mut self) -> ConnectionId {
         self.connections += 1;
         let connection = ConnectionId(self.connections);
-        self.serve(vec![Event::ConnectionOpened { connection, peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)) }]);
+        self.serve(vec![Event::ConnectionOpened {
+            connection,
+            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            listener: ListenerId(0),
+        }]);
         connection
     }
 
@@ -159,7 +163,7 @@ fn options() -> StartOptions {
         seed: 7,
         cluster_id: [7; 16],
         directory_id: [8; 16],
-        advertised: ("broker.example".to_owned(), 9092),
+        advertised: [("broker.example".to_owned(), 9092)].into(),
         shards: 1,
         accept_loss: false,
     }

@@ -18,8 +18,7 @@ fn broker(id: i32) -> BrokerImage {
     BrokerImage {
         id: BrokerId(id),
         incarnation: Incarnation(1),
-        host: "localhost".to_string(),
-        port: 9092,
+        endpoints: [crate::metadata::BrokerEndpoint::plaintext("localhost", 9092)].into(),
         directory_id: DirectoryId([1; 16]),
     }
 }

@@ -17,6 +17,8 @@
 //! kind 4, version 2, broker config      i32 broker, string key, optional string value
 //! kind 5, version 1, producer id block  i32 broker, i64 first, i64 next
 //! kind 6, version 1, register broker    i32 broker, u64 incarnation, string host, u16 port, 16 bytes directory id
+//! kind 6, version 2, register broker    i32 broker, u64 incarnation, u32 count, endpoints, 16 bytes directory id
+//!   endpoint                            string listener, string host, u16 port
 //! kind 7, version 1, raise leader epochs  i32 broker
 //! kind 8, version 1, feature level      string name, i16 level
 //! kind 9, version 1, more partitions    16 bytes id, u32 count, partitions as in kind 1
@@ -34,7 +36,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::record::{MetadataRecord, PartitionAssignment};
+use super::record::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use crate::ids::{
     BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
@@ -45,6 +47,8 @@ const FORMAT: u8 = 1;
 const VERSION: u8 = 1;
 /// The [`BROKER_CONFIG`] version that includes a broker id.
 const PER_BROKER_VERSION: u8 = 2;
+/// The [`REGISTER_BROKER`] version with named endpoints. Used unless the only listener is `PLAINTEXT`.
+const ENDPOINTS_VERSION: u8 = 2;
 
 const TOPIC: u8 = 1;
 const REMOVE_TOPIC: u8 = 2;
@@ -63,6 +67,8 @@ const CLIENT_METRICS: u8 = 2;
 
 /// Minimum encoded record size: length, kind and version.
 const RECORD_BYTES_MIN: usize = 6;
+/// Minimum encoded endpoint size: two empty strings and a port.
+const ENDPOINT_BYTES_MIN: usize = 6;
 /// Minimum encoded partition size: five integers and no replicas.
 const PARTITION_BYTES_MIN: usize = 20;
 
@@ -183,12 +189,21 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             out.extend_from_slice(&first_producer_id.0.to_le_bytes());
             out.extend_from_slice(&next_producer_id.0.to_le_bytes());
         }
-        MetadataRecord::RegisterBroker { broker_id, incarnation, host, port, directory_id } => {
-            out.extend_from_slice(&[REGISTER_BROKER, VERSION]);
+        MetadataRecord::RegisterBroker { broker_id, incarnation, endpoints, directory_id } => {
+            let has_names = BrokerEndpoint::only_default(endpoints).is_none();
+            out.extend_from_slice(&[REGISTER_BROKER, if has_names { ENDPOINTS_VERSION } else { VERSION }]);
             out.extend_from_slice(&broker_id.0.to_le_bytes());
             out.extend_from_slice(&incarnation.0.to_le_bytes());
-            put_string(out, host)?;
-            out.extend_from_slice(&port.to_le_bytes());
+            if has_names {
+                put_count(out, endpoints.len());
+            }
+            for BrokerEndpoint { listener, host, port } in endpoints {
+                if has_names {
+                    put_string(out, listener)?;
+                }
+                put_string(out, host)?;
+                out.extend_from_slice(&port.to_le_bytes());
+            }
             out.extend_from_slice(&directory_id.0);
         }
         MetadataRecord::RaiseLeaderEpochs { broker_id } => {
@@ -294,7 +309,10 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
     if !(TOPIC..=CLIENT_QUOTA).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
-    if version != VERSION && (kind, version) != (BROKER_CONFIG, PER_BROKER_VERSION) {
+    if !matches!(
+        (kind, version),
+        (_, VERSION) | (BROKER_CONFIG, PER_BROKER_VERSION) | (REGISTER_BROKER, ENDPOINTS_VERSION)
+    ) {
         return Err(DecodeError::UnknownVersion { kind, version });
     }
     Ok(match kind {
@@ -323,8 +341,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         REGISTER_BROKER => MetadataRecord::RegisterBroker {
             broker_id: fields.broker_id()?,
             incarnation: Incarnation(u64::from_le_bytes(fields.array()?)),
-            host: fields.string()?,
-            port: u16::from_le_bytes(fields.array()?),
+            endpoints: fields.endpoints(version)?,
             directory_id: DirectoryId(fields.array()?),
         },
         RAISE_LEADER_EPOCHS => MetadataRecord::RaiseLeaderEpochs { broker_id: fields.broker_id()? },
@@ -422,6 +439,22 @@ impl<'a> Reader<'a> {
             1 => Ok(Some(QuotaName::Default)),
             2 => Ok(Some(QuotaName::Named(self.string()?))),
             flag => Err(DecodeError::InvalidFlag(flag)),
+        }
+    }
+
+    fn endpoints(&mut self, version: u8) -> Result<Vec<BrokerEndpoint>, DecodeError> {
+        if version == VERSION {
+            return Ok([BrokerEndpoint::plaintext(self.string()?, u16::from_le_bytes(self.array()?))].into());
+        }
+        let mut endpoints = Vec::new();
+        for _ in 0..self.count(ENDPOINT_BYTES_MIN)? {
+            let (listener, host) = (self.string()?, self.string()?);
+            endpoints.push(BrokerEndpoint { listener, host, port: u16::from_le_bytes(self.array()?) });
+        }
+        // Every record has exactly one encoding.
+        match BrokerEndpoint::only_default(&endpoints) {
+            Some(_) => Err(DecodeError::UnknownVersion { kind: REGISTER_BROKER, version }),
+            None => Ok(endpoints),
         }
     }
 

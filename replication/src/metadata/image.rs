@@ -12,7 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::record::PartitionAssignment;
+use super::record::{BrokerEndpoint, PartitionAssignment};
 use super::replay::ApplyError;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
@@ -26,12 +26,18 @@ pub struct BrokerImage {
     pub id: BrokerId,
     /// The latest incarnation.
     pub incarnation: Incarnation,
-    /// The advertised host.
-    pub host: String,
-    /// The advertised port.
-    pub port: u16,
+    /// One endpoint per listener.
+    pub endpoints: Vec<BrokerEndpoint>,
     /// The id of the data directory.
     pub directory_id: DirectoryId,
+}
+
+impl BrokerImage {
+    /// Returns the endpoint of the listener with this name.
+    #[must_use]
+    pub fn endpoint(&self, listener: &str) -> Option<&BrokerEndpoint> {
+        self.endpoints.iter().find(|endpoint| endpoint.listener == listener)
+    }
 }
 
 /// All metadata at one offset of the log.
@@ -150,6 +156,11 @@ impl MetadataImage {
         &self.brokers
     }
 
+    /// Returns the brokers that have a listener with this name, each with its endpoint, in id order.
+    pub fn endpoints<'a>(&'a self, listener: &'a str) -> impl Iterator<Item = (BrokerId, &'a BrokerEndpoint)> {
+        self.brokers.values().filter_map(|broker| Some((broker.id, broker.endpoint(listener)?)))
+    }
+
     /// The first unallocated producer id.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
@@ -262,5 +273,9 @@ pub(super) fn check_broker(broker: &BrokerImage) -> Result<(), ApplyError> {
     if broker.id.0 < 0 {
         return Err(ApplyError::Malformed("a broker id is negative"));
     }
-    check_key(&broker.host)
+    let names: BTreeSet<_> = broker.endpoints.iter().map(|endpoint| &endpoint.listener).collect();
+    if names.is_empty() || names.len() != broker.endpoints.len() {
+        return Err(ApplyError::Malformed("a broker has no listeners or duplicate listener names"));
+    }
+    broker.endpoints.iter().try_for_each(|endpoint| check_key(&endpoint.listener).and(check_key(&endpoint.host)))
 }

@@ -25,6 +25,32 @@ pub struct PartitionAssignment {
     pub partition_epoch: PartitionEpoch,
 }
 
+/// The advertised address of one listener of a broker (KIP-103).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerEndpoint {
+    /// The listener name.
+    pub listener: String,
+    /// The advertised host.
+    pub host: String,
+    /// The advertised port.
+    pub port: u16,
+}
+
+impl BrokerEndpoint {
+    const DEFAULT_LISTENER: &str = "PLAINTEXT";
+
+    /// Returns an endpoint of the default listener, `PLAINTEXT`.
+    #[must_use]
+    pub fn plaintext(host: impl Into<String>, port: u16) -> Self {
+        Self { listener: Self::DEFAULT_LISTENER.into(), host: host.into(), port }
+    }
+
+    /// Returns the default listener's endpoint if it is the only one. Such a registration is stored without names.
+    pub(super) fn only_default(endpoints: &[Self]) -> Option<&Self> {
+        endpoints.first().filter(|first| endpoints.len() == 1 && first.listener == Self::DEFAULT_LISTENER)
+    }
+}
+
 /// A metadata change. The records of one log entry apply atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
@@ -90,10 +116,8 @@ pub enum MetadataRecord {
         broker_id: BrokerId,
         /// Must not be lower than the registered incarnation.
         incarnation: Incarnation,
-        /// The advertised host.
-        host: String,
-        /// The advertised port.
-        port: u16,
+        /// One endpoint per listener, with distinct listener names.
+        endpoints: Vec<BrokerEndpoint>,
         /// The id of the data directory.
         directory_id: DirectoryId,
     },

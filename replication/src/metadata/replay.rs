@@ -124,12 +124,11 @@ impl MetadataImage {
             MetadataRecord::ProducerIdBlock { broker_id, first_producer_id, next_producer_id } => {
                 self.allocate_producer_ids(*broker_id, *first_producer_id, *next_producer_id, undo)
             }
-            MetadataRecord::RegisterBroker { broker_id, incarnation, host, port, directory_id } => {
+            MetadataRecord::RegisterBroker { broker_id, incarnation, endpoints, directory_id } => {
                 let broker = BrokerImage {
                     id: *broker_id,
                     incarnation: *incarnation,
-                    host: host.clone(),
-                    port: *port,
+                    endpoints: endpoints.clone(),
                     directory_id: *directory_id,
                 };
                 self.register_broker(broker, undo)

@@ -2,6 +2,8 @@
 //!
 //! A snapshot is a 16-byte header (little-endian u32 format version, then zeros) followed by an `rkyv` archive of
 //! `Snapshot`. The types in this module define the on-disk format, so changing them requires a new version.
+//! Format 4 pairs `Snapshot` with the brokers that have listeners other than `PLAINTEXT`, and is written only if there
+//! are any.
 //!
 //! The enclosing file is checksummed. Loading still validates the archive structure and the image invariants, so no
 //! input can cause a panic or produce an invalid image.
@@ -15,7 +17,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::image::{BrokerImage, MetadataImage, SnapshotParts};
-use super::record::PartitionAssignment;
+use super::record::{BrokerEndpoint, PartitionAssignment};
 use super::replay::ApplyError;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use super::topic::TopicImage;
@@ -26,13 +28,14 @@ use crate::ids::{
 use crate::limits;
 
 const FORMAT: u32 = 3;
+const ENDPOINTS_FORMAT: u32 = 4;
 const HEADER_BYTES: usize = 16;
 
 /// An error loading a metadata snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SnapshotError {
-    #[error("unsupported metadata snapshot format {0} (expected {FORMAT})")]
+    #[error("unsupported metadata snapshot format {0} (expected {FORMAT} or {ENDPOINTS_FORMAT})")]
     UnknownFormat(u32),
     #[error("corrupt metadata snapshot")]
     Corrupt,
@@ -91,12 +94,26 @@ struct StoredBroker {
     directory_id: [u8; 16],
 }
 
+#[derive(Archive, Serialize, Deserialize)]
+struct StoredBrokerWithEndpoints {
+    id: i32,
+    incarnation: u64,
+    /// Listener name, host and port.
+    endpoints: Vec<(String, String, u16)>,
+    directory_id: [u8; 16],
+}
+
 /// Serializes the image deterministically.
 #[must_use]
 pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
-    let archive = rkyv::to_bytes::<rkyv::rancor::Error>(&Snapshot::of(image)).expect("image is smaller than 2 GiB");
+    let brokers: Vec<_> = image.brokers().values().filter_map(StoredBrokerWithEndpoints::of).collect();
+    let (format, archive) = match brokers.is_empty() {
+        true => (FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&Snapshot::of(image))),
+        false => (ENDPOINTS_FORMAT, rkyv::to_bytes(&(Snapshot::of(image), brokers))),
+    };
+    let archive = archive.expect("image is smaller than 2 GiB");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + archive.len());
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
+    bytes.extend_from_slice(&format.to_le_bytes());
     bytes.resize(HEADER_BYTES, 0);
     bytes.extend_from_slice(&archive);
     bytes
@@ -107,7 +124,7 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SnapshotError::Corrupt)?;
     let (format, zeros) = header.split_first_chunk::<4>().ok_or(SnapshotError::Corrupt)?;
     let format = u32::from_le_bytes(*format);
-    if format != FORMAT {
+    if format != FORMAT && format != ENDPOINTS_FORMAT {
         return Err(SnapshotError::UnknownFormat(format));
     }
     if zeros.iter().any(|byte| *byte != 0) {
@@ -116,8 +133,12 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     // rkyv validates the archive in place, which requires alignment.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
-    let snapshot = rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned);
-    snapshot.map_err(|_| SnapshotError::Corrupt)?.into_image().map_err(SnapshotError::Inconsistent)
+    let parts = match format {
+        FORMAT => rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned).map(|snapshot| (snapshot, Vec::new())),
+        _ => rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), _>(&aligned),
+    };
+    let (snapshot, brokers) = parts.map_err(|_| SnapshotError::Corrupt)?;
+    snapshot.into_image(brokers).map_err(SnapshotError::Inconsistent)
 }
 
 impl Snapshot {
@@ -129,7 +150,7 @@ impl Snapshot {
             term: image.term(),
             topics: image.topics().map(|topic| StoredTopic::of(topic)).collect(),
             broker_configs: image.broker_configs().iter().map(own).collect(),
-            brokers: image.brokers().values().map(StoredBroker::of).collect(),
+            brokers: image.brokers().values().filter_map(StoredBroker::of).collect(),
             next_producer_id: image.next_producer_id().0,
             features: image.features().iter().map(|(name, level)| (name.clone(), *level)).collect(),
             per_broker_configs: per_broker.map(|((id, key), value)| (id.0, key.clone(), value.clone())).collect(),
@@ -151,7 +172,7 @@ impl Snapshot {
         snapshot
     }
 
-    fn into_image(self) -> Result<MetadataImage, ApplyError> {
+    fn into_image(self, brokers: Vec<StoredBrokerWithEndpoints>) -> Result<MetadataImage, ApplyError> {
         let Self { per_broker_configs, group_configs, client_metrics_configs, quotas, .. } = self;
         let groups = group_configs.into_iter().map(|(name, key, value)| (ConfigResource::Group(name), key, value));
         let metrics = client_metrics_configs.into_iter();
@@ -160,6 +181,7 @@ impl Snapshot {
             return Err(ApplyError::Malformed("the offset or term is out of range"));
         }
         let topics = self.topics.into_iter().map(StoredTopic::into_image).collect::<Result<_, _>>()?;
+        let brokers = brokers.into_iter().map(StoredBrokerWithEndpoints::into_image);
         MetadataImage::from_parts(SnapshotParts {
             offset: MetadataOffset(self.offset),
             term: self.term,
@@ -168,7 +190,7 @@ impl Snapshot {
             per_broker_configs: (per_broker_configs.into_iter())
                 .map(|(broker, key, value)| (BrokerId(broker), key, value))
                 .collect(),
-            brokers: self.brokers.into_iter().map(StoredBroker::into_image).collect(),
+            brokers: self.brokers.into_iter().map(StoredBroker::into_image).chain(brokers).collect(),
             next_producer_id: ProducerId(self.next_producer_id),
             features: self.features,
             resource_configs: groups.chain(metrics).collect(),
@@ -237,22 +259,42 @@ impl StoredPartition {
 }
 
 impl StoredBroker {
-    fn of(broker: &BrokerImage) -> Self {
-        Self {
+    fn of(broker: &BrokerImage) -> Option<Self> {
+        BrokerEndpoint::only_default(&broker.endpoints).map(|endpoint| Self {
             id: broker.id.0,
             incarnation: broker.incarnation.0,
-            host: broker.host.clone(),
-            port: broker.port,
+            host: endpoint.host.clone(),
+            port: endpoint.port,
             directory_id: broker.directory_id.0,
-        }
+        })
     }
 
     fn into_image(self) -> BrokerImage {
         BrokerImage {
             id: BrokerId(self.id),
             incarnation: Incarnation(self.incarnation),
-            host: self.host,
-            port: self.port,
+            endpoints: [BrokerEndpoint::plaintext(self.host, self.port)].into(),
+            directory_id: DirectoryId(self.directory_id),
+        }
+    }
+}
+
+impl StoredBrokerWithEndpoints {
+    fn of(broker: &BrokerImage) -> Option<Self> {
+        BrokerEndpoint::only_default(&broker.endpoints).is_none().then(|| Self {
+            id: broker.id.0,
+            incarnation: broker.incarnation.0,
+            endpoints: broker.endpoints.iter().map(|it| (it.listener.clone(), it.host.clone(), it.port)).collect(),
+            directory_id: broker.directory_id.0,
+        })
+    }
+
+    fn into_image(self) -> BrokerImage {
+        let endpoint = |(listener, host, port)| BrokerEndpoint { listener, host, port };
+        BrokerImage {
+            id: BrokerId(self.id),
+            incarnation: Incarnation(self.incarnation),
+            endpoints: self.endpoints.into_iter().map(endpoint).collect(),
             directory_id: DirectoryId(self.directory_id),
         }
     }

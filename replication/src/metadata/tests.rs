@@ -90,11 +90,11 @@ impl Model {
                 (next && self.brokers.contains_key(&broker_id)).then_some(())?;
                 self.next_producer_id = next_producer_id.0;
             }
-            MetadataRecord::RegisterBroker { broker_id: id, incarnation, host, port, directory_id } => {
+            MetadataRecord::RegisterBroker { broker_id: id, incarnation, endpoints, directory_id } => {
                 if self.brokers.get(&id).is_some_and(|known| known.incarnation > incarnation) {
                     return None;
                 }
-                self.brokers.insert(id, BrokerImage { id, incarnation, host, port, directory_id });
+                self.brokers.insert(id, BrokerImage { id, incarnation, endpoints, directory_id });
             }
             MetadataRecord::RaiseLeaderEpochs { broker_id } => {
                 for partition in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -256,11 +256,16 @@ fn add_partitions(number: u8, first: i32, count: i32) -> MetadataRecord {
 }
 
 fn broker(id: i32, incarnation: u64) -> MetadataRecord {
+    broker_with(id, incarnation, &["PLAINTEXT"])
+}
+
+fn broker_with(id: i32, incarnation: u64, listeners: &[&str]) -> MetadataRecord {
+    let endpoint =
+        |(name, port): (&&str, u16)| BrokerEndpoint { listener: name.to_string(), host: "localhost".into(), port };
     MetadataRecord::RegisterBroker {
         broker_id: BrokerId(id),
         incarnation: Incarnation(incarnation),
-        host: "localhost".to_string(),
-        port: 9092,
+        endpoints: listeners.iter().zip(9092..).map(endpoint).collect(),
         directory_id: DirectoryId([3; 16]),
     }
 }
@@ -314,7 +319,8 @@ fn any_record() -> impl Strategy<Value = MetadataRecord> {
             first_producer_id: ProducerId(first),
             next_producer_id: ProducerId(first + length),
         }),
-        2 => (0..3_i32, 0..4_u64).prop_map(|(id, incarnation)| broker(id, incarnation)),
+        2 => (0..3_i32, 0..4_u64, prop::sample::subsequence(vec!["PLAINTEXT", "A"], 1..=2))
+            .prop_map(|(id, incarnation, listeners)| broker_with(id, incarnation, &listeners)),
         2 => (0..3_i32).prop_map(|id| MetadataRecord::RaiseLeaderEpochs { broker_id: BrokerId(id) }),
         1 => (key(), -1..3_i16).prop_map(|(name, level)| MetadataRecord::FeatureLevel { name, level }),
         2 => (any_resource(), key(), value())
@@ -505,6 +511,27 @@ fn snapshot_format_is_stable() {
     apply(&mut image, &every_kind()).expect("every kind applies");
     assert_eq!(snapshot::from_bytes(TOPICS_SNAPSHOT_FIXTURE), Ok(image.clone()));
     assert_eq!(snapshot::to_bytes(&image), TOPICS_SNAPSHOT_FIXTURE);
+}
+
+#[test]
+fn endpoints_format_is_stable() {
+    let records = [broker_with(1, 5, &["INTERNAL", "EXTERNAL"]), broker(2, 1)];
+    let fixture = &include_bytes!("../../fixtures/records-endpoints")[..];
+    let mut image = MetadataImage::default();
+    apply(&mut image, &records).expect("records apply");
+    assert_eq!(encoding::decode(fixture).as_deref(), Ok(&records[..]));
+    assert_eq!(encoding::encode(&records).as_deref(), Ok(fixture));
+    let fixture = include_bytes!("../../fixtures/snapshot-4");
+    assert_eq!(snapshot::to_bytes(&image), fixture);
+    assert_eq!(snapshot::from_bytes(fixture), Ok(image));
+}
+
+#[test]
+fn rejects_invalid_endpoints() {
+    for listeners in [&[][..], &[""], &["A", "B", "A"]] {
+        let result = apply(&mut MetadataImage::default(), &[broker_with(1, 1, listeners)]);
+        assert!(matches!(result, Err(ApplyError::Malformed(_))), "{listeners:?}");
+    }
 }
 
 #[test]

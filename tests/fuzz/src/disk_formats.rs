@@ -149,8 +149,7 @@ fn image() -> MetadataImage {
     let broker = MetadataRecord::RegisterBroker {
         broker_id,
         incarnation: corelog_replication::ids::Incarnation(1),
-        host: "b".to_owned(),
-        port: 9092,
+        endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("b", 9092)].into(),
         directory_id: corelog_replication::ids::DirectoryId([1; 16]),
     };
     let mut image = MetadataImage::default();

@@ -426,12 +426,13 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
     let unless_given = |flag: &str, value: &str| {
         options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
     };
+    let sets_listeners = options.arguments.iter().any(|given| given.starts_with("listeners="));
     let cores = options.cores.map(|cores| format!("--cores={cores}"));
     command(options, dir)
         .args(["start", "--data-dir"])
         .arg(options.data_dir.as_deref().unwrap_or(&data_dir(dir)))
         .args(cores)
-        .args(unless_given("--listen", &listen.to_string()))
+        .args(unless_given("--listen", &listen.to_string()).filter(|_| !sets_listeners))
         .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))
         .args(&options.arguments)
         .env_remove("CORELOG_BOOTSTRAP")

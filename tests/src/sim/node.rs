@@ -14,7 +14,7 @@ use corelog_shard::io::{Action, Disk, FileRange, LogLevel, OpId, Piece, Step};
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Event, Shard, StartError};
 use corelog_shard::storage::LogStore;
-use corelog_shard::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
+use corelog_shard::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, ShardId};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::frame::encode_request;
@@ -112,7 +112,7 @@ impl<D: NodeDisk> Node<D> {
             seed: 7,
             cluster_id: [7; 16],
             directory_id: [8; 16],
-            advertised: ("broker.example".to_owned(), 9092),
+            advertised: [("broker.example".to_owned(), 9092)].into(),
             shards,
             accept_loss,
         };
@@ -307,7 +307,11 @@ impl<D: NodeDisk> Node<D> {
         let shard = self.connections % self.shards.len() as u64;
         self.connections += 1;
         let connection = ConnectionId(shard << 48 | self.connections);
-        self.event(Event::ConnectionOpened { connection, peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)) });
+        self.event(Event::ConnectionOpened {
+            connection,
+            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            listener: ListenerId(0),
+        });
         connection
     }
 

@@ -298,7 +298,8 @@ fn replay_on_reactor(root: &Path, script: Script, seed: u64, features: Features)
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = DirectDisk::create(root).unwrap().into_files();
     let exit =
-        run(ReactorConfig { features, ..ReactorConfig::default() }, listener, files, replayer, stop, |_| {}).unwrap();
+        run(ReactorConfig { features, ..ReactorConfig::default() }, vec![listener], files, replayer, stop, |_| {})
+            .unwrap();
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }
 

@@ -10,7 +10,7 @@ use corelog_engine::config::{self, MEMORY_KEY};
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::config::{BrokerConfig, Endpoint};
+use corelog_shard::config::{BrokerConfig, Endpoint, NamedEndpoint};
 use corelog_shard::shard::StartErrorKind;
 use corelog_shard::types::SHARDS_MAX;
 use std::io::Write;
@@ -35,7 +35,7 @@ pub(crate) struct Start {
     /// [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     listen: Option<Endpoint>,
-    /// Address advertised to clients [default: the listen address]
+    /// Address advertised to clients, if there is one listener [default: the listen address]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     advertise: Option<Endpoint>,
     /// Number of cores, each running one shard [default: all, limited to one per 64 MiB of memory]
@@ -80,7 +80,7 @@ impl Metrics {
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn print_ready_line(ready: &Ready, summary: &str) {
-    let Ready { address, metrics, cores, io_backend, report, recovery } = ready;
+    let Ready { address, listeners, metrics, cores, io_backend, report, recovery } = ready;
     let recovery_summary = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
@@ -89,11 +89,39 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     let cluster = &report.cluster_id;
     let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
+    let listeners: Vec<_> = listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
+    let listeners = if listeners.len() > 1 { format!("; listeners {}", listeners.join(",")) } else { String::new() };
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{metrics}; stop with Ctrl-C"
     );
+}
+
+fn warn_about_unreachable_listeners(config: &BrokerConfig) {
+    for NamedEndpoint { name, endpoint } in config.listeners.iter() {
+        match config.listeners.advertised(name) {
+            None if endpoint.is_wildcard() => tracing::warn!(
+                "listener {name} binds all interfaces but advertises localhost; set --advertise HOST:PORT or \
+                 advertised.listeners for remote clients"
+            ),
+            Some(advertised) if endpoint.is_loopback() && !advertised.is_loopback() => tracing::warn!(
+                "listener {name} binds {endpoint}, which remote clients cannot reach; use 0.0.0.0:{} in --listen or \
+                 listeners",
+                endpoint.port
+            ),
+            _ => {}
+        }
+    }
+}
+
+/// Applies `--advertise` to the only listener, whatever its name.
+fn advertise(config: &mut BrokerConfig, address: &Endpoint) -> Result<(), Failure> {
+    let [listener] = config.listeners.iter().collect::<Vec<_>>()[..] else {
+        return Err(Failure::new("--advertise is ambiguous with several listeners; set advertised.listeners"));
+    };
+    let entry = format!("{}://{address}", listener.name);
+    config.set("advertised.listeners", &entry).map_err(|error| Failure::new(format!("--advertise: {}", error.kind)))
 }
 
 /// Parses `--cores`.
@@ -117,20 +145,7 @@ impl Start {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let config = self.configuration()?;
         check::require(&config, self.cores, self.io_backend)?;
-        if config.advertised.is_none() && config.listen.is_wildcard() {
-            tracing::warn!(
-                "listening on all interfaces but advertising localhost; set --advertise HOST:PORT for \
-                 remote clients"
-            );
-        }
-        if config.listen.is_loopback() && config.advertised.as_ref().is_some_and(|advertised| !advertised.is_loopback())
-        {
-            tracing::warn!(
-                "listening on {}, which remote clients cannot reach; use --listen 0.0.0.0:{}",
-                config.listen,
-                config.listen.port
-            );
-        }
+        warn_about_unreachable_listeners(&config);
         if let Some(machine) =
             config::machine_memory().filter(|all| config.memory.total + config::MEMORY_OVERHEAD > *all)
         {
@@ -179,9 +194,6 @@ impl Start {
         if let Some(listen) = &self.listen {
             option("listeners", format!("PLAINTEXT://{listen}"));
         }
-        if let Some(advertise) = &self.advertise {
-            option("advertised.listeners", format!("PLAINTEXT://{advertise}"));
-        }
         if let Some(memory) = self.memory {
             option(MEMORY_KEY, memory.to_string());
         }
@@ -194,8 +206,14 @@ impl Start {
         if self.listen.is_some() || self.advertise.is_some() {
             replaced.push("advertised.listeners");
         }
+        if self.listen.is_some() {
+            replaced.push("inter.broker.listener.name");
+        }
         let loaded = config::load(self.config.as_deref(), &settings, &replaced);
         let mut config = loaded.map_err(|error| Failure::new(error.to_string()))?;
+        if let Some(address) = &self.advertise {
+            advertise(&mut config, address)?;
+        }
         if let Some(data_dir) = &self.data_dir {
             let text = data_dir.to_str().filter(|text| !text.is_empty());
             let text =
@@ -247,8 +265,8 @@ mod tests {
             "num.partitions = 4",
         ])
         .unwrap();
-        assert_eq!(config.listen.to_string(), "127.0.0.1:0");
-        assert_eq!(config.advertised.unwrap().to_string(), "broker.example:9093");
+        assert_eq!(config.listeners.iter().next().unwrap().endpoint.to_string(), "127.0.0.1:0");
+        assert_eq!(config.listeners.advertised("PLAINTEXT").unwrap().to_string(), "broker.example:9093");
         assert_eq!(config.memory.total, 512 << 20);
         assert_eq!(config.data_dir, "/tmp/a,b");
         assert_eq!(config.num_partitions, 4);
@@ -261,7 +279,7 @@ mod tests {
         let file = format!("--config={}", file.path().display());
         let advertised = |more: &[&str]| {
             let config = configuration(&[&[file.as_str()], more].concat()).unwrap();
-            config.advertised.map(|endpoint| endpoint.to_string())
+            config.listeners.advertised("PLAINTEXT").map(|endpoint| endpoint.to_string())
         };
         assert_eq!(advertised(&[]).as_deref(), Some("localhost:9092"));
         assert_eq!(advertised(&["--listen=127.0.0.1:9192"]), None);
@@ -281,10 +299,23 @@ mod tests {
         let several = "log.dirs=/disk1,/disk2\nadvertised.listeners=PLAINTEXT://a:1,OTHER://b:2";
         assert!(with(several, &["--listen=127.0.0.1:0"]).unwrap_err().contains("names several directories"));
         let config = with(several, &["--listen=127.0.0.1:0", "--data-dir=data"]).unwrap();
-        assert_eq!((config.data_dir.as_str(), config.advertised), ("data", None));
+        assert_eq!((config.data_dir.as_str(), config.listeners.advertised("PLAINTEXT")), ("data", None));
         let encrypted = "listeners=SASL_SSL://:9093";
         assert!(with(encrypted, &["--listen=127.0.0.1:0"]).unwrap_err().contains("uses SASL_SSL"));
         assert!(with(encrypted, &["--set=listeners=PLAINTEXT://:0"]).is_ok());
+    }
+
+    #[test]
+    fn address_options_with_named_listeners() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        writeln!(file, "listeners=A://:1,B://:2\ninter.broker.listener.name=A").unwrap();
+        writeln!(file, "listener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT").unwrap();
+        let file = format!("--config={}", file.path().display());
+        assert!(configuration(&[&file, "--advertise=a:3"]).unwrap_err().contains("ambiguous"));
+        for (option, name) in [("--listen=:4", "PLAINTEXT"), ("--set=listeners=A://:4", "A")] {
+            let listeners = configuration(&[&file, option, "--advertise=a:3"]).unwrap().listeners;
+            assert_eq!(listeners.advertised(name).unwrap().to_string(), "a:3");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod command_line;
 mod compare;
 mod dump;
 mod groups;
+mod listeners;
 mod outages;
 mod startup;
 

@@ -1,9 +1,11 @@
 //! Effective broker configuration: setting keys, derived values and cross-key validation.
 
 mod keys;
+mod listeners;
 mod values;
 
 pub use keys::BROKER_KEYS;
+pub use listeners::{Listeners, NamedEndpoint};
 
 use super::dynamic::{Dynamic, Values};
 use super::error::{ConfigError, ConfigErrorKind, Hint};
@@ -27,7 +29,7 @@ use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Host name or IP address, without brackets. Empty for all interfaces.
+    /// Host name or IP address, without brackets. Empty to bind all interfaces or advertise the host name.
     pub host: String,
     /// Port; 0 selects a free one.
     pub port: u16,
@@ -46,10 +48,10 @@ impl Endpoint {
         Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| malformed())? })
     }
 
-    /// Returns `true` for a wildcard address, which cannot be advertised to clients.
+    /// Returns `true` for `0.0.0.0` and `::`, which cannot be advertised to clients.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
-        matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
+        matches!(self.host.as_str(), "0.0.0.0" | "::")
     }
 
     /// Returns `true` for `localhost` or a loopback address.
@@ -139,10 +141,8 @@ pub struct BrokerConfig {
     pub node_id: i32,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// The address to listen on (`listeners`).
-    pub listen: Endpoint,
-    /// `advertised.listeners`; `None` advertises the listen address.
-    pub advertised: Option<Endpoint>,
+    /// `listeners` and related keys.
+    pub listeners: Listeners,
     /// The data directory (`log.dirs`).
     pub data_dir: String,
     /// `num.partitions`.
@@ -194,21 +194,10 @@ pub struct BrokerConfig {
     segment_bytes_min: u64,
     socket_request_bytes_max: usize,
     journal_files_max: Option<usize>,
-    listeners: Vec<Listener>,
-    advertised_listeners: Vec<Listener>,
-    controller_listeners: Vec<String>,
-    protocols: BTreeMap<String, String>,
     /// Static values, set at startup.
     explicit: Values,
     pub(super) dynamic: Dynamic,
     unused: BTreeSet<String>,
-}
-
-/// An element of `listeners`: `NAME://HOST:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Listener {
-    name: String,
-    endpoint: Endpoint,
 }
 
 impl Default for BrokerConfig {
@@ -217,8 +206,7 @@ impl Default for BrokerConfig {
         let mut config = Self {
             node_id: 0,
             rack: None,
-            listen: Endpoint { host: String::new(), port: 0 },
-            advertised: None,
+            listeners: Listeners::default(),
             data_dir: String::new(),
             num_partitions: 0,
             default_replication_factor: 0,
@@ -258,10 +246,6 @@ impl Default for BrokerConfig {
             segment_bytes_min: 0,
             socket_request_bytes_max: 0,
             journal_files_max: None,
-            listeners: Vec::new(),
-            advertised_listeners: Vec::new(),
-            controller_listeners: Vec::new(),
-            protocols: BTreeMap::new(),
             explicit: BTreeMap::new(),
             dynamic: Dynamic::default(),
             unused: BTreeSet::new(),
@@ -343,9 +327,13 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, message));
             }
         }
-        self.check_single_listener("listeners", &self.listeners)?;
-        self.check_single_listener("advertised.listeners", &self.advertised_listeners)?;
-        Ok(())
+        let [name, protocol] =
+            ["inter.broker.listener.name", "security.inter.broker.protocol"].map(|key| self.explicit(key));
+        if name.is_some() && protocol.is_some() {
+            let message = "conflicts with security.inter.broker.protocol; set only one of them";
+            return Err(ConfigError::new("inter.broker.listener.name", message));
+        }
+        self.listeners.check(name.or(protocol).as_deref().unwrap_or("PLAINTEXT"))
     }
 
     /// Checks that the journal file size and memory budget allow `message.max.bytes`.
@@ -491,49 +479,6 @@ impl BrokerConfig {
             // A batch must also fit in the dirty budget, alongside log tails that stay in memory.
             frame_message_bytes_max: (self.memory.frames / 4).min(self.memory.dirty / 3 * 2),
         };
-        let listen = self.client_listeners(&self.listeners).next().map(|listener| listener.endpoint.clone());
-        let advertised =
-            self.client_listeners(&self.advertised_listeners).next().map(|listener| listener.endpoint.clone());
-        self.listen = listen.unwrap_or_else(|| self.listen.clone());
-        self.advertised = advertised;
-    }
-
-    /// Filters out controller listeners.
-    fn client_listeners<'a>(&'a self, listeners: &'a [Listener]) -> impl Iterator<Item = &'a Listener> {
-        listeners.iter().filter(|listener| !self.controller_listeners.contains(&listener.name))
-    }
-
-    /// Rejects client listeners with an unsupported security protocol. Call before overriding `listeners`, so that an
-    /// override cannot silently disable encryption.
-    pub fn check_protocols(&self) -> Result<(), ConfigError> {
-        self.client_listeners(&self.listeners).try_for_each(|listener| self.check_protocol("listeners", &listener.name))
-    }
-
-    fn check_protocol(&self, key: &str, name: &str) -> Result<(), ConfigError> {
-        let message = match self.protocols.get(name).map_or(name, String::as_str) {
-            "PLAINTEXT" => return Ok(()),
-            _ if !self.protocols.contains_key(name) => {
-                format!("listener {name} has no protocol: add {name}:PLAINTEXT to listener.security.protocol.map")
-            }
-            protocol => format!("listener {name} uses {protocol}, but only PLAINTEXT is supported"),
-        };
-        Err(ConfigError::new(key, message))
-    }
-
-    /// Requires a non-empty list to have exactly one client listener, using PLAINTEXT.
-    fn check_single_listener(&self, key: &str, listeners: &[Listener]) -> Result<(), ConfigError> {
-        for (index, listener) in self.client_listeners(listeners).enumerate() {
-            let name = &listener.name;
-            if index > 0 {
-                let message = format!("{name} is a second client listener, but only one is supported");
-                return Err(ConfigError::new(key, message));
-            }
-            self.check_protocol(key, name)?;
-        }
-        match listeners.is_empty() || self.client_listeners(listeners).next().is_some() {
-            true => Ok(()),
-            false => Err(ConfigError::new(key, "names no listener for clients, only the controller's")),
-        }
     }
 }
 

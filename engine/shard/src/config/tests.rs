@@ -76,8 +76,8 @@ fn synonym_defaults_agree() {
 fn defaults_match_kafka() {
     let config = configured(&[]).unwrap();
     assert_eq!(config.node_id, 1);
-    assert_eq!(config.listen.to_string(), "127.0.0.1:9092");
-    assert_eq!(config.advertised, None);
+    assert_eq!(config.listeners.iter().next().unwrap().endpoint.to_string(), "127.0.0.1:9092");
+    assert_eq!(config.listeners.advertised("PLAINTEXT"), None);
     assert_eq!(config.data_dir, "./corelog-data");
     assert_eq!((config.num_partitions, config.default_replication_factor), (1, 1));
     assert!(config.auto_create_topics && config.delete_topics);
@@ -351,20 +351,17 @@ fn combined_mode_listeners_are_accepted() {
         ("listener.security.protocol.map", "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL"),
     ])
     .unwrap();
-    assert_eq!(config.listen, Endpoint { host: String::new(), port: 9092 });
-    assert!(config.listen.is_wildcard());
-    assert_eq!(config.advertised.unwrap().to_string(), "broker.example:9092");
+    assert_eq!(config.listeners.iter().next().unwrap().endpoint, Endpoint { host: String::new(), port: 9092 });
+    assert_eq!(config.listeners.advertised("PLAINTEXT").unwrap().to_string(), "broker.example:9092");
 }
 
 #[test]
 fn unsupported_listeners_are_rejected() {
-    let two = rejection(&[("listeners", "PLAINTEXT://:9092,OTHER://:9093")]);
-    assert_eq!(two, "listeners: OTHER is a second client listener, but only one is supported");
     assert!(rejection(&[("listeners", "SSL://:9092")]).contains("uses SSL, but only PLAINTEXT is supported"));
     let mapped = [("listeners", "SECRET://:9092"), ("listener.security.protocol.map", "SECRET:SASL_SSL")];
     assert!(rejection(&mapped).contains("uses SASL_SSL"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];
-    assert!(rejection(&mapped).contains("uses TLS, but only PLAINTEXT is supported"));
+    assert!(rejection(&mapped).starts_with("listener.security.protocol.map: "));
     assert!(
         rejection(&[("listeners", "OUTSIDE://:9092")])
             .contains("add OUTSIDE:PLAINTEXT to listener.security.protocol.map")

@@ -83,7 +83,13 @@ impl<'a> RequestContext<'a> {
         if !api.serves(version) && api != ApiKey::ApiVersions {
             return Err(RequestError::UnsupportedVersion { api, version });
         }
-        let to = ReplyTo { api, version, correlation_id: header.correlation_id, client: Client::UNTRACKED };
+        let to = ReplyTo {
+            api,
+            version,
+            correlation_id: header.correlation_id,
+            client: Client::UNTRACKED,
+            listener: request.session.listener,
+        };
         let is_subrequest = !cx.topology.owns_connection(request.id.connection);
         Ok(Self { request, to, client_id: header.client_id, body, attempt, is_subrequest })
     }

@@ -7,10 +7,12 @@ use corelog_wire::encoder::{EncodeError, Segment};
 use corelog_wire::frame::{FrameBuffer, encode_response, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::{FieldType, Message};
 
+use crate::config::BrokerConfig;
 use crate::handlers::{HandlerResult, RequestError};
 use crate::io::{FileRange, Piece, Pieces};
 use crate::quota::Client;
 use crate::storage::SegmentRange;
+use crate::types::ListenerId;
 
 /// Suffix of the field's qualified name in response schemas.
 const THROTTLE_TIME: &str = ".throttle_time_ms";
@@ -18,7 +20,7 @@ const THROTTLE_TIME: &str = ".throttle_time_ms";
 /// Size of the frame prefix in bytes.
 const LENGTH_AND_CORRELATION_ID: usize = 8;
 
-/// The request header fields needed to encode a response.
+/// The request attributes needed to encode a response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyTo {
     pub(crate) api: ApiKey,
@@ -26,9 +28,15 @@ pub(crate) struct ReplyTo {
     pub(crate) correlation_id: i32,
     /// The quota entity that the request is charged to.
     pub(crate) client: Client,
+    pub(crate) listener: ListenerId,
 }
 
 impl ReplyTo {
+    /// Returns the name of the listener that received the request. It selects the broker addresses in the response.
+    pub(crate) fn listener_name<'c>(&self, config: &'c BrokerConfig) -> &'c str {
+        &config.listeners.get(self.listener).name
+    }
+
     /// Encodes a response.
     pub(crate) fn respond<'a>(&self, response: &impl Message<'a>) -> HandlerResult {
         self.respond_throttled(response, 0)

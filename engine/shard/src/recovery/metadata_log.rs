@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_replication::controller;
 use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
-use corelog_replication::metadata::{BrokerImage, MetadataImage};
+use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, MetadataImage};
 
 impl Recovery<'_> {
     /// Applies the metadata log and registers this broker. An unclean start also bumps its leader epochs.
@@ -24,12 +24,13 @@ impl Recovery<'_> {
         superblock: &Superblock,
     ) -> Result<(), StartError> {
         let contents = superblock.contents();
-        let (host, port) = self.options.advertised.clone();
+        assert_eq!(config.listeners.iter().count(), self.options.advertised.len(), "one address per listener");
+        let names = config.listeners.iter().map(|listener| listener.name.clone());
+        let endpoint = |(listener, (host, port))| BrokerEndpoint { listener, host, port };
         let broker = BrokerImage {
             id: BrokerId(config.node_id),
             incarnation: Incarnation(contents.incarnation),
-            host,
-            port,
+            endpoints: names.zip(self.options.advertised.clone()).map(endpoint).collect(),
             directory_id: DirectoryId(contents.directory_id),
         };
         self.drive_metadata(metadata)?;

@@ -63,8 +63,8 @@ pub struct StartOptions {
     pub cluster_id: [u8; 16],
     /// Random directory id, used only for a new data directory.
     pub directory_id: [u8; 16],
-    /// Advertised host and port.
-    pub advertised: (String, u16),
+    /// Advertised host and port of each client listener, in the order of [`BrokerConfig::listeners`].
+    pub advertised: Vec<(String, u16)>,
     /// Shard count, from 1 to [`SHARDS_MAX`]. Must have passed [`BrokerConfig::check_shards`].
     pub shards: u32,
     /// Start even if acknowledged data is lost.

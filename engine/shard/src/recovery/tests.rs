@@ -21,7 +21,7 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
         seed: 1,
         cluster_id: [0; 16],
         directory_id: [0; 16],
-        advertised: ("localhost".to_string(), 9092),
+        advertised: [("localhost".to_string(), 9092)].into(),
         shards: 1,
         accept_loss: true,
     };

@@ -371,7 +371,10 @@ mod tests {
     use crate::storage::PartitionId;
 
     fn connection() -> Connection {
-        Connection::new(Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1))), Instant::ZERO)
+        Connection::new(
+            Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), crate::types::ListenerId(0)),
+            Instant::ZERO,
+        )
     }
 
     fn piece(bytes: &[u8]) -> Piece {

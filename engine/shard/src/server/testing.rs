@@ -28,7 +28,7 @@ use crate::io::{
     Steps,
 };
 use crate::shard::Event;
-use crate::types::{Instant, Micros, Session};
+use crate::types::{Instant, ListenerId, Micros, Session};
 
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
@@ -107,7 +107,10 @@ impl TestBroker {
             seed: 7,
             cluster_id: [7; 16],
             directory_id: [8; 16],
-            advertised: ("broker.example".to_string(), 9092),
+            advertised: (9092..)
+                .zip(config.listeners.iter())
+                .map(|(port, _)| ("broker.example".into(), port))
+                .collect(),
             accept_loss: false,
             shards,
         };
@@ -462,7 +465,11 @@ impl TestBroker {
     pub(crate) fn open(&mut self, number: u64) -> ConnectionId {
         let connection = ConnectionId(number);
         self.closed.remove(&connection);
-        self.event(Event::ConnectionOpened { connection, peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)) });
+        self.event(Event::ConnectionOpened {
+            connection,
+            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            listener: ListenerId(0),
+        });
         connection
     }
 

@@ -14,8 +14,10 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     node(page, out)?;
     let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
     for (shard, stats) in page.snapshots() {
-        let labels = [("listener", "PLAINTEXT"), ("network_processor", &*shard.to_string())];
-        family.sample(&labels, stats.connections)?;
+        for (listener, connections) in &stats.listener_connections {
+            let labels = [("listener", listener.as_str()), ("network_processor", &*shard.to_string())];
+            family.sample(&labels, *connections)?;
+        }
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ impl World {
             seed,
             cluster_id: [7; 16],
             directory_id: [8; 16],
-            advertised: (HOST.to_owned(), PORT),
+            advertised: [(HOST.to_owned(), PORT)].into(),
             shards: self.nodes[node].shards,
             accept_loss: false,
         }

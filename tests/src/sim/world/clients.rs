@@ -11,7 +11,7 @@ use corelog_client::cluster;
 use corelog_client::connection::ConnectionError;
 use corelog_client::producer::ProducerConfig;
 use corelog_shard::shard::Event;
-use corelog_shard::types::ConnectionId;
+use corelog_shard::types::{ConnectionId, ListenerId};
 use corelog_wire::api_key::ApiKey;
 
 use super::super::network::{Link, State};
@@ -279,7 +279,11 @@ impl World {
         self.actors[client].links.insert(client_connection, link);
         let peer = SocketAddr::from(([10, 0, 0, client as u8], 40_000));
         self.nodes[node].process.as_mut().expect("process is running").cores[core].connections += 1;
-        self.deliver(node, core, Event::ConnectionOpened { connection: broker_connection, peer });
+        self.deliver(
+            node,
+            core,
+            Event::ConnectionOpened { connection: broker_connection, peer, listener: ListenerId(0) },
+        );
         self.schedule_in(us, SimEvent::Opened { link });
     }
 

@@ -29,7 +29,7 @@ pub(crate) fn options(shards: u32) -> StartOptions {
         seed: 7,
         cluster_id: [7; 16],
         directory_id: [8; 16],
-        advertised: ("broker.example".to_owned(), 9092),
+        advertised: [("broker.example".to_owned(), 9092)].into(),
         shards,
         accept_loss: false,
     }

@@ -1,6 +1,7 @@
 //! Table of the broker configuration keys that Corelog implements.
 
-use super::values::{listeners, only_directory, per_ip_overrides};
+use super::listeners::{parse_endpoints, parse_protocols};
+use super::values::{only_directory, per_ip_overrides};
 use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, SegmentReads};
 use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
@@ -81,10 +82,10 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "listeners",
         Kind::List(&[]),
         Some("PLAINTEXT://127.0.0.1:9092"),
-        "Listen address, as NAME://HOST:PORT. An empty host binds all interfaces; port 0 selects a free \
-         port. Controller listeners are ignored, and only one client listener is supported.",
+        "Listen addresses, as NAME://HOST:PORT. An empty host binds all interfaces; port 0 selects a free \
+         port. Controller listeners are ignored.",
         |config, value| {
-            config.listeners = listeners(value)?;
+            config.listeners.configured = parse_endpoints(value)?;
             Ok(())
         },
     ),
@@ -92,10 +93,11 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "advertised.listeners",
         Kind::List(&[]),
         None,
-        "Address advertised to clients. Defaults to the listen address.",
+        "Address given to the clients of each listener, by default its listen address. An empty host stands for \
+         the host name, and port 0 for the bound port.",
         |config, value| {
-            config.advertised_listeners = listeners(value)?;
-            match config.advertised_listeners.iter().find(|listener| listener.endpoint.is_wildcard()) {
+            config.listeners.advertised = parse_endpoints(value)?;
+            match config.listeners.advertised.iter().find(|listener| listener.endpoint.is_wildcard()) {
                 None => Ok(()),
                 Some(listener) => {
                     Err(format!("clients cannot connect to {}; use a routable host", listener.endpoint).into())
@@ -109,7 +111,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         None,
         "Names of the controller's entries in `listeners`. A single node does not bind them.",
         |config, value| {
-            config.controller_listeners = value.list().iter().map(|name| name.to_ascii_uppercase()).collect();
+            config.listeners.controller_names = value.list().iter().map(|name| name.to_ascii_uppercase()).collect();
             Ok(())
         },
     ),
@@ -119,12 +121,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
         "Security protocol of each listener name. Only PLAINTEXT is supported.",
         |config, value| {
-            config.protocols.clear();
-            for pair in value.text().split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
-                let (name, protocol) =
-                    pair.split_once(':').ok_or_else(|| ConfigErrorKind::Malformed(pair.into(), "NAME:PROTOCOL"))?;
-                config.protocols.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase());
-            }
+            config.listeners.protocols = parse_protocols(value.text())?;
             Ok(())
         },
     ),

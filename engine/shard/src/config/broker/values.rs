@@ -1,26 +1,10 @@
 //! Parsers for structured broker configuration values.
 
-use super::{Endpoint, Listener};
 use crate::config::ConfigErrorKind;
 use crate::config::key::Value;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
-
-/// Parses `listeners` or `advertised.listeners`.
-pub(super) fn listeners(value: &Value) -> Result<Vec<Listener>, ConfigErrorKind> {
-    if value.list().is_empty() {
-        return Err("must not be empty; for example, use PLAINTEXT://127.0.0.1:9092".into());
-    }
-    let parse = |text: &String| {
-        let malformed =
-            || ConfigErrorKind::Malformed(text.into(), "NAME://HOST:PORT, such as PLAINTEXT://127.0.0.1:9092");
-        let (name, endpoint) = text.split_once("://").ok_or_else(malformed)?;
-        let endpoint = Endpoint::parse(endpoint).map_err(|_| malformed())?;
-        Ok(Listener { name: name.to_ascii_uppercase(), endpoint })
-    };
-    value.list().iter().map(parse).collect()
-}
 
 /// Parses `max.connections.per.ip.overrides`.
 pub(super) fn per_ip_overrides(text: &str) -> Result<Vec<(String, usize)>, ConfigErrorKind> {

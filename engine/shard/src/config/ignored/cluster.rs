@@ -62,7 +62,7 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
     "initial.broker.registration.timeout.ms", Int(I32_MIN, I32_MAX) => Some("60000"),
         "How long a broker tries to register before it gives up.";
     "inter.broker.listener.name", Text => None,
-        "Listener for inter-broker traffic.";
+        "Listener for inter-broker traffic. Must be an advertised listener.";
     "kafka.metrics.polling.interval.secs", Int(1, I32_MAX) => Some("10"),
         "Polling interval of legacy metrics reporters.";
     "kafka.metrics.reporters", List(&[]) => Some(""),

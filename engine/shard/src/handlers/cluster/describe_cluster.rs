@@ -34,13 +34,12 @@ pub(crate) fn handle(
     let brokers: Vec<_> = cx
         .metadata
         .image()
-        .brokers()
-        .values()
-        .map(|broker| DescribeClusterBroker {
-            broker_id: broker.id.0,
-            host: &broker.host,
-            port: i32::from(broker.port),
-            rack: cx.config.rack.as_deref().filter(|_| broker.id.0 == identity.node_id),
+        .endpoints(call.to.listener_name(cx.config))
+        .map(|(id, endpoint)| DescribeClusterBroker {
+            broker_id: id.0,
+            host: &endpoint.host,
+            port: i32::from(endpoint.port),
+            rack: cx.config.rack.as_deref().filter(|_| id.0 == identity.node_id),
             is_fenced: false,
         })
         .collect();
@@ -84,8 +83,7 @@ mod tests {
         host.propose(&[MetadataRecord::RegisterBroker {
             broker_id: BrokerId(NODE_ID + 1),
             incarnation: Incarnation(1),
-            host: String::from("other.example"),
-            port: 19_092,
+            endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
             directory_id: DirectoryId([3; 16]),
         }]);
         host.apply_metadata();

@@ -15,9 +15,6 @@ use corelog_wire::error_code::ErrorCode;
 /// Name of the single-partition metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// Name of the only listener.
-const LISTENER: &str = "PLAINTEXT";
-
 /// Error message for any partition other than the metadata log.
 const NO_QUORUM: &str = "this server does not host this topic-partition in a quorum; use __cluster_metadata-0";
 
@@ -59,8 +56,10 @@ pub(crate) fn handle(
         ..Default::default()
     }];
     let topics = [TopicResult { topic_name: METADATA_TOPIC, partitions: (&partitions).into() }];
-    let listeners: Vec<_> =
-        broker.iter().map(|broker| Listener { name: LISTENER, host: &broker.host, port: broker.port }).collect();
+    // Kafka reports the controller listener, which a single node does not bind.
+    let name = call.to.listener_name(cx.config);
+    let endpoint = broker.and_then(|broker| broker.endpoint(name));
+    let listeners: Vec<_> = endpoint.iter().map(|at| Listener { name, host: &at.host, port: at.port }).collect();
     let nodes = [Node { node_id: node, listeners: (&listeners).into() }];
     Ok(call.to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::BrokerImage;
+use corelog_replication::metadata::BrokerEndpoint;
 use corelog_wire::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY, SHARE_KEY, TRANSACTION_KEY,
 };
@@ -71,7 +71,8 @@ impl DelayedOperation for DelayedFindCoordinator {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let image = cx.metadata.image();
-        let broker = image.brokers().get(&BrokerId(services.identity.node_id));
+        let broker =
+            image.endpoints(self.to.listener_name(cx.config)).find(|(id, _)| id.0 == services.identity.node_id);
         let has_topic = image.topic_by_name(OFFSETS_TOPIC).is_some();
         let find = |key| coordinator(broker, has_topic, version, self.key_type, key);
         if version >= FIRST_WITH_KEYS {
@@ -101,7 +102,7 @@ impl TryComplete<Decided> for DelayedFindCoordinator {
 
 /// Builds the response entry for `key`.
 fn coordinator<'a>(
-    broker: Option<&'a BrokerImage>,
+    broker: Option<(BrokerId, &'a BrokerEndpoint)>,
     has_topic: bool,
     version: i16,
     key_type: i8,
@@ -133,7 +134,7 @@ fn coordinator<'a>(
         _ => return failure(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
     }
     match broker {
-        Some(BrokerImage { id, host, port, .. }) => Coordinator {
+        Some((id, BrokerEndpoint { host, port, .. })) => Coordinator {
             key,
             node_id: id.0,
             host,

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
 use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
-use corelog_replication::metadata::{BrokerImage, MetadataImage, TopicImage};
+use corelog_replication::metadata::{MetadataImage, TopicImage};
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
     LeaderIdAndEpoch, NodeEndpoint, PartitionData,
@@ -24,6 +24,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
 
+use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::handlers::delayed::{
     DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
@@ -494,7 +495,7 @@ impl DelayedFetch {
             responses.push(FetchableTopicResponse { topic, topic_id, partitions });
             first += run.len();
         }
-        let endpoints = self.endpoints(cx.metadata.image());
+        let endpoints = self.endpoints(cx.metadata.image(), cx.config);
         let response = FetchResponse {
             session_id,
             responses: responses[..].into(),
@@ -553,20 +554,17 @@ impl DelayedFetch {
     }
 
     /// Returns the endpoints of the leaders referenced in the response (KIP-951).
-    fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
+    fn endpoints<'c>(&self, image: &'c MetadataImage, config: &'c BrokerConfig) -> Vec<NodeEndpoint<'c>> {
         if self.to.version < FIRST_WITH_ENDPOINTS || self.state.iter().all(|state| state.leader.is_none()) {
             return Vec::new();
         }
         let is_referenced =
             |id: i32| self.state.iter().any(|state| state.leader.is_some_and(|(leader, _)| leader == id));
-        let brokers = image.brokers().values().filter(|broker| is_referenced(broker.id.0));
-        let endpoint = |broker: &'c BrokerImage| NodeEndpoint {
-            node_id: broker.id.0,
-            host: &broker.host,
-            port: i32::from(broker.port),
-            rack: None,
-        };
-        brokers.map(endpoint).collect()
+        image
+            .endpoints(self.to.listener_name(config))
+            .filter(|(id, _)| is_referenced(id.0))
+            .map(|(id, at)| NodeEndpoint { node_id: id.0, host: &at.host, port: i32::from(at.port), rack: None })
+            .collect()
     }
 }
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::{BrokerImage, MetadataImage, TopicImage};
+use corelog_replication::metadata::{MetadataImage, TopicImage};
 use corelog_wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -26,7 +26,7 @@ use corelog_wire::record_batch::{
 };
 use smallvec::SmallVec;
 
-use crate::config::TopicConfig;
+use crate::config::{BrokerConfig, TopicConfig};
 use crate::context::Context;
 use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
 use crate::handlers::subrequest::{Location, locate_partition};
@@ -537,7 +537,7 @@ impl DelayedProduce {
                 TopicProduceResponse { name, topic_id, partition_responses }
             })
             .collect();
-        let endpoints = self.endpoints(cx.metadata.image());
+        let endpoints = self.endpoints(cx.metadata.image(), cx.config);
         let response = ProduceResponse {
             responses: responses[..].into(),
             node_endpoints: (&endpoints).into(),
@@ -547,21 +547,18 @@ impl DelayedProduce {
     }
 
     /// Returns the endpoints of the leaders referenced in the response (KIP-951).
-    fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
+    fn endpoints<'c>(&self, image: &'c MetadataImage, config: &'c BrokerConfig) -> Vec<NodeEndpoint<'c>> {
         let is_referenced =
             |id| self.partitions.iter().any(|partition| partition.leader.is_some_and(|(leader, _)| leader == id));
         if self.to.version < FIRST_WITH_ENDPOINTS || self.partitions.iter().all(|partition| partition.leader.is_none())
         {
             return Vec::new();
         }
-        let brokers = image.brokers().values().filter(|broker| is_referenced(broker.id.0));
-        let endpoint = |broker: &'c BrokerImage| NodeEndpoint {
-            node_id: broker.id.0,
-            host: &broker.host,
-            port: i32::from(broker.port),
-            rack: None,
-        };
-        brokers.map(endpoint).collect()
+        image
+            .endpoints(self.to.listener_name(config))
+            .filter(|(id, _)| is_referenced(id.0))
+            .map(|(id, at)| NodeEndpoint { node_id: id.0, host: &at.host, port: i32::from(at.port), rack: None })
+            .collect()
     }
 }
 

@@ -126,8 +126,7 @@ mod tests {
         host.propose(&[MetadataRecord::RegisterBroker {
             broker_id: BrokerId(NODE_ID + 1),
             incarnation: Incarnation(1),
-            host: String::from("other.example"),
-            port: 19_092,
+            endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
             directory_id: DirectoryId([3; 16]),
         }]);
         host.apply_metadata();

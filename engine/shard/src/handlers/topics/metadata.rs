@@ -291,13 +291,12 @@ impl DelayedOperation for DelayedMetadata {
             })
             .collect();
         let brokers: Vec<_> = image
-            .brokers()
-            .values()
-            .map(|broker| MetadataResponseBroker {
-                node_id: broker.id.0,
-                host: &broker.host,
-                port: i32::from(broker.port),
-                rack: cx.config.rack.as_deref().filter(|_| broker.id.0 == services.identity.node_id),
+            .endpoints(self.to.listener_name(cx.config))
+            .map(|(id, endpoint)| MetadataResponseBroker {
+                node_id: id.0,
+                host: &endpoint.host,
+                port: i32::from(endpoint.port),
+                rack: cx.config.rack.as_deref().filter(|_| id.0 == services.identity.node_id),
             })
             .collect();
         self.to.respond(&MetadataResponse {
