@@ -2,6 +2,10 @@
 
 use alloc::vec::Vec;
 
+use corelog_replication::ids::{
+    BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId,
+};
+use corelog_replication::metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -70,21 +74,41 @@ fn describe_cluster_and_quorum() {
 #[test]
 fn leader_hints() {
     for_each_listener(|host, id, _, port| {
-        let topic_id = host.create_topic("t", 2, &[]);
-        let index = (0..2).find(|index| host.logs().find(topic_id, *index).is_some()).unwrap();
-        host.lose_partition(topic_id, index);
+        // Broker 2 leads partition 1 and lists its listeners in the opposite order.
+        let (topic_id, other_port) = (TopicId([1; 16]), port + 100);
+        let external = BrokerEndpoint { listener: "EXTERNAL".into(), host: "other".into(), port: 9193 };
+        let partition = |index| PartitionAssignment {
+            index: PartitionIndex(index),
+            replicas: [BrokerId(index + 1)].into(),
+            leader: BrokerId(index + 1),
+            leader_epoch: LeaderEpoch(5),
+            partition_epoch: PartitionEpoch(0),
+        };
+        host.propose(&[
+            MetadataRecord::RegisterBroker {
+                broker_id: BrokerId(2),
+                incarnation: Incarnation(1),
+                endpoints: [external, BrokerEndpoint::plaintext("other", 9192)].into(),
+                directory_id: DirectoryId([3; 16]),
+            },
+            MetadataRecord::Topic { name: "t".into(), topic_id, partitions: [0, 1].map(partition).into() },
+        ]);
+        host.apply_metadata();
+
         let records = batch(&["a"]);
-        let partitions = [PartitionProduceData { index, records: Some(&records) }];
+        let partitions = [PartitionProduceData { index: 1, records: Some(&records) }];
         let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
         let request = ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() };
         let reply = host.round_trip(id, 10, &request);
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, 10, &reply);
-        assert_eq!(Vec::from_iter(response.node_endpoints.iter().map(|node| node.port)), [port]);
+        assert_eq!(Vec::from_iter(response.node_endpoints.iter().map(|node| node.port)), [other_port]);
 
-        let partitions = [FetchPartition { partition: index, ..Default::default() }];
+        // The stale epoch is detected by the shard that owns partition 0.
+        let partitions =
+            [0, 1].map(|partition| FetchPartition { partition, current_leader_epoch: 4, ..Default::default() });
         let topics = [FetchTopic { topic_id, partitions: (&partitions).into(), ..Default::default() }];
         let reply = host.round_trip(id, 16, &FetchRequest { topics: (&topics).into(), ..Default::default() });
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, 16, &reply);
-        assert_eq!(Vec::from_iter(response.node_endpoints.iter().map(|node| node.port)), [port]);
+        assert_eq!(Vec::from_iter(response.node_endpoints.iter().map(|node| node.port)), [port, other_port]);
     });
 }
