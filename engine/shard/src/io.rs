@@ -53,18 +53,20 @@ pub(crate) enum StorageTask {
     Compaction,
     IndexRepair,
     Removal,
+    Truncation,
     /// Closing files; the result is ignored.
     Close,
 }
 
 impl OpOwner {
-    pub(crate) const BY_TAG: [Self; 9] = [
+    pub(crate) const BY_TAG: [Self; 10] = [
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::WriteBack),
         Self::Storage(StorageTask::Read),
         Self::Storage(StorageTask::Compaction),
         Self::Storage(StorageTask::IndexRepair),
         Self::Storage(StorageTask::Removal),
+        Self::Storage(StorageTask::Truncation),
         Self::Storage(StorageTask::Close),
         Self::Metadata,
         Self::Superblock,
@@ -72,8 +74,8 @@ impl OpOwner {
 
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 7,
-            Self::Superblock => 8,
+            Self::Metadata => 8,
+            Self::Superblock => 9,
             Self::Storage(task) => task as u64,
         }
     }

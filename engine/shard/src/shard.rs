@@ -336,10 +336,8 @@ impl Shard {
         actions: &mut Vec<Action>,
     ) {
         match op.owner() {
-            OpOwner::Storage(task) => {
-                if let Err(error) =
-                    self.logs.handle_completion(now, task, op, result, &replica::high_watermark, actions)
-                {
+            OpOwner::Storage(_) => {
+                if let Err(error) = self.logs.handle_completion(now, op, result, &replica::high_watermark, actions) {
                     actions.push(Action::Fatal { message: format!("{error}") });
                 }
             }

@@ -29,7 +29,7 @@ fn on_disk(files: &Files) -> FuzzDisk {
 
 /// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
-    static DIRS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-killed", "v2-stopped"].map(Files::from_fixture).into());
+    static DIRS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v3-killed", "v3-stopped"].map(Files::from_fixture).into());
     let Some((mode, edits)) = input.split_first() else { return };
     let mut files = DIRS[usize::from(mode % 2)].clone();
     files.edit(edits);
@@ -213,7 +213,7 @@ pub fn segment_index(input: &[u8]) {
 /// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    for dir in ["v2-journal", "v2-killed", "v2-stopped"] {
+    for dir in ["v2-journal", "v3-killed", "v3-stopped"] {
         for (path, content) in Files::from_fixture(dir).files {
             let name = format!("{dir}-{}", path.replace('/', "-"));
             // The payload of an A/B file.

@@ -15,7 +15,7 @@ const REQUESTS_MAX: usize = 100;
 
 /// Runs a script.
 pub fn play(script: &[u8]) {
-    static FILES: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v2-stopped"));
+    static FILES: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v3-stopped"));
     thread_local! {
         static REQUESTS: Vec<Entry> =
             entries().into_iter().filter(|entry| entry.is_request && entry.api.served.is_some()).collect();

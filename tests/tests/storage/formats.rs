@@ -31,7 +31,7 @@ const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
 /// All fixtures, oldest first.
-const FIXTURES: [&str; 2] = ["v2-stopped", "v2-killed"];
+const FIXTURES: [&str; 2] = ["v3-stopped", "v3-killed"];
 
 fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();

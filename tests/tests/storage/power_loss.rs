@@ -13,6 +13,7 @@ mod indexes;
 mod model;
 mod resharding;
 mod stale_dir;
+mod truncation;
 mod world;
 
 use std::collections::BTreeMap;

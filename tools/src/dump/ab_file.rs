@@ -85,6 +85,12 @@ pub(super) fn dump_checkpoint(
             p.flushed_segment,
             p.flushed_offset_position
         ))?;
+        if p.assigned_at > 0 || p.high_watermark_hint.0 > 0 {
+            report.line(format_args!(
+                "    assigned at metadata offset {}, high watermark hint {}",
+                p.assigned_at, p.high_watermark_hint
+            ))?;
+        }
         for s in &p.sealed {
             report.line(format_args!(
                 "    {} segment {}: {} bytes, offsets to {}, largest timestamp {}",

@@ -19,7 +19,7 @@ pub(super) enum Extent {
     /// Checkpointed as sealed with this length.
     Sealed { len: u64, cleaned: bool },
     /// Being written back: complete batches up to `batches_end`, then a partial batch up to `position`.
-    Flushed { batches_end: u64, position: u64 },
+    Flushed { batches_end: u64, position: u64, has_gaps: bool },
     /// Not referenced by the checkpoint, so nothing needs to be valid.
     Unknown,
     /// No checkpoint, but a later segment exists, so the whole file must be valid.
@@ -53,7 +53,7 @@ impl Extent {
 
     /// Returns whether compaction may have left offset gaps.
     pub(super) fn may_have_gaps(&self) -> bool {
-        !matches!(self, Self::Sealed { cleaned: false, .. } | Self::Flushed { .. })
+        !matches!(self, Self::Sealed { cleaned: false, .. } | Self::Flushed { has_gaps: false, .. })
     }
 
     pub(super) fn explain(&self) -> String {
@@ -93,6 +93,12 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
         known = known.or(Some(Extent::Unknown));
         let mut partitions = checkpoint.partitions.iter();
         let Some(partition) = partitions.find(|p| format!("{}-{}", p.topic, p.index) == name) else { continue };
+        // Read the journal only if the file's length may be the result of a truncation.
+        let is_unchanged = partition.sealed.iter().any(|s| (s.base_offset, s.len) == (base, len))
+            || partition.flushed_segment == base && partition.flushed_position <= len;
+        let truncated =
+            if is_unchanged { None } else { newest_state(&entry.path(), partition, checkpoint.journal_end) };
+        let partition = truncated.as_ref().unwrap_or(partition);
         if let Some(number) = number {
             let current = partition.sealed.iter().find(|s| (s.base_offset, s.cleaned) == (base, number)).cloned();
             let newer = || newest_replacement(&entry.path(), partition, base).filter(|r| r.number == number);
@@ -103,12 +109,13 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
             return Some(Extent::Flushed {
                 batches_end: partition.flushed_offset_position,
                 position: partition.flushed_position,
+                has_gaps: partition.has_gaps,
             });
         }
         if let Some(sealed) = partition.sealed.iter().find(|segment| segment.base_offset == base) {
             let newer = if sealed.len == len { None } else { newest_replacement(&entry.path(), partition, base) };
             let current = newer.as_ref().map_or(sealed, |newer| &newer.segment);
-            return Some(Extent::Sealed { len: current.len, cleaned: current.cleaned > 0 });
+            return Some(Extent::Sealed { len: current.len, cleaned: current.cleaned > 0 || current.has_gaps });
         }
     }
     known
@@ -116,23 +123,40 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
 
 /// Returns the latest compaction replacement at `base` journaled after the checkpoint.
 fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offset) -> Option<Replacement> {
-    let is_match = |entry: &EntryHeader| {
-        entry.kind == EntryKind::Replaced
-            && (entry.topic_id, entry.partition, entry.base_offset) == (partition.topic_id, partition.index, base)
-    };
-    let mut newest: Option<Replacement> = None;
-    for file in shard.read_dir().ok()?.flatten().filter(|f| f.file_name().to_string_lossy().starts_with("journal-")) {
+    let entries =
+        journal_entries(shard, partition, |entry| entry.kind == EntryKind::Replaced && entry.base_offset == base);
+    let replacements = entries.iter().filter_map(|(_, payload)| Replacement::decode(payload).ok());
+    replacements.filter(|r| r.number > partition.cleanings).max_by_key(|r| r.number)
+}
+
+/// Returns the state from the latest truncate, reset, create or drop entry after the checkpoint's `journal_end`.
+fn newest_state(shard: &Path, partition: &PartitionCheckpoint, journal_end: (u64, u64)) -> Option<PartitionCheckpoint> {
+    let commit = |entry: &EntryHeader| (entry.incarnation, entry.sequence);
+    let entries = journal_entries(shard, partition, |entry| entry.kind.is_state() && commit(entry) > journal_end);
+    PartitionCheckpoint::decode(&entries.iter().max_by_key(|(entry, _)| commit(entry))?.1).ok()
+}
+
+/// Returns the partition's matching entries and their payloads, in no particular order.
+fn journal_entries(
+    shard: &Path,
+    partition: &PartitionCheckpoint,
+    is_match: impl Fn(&EntryHeader) -> bool,
+) -> Vec<(EntryHeader, Vec<u8>)> {
+    let mut found = Vec::new();
+    let files = shard.read_dir().into_iter().flatten().flatten();
+    for file in files.filter(|f| f.file_name().to_string_lossy().starts_with("journal-")) {
         let Ok(bytes) = std::fs::read(file.path()) else { continue };
         for part in inspect(&bytes, BLOCK_MIN) {
             let Part::Entry(offset, entry) = part else { continue };
-            let payload =
-                bytes.get(offset as usize + ENTRY_HEADER_LEN..).and_then(|b| b.get(..entry.payload_len as usize));
-            let read = payload.filter(|_| is_match(&entry)).and_then(|payload| Replacement::decode(payload).ok());
-            let is_newer = |r: &Replacement| r.number > newest.as_ref().map_or(partition.cleanings, |n| n.number);
-            newest = read.filter(is_newer).or(newest);
+            if (entry.topic_id, entry.partition) == (partition.topic_id, partition.index) && is_match(&entry) {
+                let start = offset as usize + ENTRY_HEADER_LEN;
+                found.extend(
+                    bytes.get(start..start + entry.payload_len as usize).map(|payload| (entry, payload.to_vec())),
+                );
+            }
         }
     }
-    newest
+    found
 }
 
 fn is_last(dir: &Path, base: Offset) -> bool {

@@ -96,6 +96,7 @@ impl DataDir {
             created_ms: 1,
             first_timestamp_ms: -1,
             cleaned: 0,
+            has_gaps: false,
         };
         let partition = PartitionCheckpoint {
             topic_id: [9; 16],
@@ -116,8 +117,11 @@ impl DataDir {
             producers: Vec::new(),
             cleanings: 0,
             first_dirty: Offset(0),
+            has_gaps: false,
+            assigned_at: 0,
+            high_watermark_hint: Offset(0),
         };
-        let content = Checkpoint { metadata_offset: 5, partitions: vec![partition] }.to_bytes();
+        let content = Checkpoint { metadata_offset: 5, journal_end: (1, 0), partitions: vec![partition] }.to_bytes();
         let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
         let bytes = checkpoint::KIND.encode(&copy, 4096);
         self.write(&checkpoint::KIND.path("shard-0", generation), &bytes)

@@ -46,7 +46,8 @@ impl Recovery<'_> {
         let moved = self.flush_old_shards(files, old, new, superblock, image, config)?;
         let partitions: usize = moved.iter().map(Vec::len).sum();
         for (topology, partitions) in new.topologies().zip(moved) {
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
+            let checkpoint =
+                Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }

@@ -1,25 +1,23 @@
 //! Journal replay: rebuilds partitions from the checkpoint and the journal entries.
 //!
 //! Entries are applied in offset order, not journal order, because a carried batch is older than the entries before it.
-//! An offset gap is data loss unless it lies below the log start offset.
+//! An offset gap is data loss unless it lies below the log start offset or precedes a sparse entry. A truncate, reset,
+//! create or drop entry supersedes all earlier entries of its partition.
 
-use super::{Recovery, RecoveryEvent, StartError, start_error};
-use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use crate::storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::storage::compaction::Replacement;
 use crate::storage::journal::{EntryHeader, EntryKind};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::log::segment::can_span;
 use crate::storage::log::tail::ChunkPool;
-use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
+use crate::storage::truncation;
+use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use bytes::Bytes;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{RecordBatch, find_max_timestamp};
-
-/// Decompression limit when searching a recovered batch for its maximum timestamp.
-const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+use corelog_wire::record_batch::RecordBatch;
 
 /// A journaled batch that has a valid checksum but cannot be appended.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +46,10 @@ pub(super) struct Replay {
     /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
     checkpointed: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
+    /// See [`Checkpoint::journal_end`].
+    journal_end: (u64, u64),
+    /// Partitions truncated since the checkpoint, with the result of decoding their new state.
+    truncated: BTreeMap<(TopicId, i32), Result<(), CheckpointError>>,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
@@ -55,7 +57,7 @@ pub(super) struct Replay {
 impl Replay {
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let checkpointed = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
-        Self { checkpointed, ..Self::default() }
+        Self { checkpointed, journal_end: checkpoint.journal_end, ..Self::default() }
     }
 
     /// Returns the checkpoint of the entry's partition.
@@ -67,7 +69,7 @@ impl Replay {
         self.entries += 1;
         let key = (TopicId(header.topic_id), header.partition);
         match header.kind {
-            EntryKind::Records | EntryKind::CarriedRecords => {
+            EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {
                 // Skip flushed batches: the journal may be larger than memory.
                 if self
                     .checkpointed(header)
@@ -85,6 +87,15 @@ impl Replay {
             EntryKind::Replaced => {
                 let number = header.last_offset.0.unsigned_abs();
                 self.replacements.entry(key).or_default().insert(number, payload);
+            }
+            EntryKind::Truncate | EntryKind::Reset | EntryKind::Create | EntryKind::Drop => {
+                self.records.remove(&key);
+                self.log_starts.remove(&key);
+                self.replacements.remove(&key);
+                if (header.incarnation, header.sequence) > self.journal_end {
+                    let state = PartitionCheckpoint::decode(&payload);
+                    self.truncated.insert(key, state.map(|state| drop(self.checkpointed.insert(key, state))));
+                }
             }
             EntryKind::RaftEntries | EntryKind::RaftHardState => {}
         }
@@ -105,6 +116,13 @@ impl Replay {
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
+        if let Some(decoded) = self.truncated.remove(&key) {
+            decoded.map_err(|error| start_error(format!("{}: invalid journal entry: {error}", partition.dir())))?;
+            // A later compaction proves that the truncation was completed.
+            if !self.replacements.contains_key(&key) {
+                finish_truncation(partition, recovery)?;
+            }
+        }
         for (number, payload) in self.replacements.remove(&key).unwrap_or_default() {
             if number > partition.compaction.cleanings {
                 recovery.report.events.insert(RecoveryEvent::Replacement);
@@ -121,7 +139,12 @@ impl Replay {
             if base_offset < partition.log_end {
                 continue;
             }
-            if base_offset > partition.log_end {
+            if entry.header.kind == EntryKind::SparseRecords {
+                let segment = entry.header.segment_base_offset.min(base_offset);
+                if segment > partition.log_end {
+                    partition.roll_at(segment, wall_ms);
+                }
+            } else if base_offset > partition.log_end {
                 if log_start < base_offset {
                     handle_gap(partition, base_offset, recovery)?;
                 }
@@ -142,9 +165,21 @@ impl Replay {
         partition.truncate_lost_batch();
         partition.durable_end = partition.log_end;
         partition.log_start = log_start.min(partition.log_end);
+        partition.high_watermark_hint = partition.high_watermark_hint.min(partition.log_end);
         partition.epochs.drop_before(partition.log_start);
         Ok(())
     }
+}
+
+/// Makes the directory match the state from a truncate, reset, create or drop entry.
+fn finish_truncation(partition: &PartitionLog, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+    let entries = recovery.disk.list(&partition.dir()).map_err(start_error)?;
+    // After metadata loss, the directory may belong to a lost topic with the same name.
+    if entries.is_empty() || recovery.is_metadata_lost && !partition.has_dir {
+        return Ok(());
+    }
+    let steps = truncation::files::recovery_steps(partition, &entries, &mut recovery.ids);
+    run_chain(recovery.disk, steps).map(drop).map_err(start_error)
 }
 
 /// Applies a segment replacement that is newer than the checkpoint.
@@ -182,17 +217,10 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
     if batch.last_offset_delta() < 0 || !can_span(partition.active().base_offset, Offset(batch.next_offset())) {
         return Err(InvalidBatch::OffsetOutOfRange);
     }
-    let largest = find_max_timestamp(&batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX).ok().flatten();
-    let delta = largest.map_or(batch.last_offset_delta(), |(offset, _)| (offset - batch.base_offset()) as i32);
-    let (id, epoch, sequence) = (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
-    let new = NewBatch {
-        size: batch.size() as u32,
-        last_offset_delta: batch.last_offset_delta(),
-        max_timestamp_ms: batch.max_timestamp(),
-        max_timestamp_delta: delta,
-        crc: batch.crc(),
-        producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, batch.last_offset_delta()),
-    };
+    if header.kind == EntryKind::SparseRecords {
+        partition.skip_to(header.base_offset);
+    }
+    let new = NewBatch::of(&batch);
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
     let placement = JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch };
     partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());

@@ -20,13 +20,15 @@ use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 /// Magic number and format version of the checkpoint file.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 2, oldest: 2, name: "checkpoint" };
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 3, oldest: 3, name: "checkpoint" };
 
 /// The contents of a checkpoint file.
 #[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// The offset of the metadata log that the shard had applied.
     pub metadata_offset: u64,
+    /// The incarnation and its durable journal sequence. Truncations up to that commit are complete and included.
+    pub journal_end: (u64, u64),
     /// Every partition that has or had records.
     pub partitions: Vec<PartitionCheckpoint>,
 }
@@ -70,6 +72,12 @@ pub struct PartitionCheckpoint {
     pub cleanings: u64,
     /// First offset that has not been compacted.
     pub first_dirty: Offset,
+    /// Whether the flushed segment has offset gaps.
+    pub has_gaps: bool,
+    /// See [`PartitionLog::assigned_at`].
+    pub assigned_at: u64,
+    /// See [`PartitionLog::high_watermark_hint`].
+    pub high_watermark_hint: Offset,
 }
 
 /// A segment that is complete on disk.
@@ -91,6 +99,8 @@ pub struct SealedSegment {
     pub first_timestamp_ms: i64,
     /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
+    /// Whether it was replicated from a compacted log, with offset gaps.
+    pub has_gaps: bool,
 }
 
 /// An idempotent producer.
@@ -102,6 +112,10 @@ pub struct ProducerCheckpoint {
     pub epoch: ProducerEpoch,
     /// Largest timestamp of the last batch.
     pub last_timestamp_ms: i64,
+    /// Coordinator epoch of the last transaction marker. Reserved for KIP-98; always -1.
+    pub coordinator_epoch: i32,
+    /// First offset of the open transaction. Reserved for KIP-98; always -1.
+    pub transaction_first_offset: Offset,
     /// Base sequence, last sequence, base offset, last offset, timestamp of its last batches, oldest first.
     pub batches: Vec<(i32, i32, Offset, Offset, i64)>,
 }
@@ -109,17 +123,19 @@ pub struct ProducerCheckpoint {
 impl PartitionCheckpoint {
     /// Captures a partition's state. Returns `None` if it equals that of a new partition.
     pub fn of(partition: &PartitionLog) -> Option<Self> {
+        let is_new = partition.flushed == FlushPoint::begin(Offset(0))
+            && partition.log_start == Offset(0)
+            && !partition.has_dir
+            && partition.assigned_at == 0
+            && partition.high_watermark_hint == Offset(0);
+        (!is_new).then(|| Self::capture(partition))
+    }
+
+    pub(super) fn capture(partition: &PartitionLog) -> Self {
         let flushed = partition.flushed;
         let segments = &partition.segments;
         let current = partition.segment_of(flushed.segment);
-        if flushed == FlushPoint::begin(Offset(0))
-            && partition.log_start == Offset(0)
-            && !partition.has_dir
-            && current == 0
-        {
-            return None;
-        }
-        Some(Self {
+        Self {
             topic_id: partition.topic_id.0,
             topic: partition.topic.clone(),
             index: partition.index,
@@ -141,7 +157,27 @@ impl PartitionCheckpoint {
             producers: partition.flushed_producers.iter().map(|(id, p)| ProducerCheckpoint::of(id, p)).collect(),
             cleanings: partition.compaction.cleanings,
             first_dirty: partition.compaction.first_dirty,
-        })
+            has_gaps: segments[current].has_gaps,
+            assigned_at: partition.assigned_at,
+            high_watermark_hint: partition.high_watermark_hint,
+        }
+    }
+
+    /// Encodes the payload of a truncate, reset, create or drop entry.
+    pub(super) fn encode(&self) -> Bytes {
+        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory"))
+    }
+
+    /// Decodes and validates the payload of a truncate, reset, create or drop entry.
+    ///
+    /// # Errors
+    /// The archive is malformed or inconsistent.
+    pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
+        let mut body = rkyv::util::AlignedVec::<16>::with_capacity(payload.len());
+        body.extend_from_slice(payload);
+        let state = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
+        state.check().map_err(|reason| CheckpointError::Inconsistent(state.topic.clone(), state.index, reason))?;
+        Ok(state)
     }
 
     /// Validates the invariants that [`Self::restore`] relies on.
@@ -193,11 +229,13 @@ impl PartitionCheckpoint {
         }
     }
 
-    /// Restores this state into a newly created partition.
+    /// Restores this state into a partition with an empty tail.
     pub fn restore(&self, partition: &mut PartitionLog) {
         let flushed = self.flushed();
         partition.log_start = self.log_start;
         partition.has_dir = self.has_dir;
+        partition.assigned_at = self.assigned_at;
+        partition.high_watermark_hint = self.high_watermark_hint;
         partition.flushed = flushed;
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
@@ -212,6 +250,7 @@ impl PartitionCheckpoint {
             offset_of_max_timestamp: flushed.offset_of_max_timestamp,
             index,
             index_loaded,
+            has_gaps: self.has_gaps,
             ..Segment::new(flushed.segment, self.created_ms)
         });
         partition.epochs = crate::storage::log::leader_epochs::LeaderEpochs::restore(
@@ -244,6 +283,7 @@ impl SealedSegment {
             created_ms: segment.created_ms,
             first_timestamp_ms: segment.first_timestamp_ms,
             cleaned: segment.cleaned,
+            has_gaps: segment.has_gaps,
         }
     }
 
@@ -255,6 +295,7 @@ impl SealedSegment {
             offset_of_max_timestamp: self.offset_of_max_timestamp,
             first_timestamp_ms: self.first_timestamp_ms,
             cleaned: self.cleaned,
+            has_gaps: self.has_gaps,
             index_loaded: false,
             ..Segment::new(self.base_offset, self.created_ms)
         }
@@ -269,6 +310,8 @@ impl ProducerCheckpoint {
             id,
             epoch: producer.epoch,
             last_timestamp_ms: producer.last_timestamp_ms,
+            coordinator_epoch: -1,
+            transaction_first_offset: Offset::NONE,
             batches: producer.batches.iter().map(fields).collect(),
         }
     }
@@ -353,9 +396,12 @@ mod tests {
                 created_ms: 3,
                 first_timestamp_ms: 0,
                 cleaned: 2,
+                has_gaps: false,
             }],
             epochs: vec![(0, Offset(0)), (2, Offset(50))],
             producers: vec![ProducerCheckpoint {
+                coordinator_epoch: -1,
+                transaction_first_offset: Offset::NONE,
                 id: 1,
                 epoch: ProducerEpoch(2),
                 last_timestamp_ms: 3,
@@ -363,8 +409,11 @@ mod tests {
             }],
             cleanings: 2,
             first_dirty: Offset(90),
+            has_gaps: false,
+            assigned_at: 0,
+            high_watermark_hint: Offset(0),
         };
-        Checkpoint { metadata_offset: 12, partitions: vec![partition] }
+        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition] }
     }
 
     fn slot(version: u16, content: &[u8]) -> Slot {

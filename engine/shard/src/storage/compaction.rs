@@ -163,6 +163,10 @@ impl Compactor {
         self.job.is_none()
     }
 
+    pub(super) fn is_compacting(&self, id: PartitionId) -> bool {
+        self.job.as_ref().is_some_and(|job| job.id == id)
+    }
+
     /// Returns whether a journaled replacement is incomplete, which blocks checkpoints.
     pub(super) fn is_replacing(&self) -> bool {
         matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Journaled { .. } | Stage::Swapping { .. }))

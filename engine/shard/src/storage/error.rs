@@ -3,7 +3,7 @@
 use crate::io::IoError;
 use crate::storage::journal::JournalError;
 use crate::storage::log::producer_state::ProducerBatch;
-use crate::types::ProducerEpoch;
+use crate::types::{Offset, ProducerEpoch};
 use corelog_wire::error_code::ErrorCode;
 
 /// A failure that leaves the on-disk state unknown. The process must exit.
@@ -15,6 +15,48 @@ pub enum StorageError {
     /// A segment or checkpoint operation failed.
     #[error("{0}; check the disk before restarting")]
     Io(IoError),
+}
+
+/// The reason a truncation, reset, assignment or drop left the log unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TruncateError {
+    /// The offset precedes the current or pending log start offset. Reset the log instead.
+    #[error("the offset precedes the log start offset")]
+    BelowLogStart,
+    /// The offset is negative or too large.
+    #[error("the offset is out of range")]
+    OutOfRange,
+    /// The replica already has this assignment or a later one.
+    #[error("the assignment is not newer than the replica's")]
+    StaleAssignment,
+    /// Another such operation is running on the partition.
+    #[error("the log is already being truncated")]
+    InProgress,
+    /// The partition was removed, or shutdown has begun.
+    #[error("the truncation was cancelled")]
+    Cancelled,
+    /// A batch cannot be read or is corrupt. Holds the segment's base offset and the byte position.
+    #[error("segment {0} is unreadable at byte {1}")]
+    Unreadable(Offset, u64),
+    /// The list of retained segments exceeds half of a journal file.
+    #[error("the log has too many segments for the journal file size")]
+    TooManySegments,
+}
+
+/// The reason a replicated batch was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FollowerAppendError {
+    #[error("the batch has an invalid checksum")]
+    Checksum,
+    #[error("the batch starts below the log end offset or has an invalid offset range")]
+    Offset,
+    #[error("the batch's leader epoch is below that of the last batch or above the current one")]
+    LeaderEpoch,
+    #[error("the batch exceeds the largest size that this broker can store")]
+    TooLarge,
+    #[error("the data directory's file system is full")]
+    DiskFull,
 }
 
 /// The reason a batch was rejected.

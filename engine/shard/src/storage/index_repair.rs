@@ -247,7 +247,7 @@ fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: 
         rebuilt.append(appended, if full { u64::MAX } else { limits.interval_bytes });
         left = &left[batch.size()..];
     }
-    if target.cleaned == 0 && rebuilt.next_offset != target.next_offset {
+    if !target.can_follow(rebuilt.next_offset, target.next_offset) {
         return Next::Corrupt(format!("the segment ends early, at offset {}", rebuilt.next_offset));
     }
     rebuilt.complete();

@@ -23,11 +23,12 @@ mod store;
 mod submit;
 pub mod superblock;
 mod tail_cache;
+pub(crate) mod truncation;
 pub mod writeback;
 
 pub use crate::types::Durability;
 pub use compaction::CleanerStats;
-pub use error::{AppendError, StorageError};
+pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
 pub use store::LogStore;
 
 use crate::config::CleanerConfig;
@@ -211,13 +212,15 @@ pub struct LogEvents {
     pub lookups: Vec<(ReadId, Result<Option<FoundOffset>, ErrorCode>)>,
     /// Partitions that were removed.
     pub removed: Vec<PartitionId>,
+    /// Finished truncations, resets, assignments and drops, with the new log end offset.
+    pub truncated: Vec<(PartitionId, Result<Offset, TruncateError>)>,
 }
 
 impl LogEvents {
     /// Returns whether there are no events.
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
-        !self.acks && self.advanced.is_empty() && nothing_read && self.removed.is_empty()
+        !self.acks && self.advanced.is_empty() && nothing_read && self.removed.is_empty() && self.truncated.is_empty()
     }
 
     /// Clears the events, keeping the allocation of `advanced`.

@@ -237,7 +237,7 @@ impl Reads {
                     .find(|s| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > partition.log_start);
                 let Some(segment) = candidate else { return Lookup::Done(None) };
                 let begin = segment.base_offset.max(partition.log_start);
-                if partition.tail.first_offset().is_some_and(|first| first <= begin) {
+                if partition.cached_from().is_some_and(|first| first <= begin) {
                     return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
                         Ok(found) => Lookup::Done(found),
                         Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
@@ -635,7 +635,7 @@ impl Reads {
                 );
             }
         };
-        let in_memory_from = p.tail.first_offset().unwrap_or(p.log_end);
+        let in_memory_from = p.cached_from().unwrap_or(p.log_end);
         let next = (p.segments.iter())
             .find(|s| s.base_offset > job.segment && s.max_timestamp_ms >= at_ms && s.base_offset < in_memory_from);
         if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment) {
@@ -671,15 +671,15 @@ impl Reads {
         self.zero_copy_disabled.remove(&(partition, segment));
     }
 
-    /// Fails all reads of a removed partition and drops its state.
-    pub(super) fn remove_partition(&mut self, partition: PartitionId, cx: &mut ReadContext<'_>) {
+    /// Fails all reads of a removed or truncated partition with `error` and drops its state.
+    pub(super) fn remove_partition(&mut self, partition: PartitionId, error: ErrorCode, cx: &mut ReadContext<'_>) {
         let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
         for op in ended {
             self.outdated.remove(&op);
             if let Some(mut job) = self.jobs.remove(&op) {
                 let (reserved, opened, file) = (job.reserved, core::mem::take(&mut job.opened), job.file.take());
                 self.abandoned.insert(op, Abandoned { reserved, opened, file });
-                finish(&job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress);
+                finish(&job, Err(error), cx.progress);
             }
         }
         let (cancelled, retained) =
@@ -692,9 +692,9 @@ impl Reads {
         let awaiting_swap: Vec<Job> = awaiting_swap;
         cancelled.extend(awaiting_swap);
         cx.io.close(cancelled.iter().filter_map(|job| job.file));
-        cancelled.iter().for_each(|job| finish(job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress));
+        cancelled.iter().for_each(|job| finish(job, Err(error), cx.progress));
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
-            cx.progress.lookups.push((*id, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+            cx.progress.lookups.push((*id, Err(error)));
         }
         self.lookups.retain(|(_, of, _)| *of != partition);
         self.zero_copy_disabled.retain(|(p, _)| *p != partition);

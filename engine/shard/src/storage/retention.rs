@@ -59,7 +59,7 @@ impl Retention {
         }
         self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
-        for log in partitions.iter_mut() {
+        for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
             log.expire_producers(expired_ms);
             // If the journal is full, the next check retries.
             if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
@@ -75,6 +75,7 @@ impl Retention {
         offset: Offset,
         journal: &mut Journal,
     ) -> AckPoint {
+        assert!(!log.is_truncating, "the log start does not move during a truncation");
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
         if offset <= log.log_start {
             return AckPoint::NOW;

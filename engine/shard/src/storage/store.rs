@@ -6,7 +6,7 @@
 
 use crate::config::{CleanerConfig, TopicConfig};
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoResult, OpId, StorageTask};
+use crate::io::{Action, FileId, IoResult, OpId, OpOwner, StorageTask};
 use crate::limits;
 use crate::metrics::{CommitStats, LogCounts, LogStats};
 use crate::storage::compaction::{CleanerStats, CompactionContext, Compactor};
@@ -16,6 +16,7 @@ use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::storage::log::producer_state::{ProducerBatch, SequenceCheck};
+use crate::storage::log::segment::{OFFSET_MAX, can_span};
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
@@ -23,10 +24,11 @@ use crate::storage::removal::Removals;
 use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
 use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
+use crate::storage::truncation::{Change, TruncationContext, Truncations};
 use crate::storage::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::storage::{
-    AckPoint, AppendError, Appended, Bound, Durability, JournalWatermarks, LogEvents, LogLimits, Lookup, PartitionId,
-    Read, ReadRequest, Slices, StorageError, TimestampTarget, Volume,
+    AckPoint, AppendError, Appended, Bound, Durability, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
+    Lookup, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget, TruncateError, Volume,
 };
 use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use alloc::collections::VecDeque;
@@ -34,6 +36,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
+use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch;
 use corelog_wire::record_batch::{HeaderPatch, RecordBatch, Validated};
@@ -71,10 +74,21 @@ pub struct LogStore {
     reads: Reads,
     repair: IndexRepair,
     compactor: Compactor,
+    truncations: Truncations,
     progress: LogEvents,
     reached: JournalWatermarks,
     counts: LogCounts,
     commits: CommitStats,
+}
+
+/// A batch whose header has its final offsets and leader epoch.
+struct StampedBatch<'a> {
+    new: NewBatch,
+    pieces: [&'a [u8]; 2],
+    leader_epoch: LeaderEpoch,
+    records: u64,
+    /// The base offset, if it is above the log end.
+    after_gap: Option<Offset>,
 }
 
 /// Borrows the fields of the store that make up a task's context.
@@ -90,6 +104,12 @@ macro_rules! context {
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (WriteBack, $($args:tt)*) => {
         context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
+    };
+    (Truncation, $($args:tt)*) => {
+        context!(
+            TruncationContext { partitions, journal, tails, slots, removals, write_back, compactor, progress },
+            $($args)*
+        )
     };
     (Compaction, $($args:tt)*) => {
         context!(
@@ -123,6 +143,7 @@ impl LogStore {
             write_back,
             reads: Reads::new(limits.read_bytes),
             repair: IndexRepair::default(),
+            truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             progress: LogEvents::default(),
             reached,
@@ -389,32 +410,82 @@ impl LogStore {
             crc,
             producer,
         };
+        partition.counts.produce_requests += 1;
+        let records = validated.record_count.unsigned_abs().into();
+        self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None })
+    }
+
+    /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
+    /// in a compacted log. Producer sequences are recorded but not checked. The caller must first check [`Self::has_capacity`].
+    ///
+    /// # Errors
+    /// The batch is corrupt, out of order or too large, or the disk is full. Nothing is stored.
+    pub fn append_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let log = &mut self.partitions[id];
+        let (base, next) = (Offset(batch.base_offset()), Offset(batch.next_offset()));
+        let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
+        if !batch.has_valid_crc() {
+            return Err(FollowerAppendError::Checksum);
+        }
+        if base < log.log_end || base == next || !can_span(base, next) {
+            return Err(FollowerAppendError::Offset);
+        }
+        if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
+            return Err(FollowerAppendError::LeaderEpoch);
+        }
+        if batch.size() > log.config.stored_batch_bytes_max().min(self.journal.geometry().payload_max() - self.block) {
+            return Err(FollowerAppendError::TooLarge);
+        }
+        self.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
+        let after_gap = (base > log.log_end).then_some(base);
+        if after_gap.is_some() && !can_span(log.active().base_offset, next) {
+            log.roll_at(base, now.wall_ms);
+            self.tails.closed_chunks.push(id, 1);
+            self.tails.dirty_bytes += log.tail.segment_memory();
+        }
+        let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
+        let pieces = [batch.header(), batch.payload()];
+        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap }))
+    }
+
+    /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
+    #[inline(always)]
+    fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>) -> Appended {
+        let StampedBatch { new, pieces, leader_epoch, records, after_gap } = batch;
+        let (partition, size) = (&mut self.partitions[id], new.size as usize);
+        assert!(!partition.is_truncating, "nothing is appended during a truncation");
         if partition.roll_if_due(&new, now.wall_ms) {
             self.tails.closed_chunks.push(id, 1);
             self.tails.dirty_bytes += partition.tail.segment_memory();
         }
-        let level = partition.next_durability(validated.record_count.unsigned_abs().into());
+        if let Some(offset) = after_gap {
+            partition.skip_to(offset);
+        }
+        let base_offset = partition.log_end;
+        let level = partition.next_durability(records);
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
             let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
             self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
         }
         let entry = NewEntry {
-            kind: EntryKind::Records,
+            kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
             level,
             topic_id: partition.topic_id.0,
             partition: partition.index,
             leader_epoch,
             base_offset,
-            last_offset: base_offset + i64::from(validated.last_offset_delta),
+            last_offset: base_offset + i64::from(new.last_offset_delta),
             segment_base_offset: partition.active().base_offset,
-            payload_crc: crc,
+            payload_crc: new.crc,
         };
-        let is_zero_copy = self.journal.is_zero_copy(validated.size);
-        let placed = if is_zero_copy {
-            self.journal.reserve_zero_copy(validated.size)
-        } else {
-            self.journal.append(entry, &pieces)
-        };
+        let is_zero_copy = self.journal.is_zero_copy(size);
+        let placed =
+            if is_zero_copy { self.journal.reserve_zero_copy(size) } else { self.journal.append(entry, &pieces) };
         let memory = partition.tail.memory();
         let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
         let position = partition.active().len;
@@ -422,7 +493,7 @@ impl LogStore {
         let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut self.tails.pool);
         if is_zero_copy {
             // The journal writes large batches straight from the tail cache, avoiding a copy.
-            let end = position + validated.size as u64;
+            let end = position + u64::from(new.size);
             self.slices.clear();
             partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
             self.journal.push_zero_copy(&entry, position, &self.slices);
@@ -433,18 +504,17 @@ impl LogStore {
         self.producer_limit.add(partition.producers.len() - producers);
         self.tails.closed_chunks.push(id, closed);
         self.tails.memory += partition.tail.memory() - memory;
-        self.tails.dirty_bytes += validated.size as u64;
-        partition.counts.produce_requests += 1;
-        partition.counts.bytes_in += validated.size as u64;
-        partition.counts.records_in += validated.record_count.unsigned_abs() as u64;
-        self.disk.available -= validated.size as u64;
+        self.tails.dirty_bytes += u64::from(new.size);
+        partition.counts.bytes_in += u64::from(new.size);
+        partition.counts.records_in += records;
+        self.disk.available -= u64::from(new.size);
         if partition.tracked_ordinal != placed.ordinal {
             partition.tracked_ordinal = placed.ordinal;
             self.write_back.track(placed.ordinal, id);
         }
         let appended = Appended {
             base_offset,
-            log_append_time_ms: append_time(partition, validated.max_timestamp),
+            log_append_time_ms: append_time(partition, new.max_timestamp_ms),
             log_start_offset: partition.log_start,
             ack: partition.durable_at,
         };
@@ -489,6 +559,9 @@ impl LogStore {
             self.counts.tail_hits += 1;
             return Read::Records { segments, bytes };
         }
+        if partition.is_truncating {
+            return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         self.counts.tail_misses += 1;
         self.reads.fetch(partition, request, context!(Read, self, actions))
     }
@@ -513,6 +586,9 @@ impl LogStore {
         end: Offset,
         actions: &mut Vec<Action>,
     ) -> Lookup {
+        if self.partitions[id].is_truncating {
+            return Lookup::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         self.reads.lookup(&self.partitions[id], target, end, context!(Read, self, actions))
     }
 
@@ -546,6 +622,90 @@ impl LogStore {
         self.partition(id).leader_epoch
     }
 
+    /// Records the high watermark for the next checkpoint, limited to the durable end offset.
+    pub fn set_high_watermark_hint(&mut self, id: PartitionId, offset: Offset) {
+        let log = &mut self.partitions[id];
+        log.high_watermark_hint = offset.min(log.durable_end);
+    }
+
+    /// Starts truncating the log so that `offset` becomes the log end offset (KIP-101). An offset within a batch is rounded
+    /// down to its start; one at or above the log end changes nothing.
+    ///
+    /// The change is durable once [`LogEvents::truncated`] reports it. Until then, disk reads and timestamp lookups fail with
+    /// `NOT_LEADER_OR_FOLLOWER`, and the caller must neither append nor move the log start offset. The caller must also fail
+    /// the requests that await the [`AckPoint`] of a removed batch.
+    ///
+    /// # Errors
+    /// [`TruncateError::BelowLogStart`] or [`TruncateError::InProgress`]. Other errors arrive with the event.
+    pub fn truncate(
+        &mut self,
+        id: PartitionId,
+        offset: Offset,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        let log = &self.partitions[id];
+        if offset < log.log_start_pending.map_or(log.log_start, |(pending, _)| pending) {
+            return Err(TruncateError::BelowLogStart);
+        }
+        if offset >= log.log_end && !log.is_truncating {
+            self.progress.truncated.push((id, Ok(log.log_end)));
+            return Ok(());
+        }
+        self.begin_change(id, Change::Truncate(offset), actions)
+    }
+
+    /// Starts discarding all records, producers and leader epochs, so that the log starts and ends at `offset`. Completes
+    /// like [`Self::truncate`].
+    ///
+    /// # Errors
+    /// [`TruncateError::OutOfRange`] or [`TruncateError::InProgress`].
+    pub fn reset(&mut self, id: PartitionId, offset: Offset, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        if !(Offset(0)..=OFFSET_MAX).contains(&offset) {
+            return Err(TruncateError::OutOfRange);
+        }
+        self.begin_change(id, Change::Reset(offset), actions)
+    }
+
+    /// Starts replacing the log with an empty replica identified by the metadata offset `assigned_at`. Completes like
+    /// [`Self::truncate`]. A replica created with its partition needs only [`Self::create`].
+    ///
+    /// # Errors
+    /// [`TruncateError::StaleAssignment`] or [`TruncateError::InProgress`].
+    pub fn assign_replica(
+        &mut self,
+        id: PartitionId,
+        assigned_at: u64,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        if assigned_at <= self.partitions[id].assigned_at {
+            return Err(TruncateError::StaleAssignment);
+        }
+        self.begin_change(id, Change::Create { assigned_at }, actions)
+    }
+
+    /// Starts removing the replica of a partition that still exists, so that a later replica inherits nothing. Completes
+    /// like [`Self::truncate`], followed by [`LogEvents::removed`]. A deleted topic needs only [`Self::remove`].
+    ///
+    /// # Errors
+    /// [`TruncateError::InProgress`].
+    pub fn drop_replica(&mut self, id: PartitionId, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        self.begin_change(id, Change::Drop, actions)
+    }
+
+    fn begin_change(
+        &mut self,
+        id: PartitionId,
+        change: Change,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        if self.partitions[id].is_truncating {
+            return Err(TruncateError::InProgress);
+        }
+        self.truncations.add(&mut self.partitions[id], change);
+        self.reads.remove_partition(id, ErrorCode::NOT_LEADER_OR_FOLLOWER, context!(Read, self, actions));
+        Ok(())
+    }
+
     /// Removes a partition. Its directory is deleted once no I/O is in flight on it.
     pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
         let Some(mut partition) = self.partitions.remove(id) else { return };
@@ -555,7 +715,7 @@ impl LogStore {
         // Waiters must not be woken to read a removed partition.
         self.progress.advanced.retain(|advanced| *advanced != id);
         self.progress.removed.push(id);
-        self.reads.remove_partition(id, context!(Read, self, actions));
+        self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
         partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
         self.removals.remove_dir(&partition);
     }
@@ -564,15 +724,15 @@ impl LogStore {
     ///
     /// # Errors
     /// The on-disk state is unknown and the process must exit.
-    pub(crate) fn handle_completion(
+    pub fn handle_completion(
         &mut self,
         now: Now,
-        task: StorageTask,
         op: OpId,
         result: IoResult,
         bound: Bound<'_>,
         actions: &mut Vec<Action>,
     ) -> Result<(), StorageError> {
+        let OpOwner::Storage(task) = op.owner() else { panic!("{op:?} was not started by the log store") };
         match task {
             StorageTask::Journal => {
                 let is_known = self.journal.completed(op, &result, &mut self.ids, actions)?;
@@ -587,6 +747,9 @@ impl LogStore {
             StorageTask::IndexRepair => self.repair.handle_completion(op, result, context!(Repair, self, actions)),
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
             StorageTask::Read => self.read_completed(op, result, bound, actions),
+            StorageTask::Truncation => {
+                self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
+            }
             StorageTask::Close => {}
         }
         Ok(())
@@ -614,14 +777,21 @@ impl LogStore {
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, bound, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
+        if !self.truncations.is_idle() {
+            self.truncations.poll(now, context!(Truncation, self, actions));
+            while let Some(id) = self.truncations.dropped.pop() {
+                self.remove(id, actions);
+            }
+        }
         self.removals.poll(&mut context!(Io, self, actions));
         let status = StoreStatus {
             metadata_offset: self.metadata_offset,
-            is_replacing: self.compactor.is_replacing(),
+            is_replacing: self.compactor.is_replacing() || self.truncations.blocks_checkpoint(),
             may_close: self.slots.is_stopping
                 && self.compactor.is_idle()
                 && !self.repair.is_reading()
-                && self.reads.is_idle(),
+                && self.reads.is_idle()
+                && self.truncations.is_idle(),
         };
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
         if self.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
@@ -694,7 +864,10 @@ impl LogStore {
         let journal = self.journal.next_deadline();
         let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
         let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
-        [retention, journal, write_back, compactor, self.flush_due, reads].into_iter().flatten().min()
+        [retention, journal, write_back, compactor, self.flush_due, reads, self.truncations.retry_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Journals a log start offset that recovery advanced.

@@ -137,7 +137,7 @@ pub(super) struct WriteBackContext<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct StoreStatus {
     pub(super) metadata_offset: u64,
-    /// A journaled segment replacement is incomplete.
+    /// A journaled segment replacement or truncation is incomplete.
     pub(super) is_replacing: bool,
     /// Shutdown has begun, and no read or compaction remains that could cause further I/O.
     pub(super) may_close: bool,
@@ -221,6 +221,11 @@ impl WriteBack {
     /// Requests a pass, which ends in a checkpoint.
     pub(super) fn request_checkpoint(&mut self) {
         self.checkpoint_wanted = true;
+    }
+
+    /// Requests a pass unless one is running.
+    pub(super) fn request_pass_if_idle(&mut self) {
+        self.checkpoint_wanted |= self.pass == Pass::Idle;
     }
 
     /// Returns whether the pass has finished flushing and is about to write its checkpoint.
@@ -421,8 +426,9 @@ impl WriteBack {
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
         for batch in carried {
+            let has_gaps = p.segments[p.segment_of(batch.segment)].has_gaps;
             let entry = NewEntry {
-                kind: EntryKind::CarriedRecords,
+                kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
                 level: Durability::Fsync,
                 topic_id: p.topic_id.0,
                 partition: p.index,
@@ -600,7 +606,7 @@ impl WriteBack {
         if let Pass::Flushing { target, .. } = self.pass {
             let old = p.is_needed_below(target);
             let stopping = self.stop != Shutdown::Running;
-            if old || stopping || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+            if old || stopping || p.is_truncating || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
                 self.queue.push_back(id);
             }
         }
@@ -614,7 +620,8 @@ impl WriteBack {
             p.compaction.checkpoint_begun(p.flushed.segment);
         }
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
-        let content = Checkpoint { metadata_offset: status.metadata_offset, partitions }.to_bytes();
+        let journal_end = (self.incarnation, cx.journal.durable_sequence());
+        let content = Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions }.to_bytes();
         let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
         let slot = Slot { version, generation, first_ordinal, incarnation, content };
         let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);

@@ -117,7 +117,7 @@ impl Job {
             _ => {}
         }
         let stopping = cx.slots.is_stopping;
-        let may_continue = |p: &&PartitionLog| p.config.cleanup_policy.compact && !stopping;
+        let may_continue = |p: &&PartitionLog| p.config.cleanup_policy.compact && !stopping && !p.is_truncating;
         let enabled = pacer.config.is_enabled;
         let p = cx.partitions.get(self.id).filter(may_continue).filter(|_| enabled);
         let Some(p) = p else { return StepResult::Aborted };

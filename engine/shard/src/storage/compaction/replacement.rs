@@ -95,6 +95,7 @@ impl Replacement {
             max_timestamp_ms: field(6) as i64,
             offset_of_max_timestamp: Offset(field(7) as i64),
             created_ms: field(8) as i64,
+            has_gaps: false,
             cleaned: number,
         };
         let first_dirty = Offset(field(9) as i64);

@@ -87,6 +87,16 @@ pub enum EntryKind {
     /// A compacted segment replaces one or more segments. The base offset is the new segment's; the last offset field
     /// holds the compaction number.
     Replaced,
+    /// A record batch, new or carried, that may follow an offset gap left by the leader's compaction.
+    SparseRecords,
+    /// The log lost a suffix. See [`Self::is_state`] for this kind and the next three.
+    Truncate,
+    /// The log was emptied and restarts at the base offset.
+    Reset,
+    /// A newly assigned replica starts with an empty log.
+    Create,
+    /// The replica was removed from this broker.
+    Drop,
     /// Entries of the metadata quorum's log, in the encoding of `replication`.
     RaftEntries,
     /// Term, vote and commit of the metadata quorum, in the encoding of `replication`.
@@ -100,6 +110,11 @@ impl EntryKind {
             Self::CarriedRecords => 2,
             Self::LogStart => 3,
             Self::Replaced => 4,
+            Self::SparseRecords => 5,
+            Self::Truncate => 6,
+            Self::Reset => 7,
+            Self::Create => 8,
+            Self::Drop => 9,
             Self::RaftEntries => 16,
             Self::RaftHardState => 17,
         }
@@ -111,6 +126,11 @@ impl EntryKind {
             2 => Some(Self::CarriedRecords),
             3 => Some(Self::LogStart),
             4 => Some(Self::Replaced),
+            5 => Some(Self::SparseRecords),
+            6 => Some(Self::Truncate),
+            7 => Some(Self::Reset),
+            8 => Some(Self::Create),
+            9 => Some(Self::Drop),
             16 => Some(Self::RaftEntries),
             17 => Some(Self::RaftHardState),
             _ => None,
@@ -119,7 +139,13 @@ impl EntryKind {
 
     /// Whether the payload is a record batch, whose own checksum then covers it.
     pub const fn is_records(self) -> bool {
-        matches!(self, Self::Records | Self::CarriedRecords)
+        matches!(self, Self::Records | Self::CarriedRecords | Self::SparseRecords)
+    }
+
+    /// Whether the payload is a partition's complete state, which supersedes its earlier entries. The base offset is the
+    /// new log end offset; the last offset field holds the metadata offset that assigned the replica.
+    pub const fn is_state(self) -> bool {
+        matches!(self, Self::Truncate | Self::Reset | Self::Create | Self::Drop)
     }
 }
 
@@ -499,6 +525,7 @@ mod tests {
     prop_compose! {
         fn entry_header()(
             kind in prop::sample::select(&[EntryKind::Records, EntryKind::CarriedRecords, EntryKind::LogStart,
+                EntryKind::SparseRecords, EntryKind::Truncate, EntryKind::Reset, EntryKind::Create, EntryKind::Drop,
                 EntryKind::Replaced, EntryKind::RaftEntries, EntryKind::RaftHardState][..]),
             level in prop::sample::select(&[Durability::Fsync, Durability::Write, Durability::Memory][..]),
             numbers in any::<[u32; 3]>(), longs in any::<[u64; 2]>(), topic_id in any::<[u8; 16]>(),

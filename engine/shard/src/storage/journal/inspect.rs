@@ -64,6 +64,15 @@ impl fmt::Display for Part {
                 header.base_offset,
                 header.last_offset
             ),
+            Self::Entry(offset, header) if header.kind.is_state() => write!(
+                f,
+                "{offset}:   {:?} topic {} partition {} log end {}, assigned at metadata offset {}",
+                header.kind,
+                hex(&header.topic_id),
+                header.partition,
+                header.base_offset,
+                header.last_offset
+            ),
             Self::Entry(offset, header) => write!(
                 f,
                 "{offset}:   {:?} {:?} topic {} partition {} offsets {} to {} epoch {} segment {} payload {} bytes",

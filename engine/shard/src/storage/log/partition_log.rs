@@ -14,12 +14,16 @@ use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
 use crate::storage::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
-use crate::types::{Durability, LeaderEpoch, Offset};
+use crate::types::{Durability, LeaderEpoch, Offset, ProducerEpoch};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{RecordBatch, find_max_timestamp};
+
+/// Decompression limit when searching a stored batch for its maximum timestamp.
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum size of one write-back job, for fairness between partitions.
 pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
@@ -67,6 +71,12 @@ pub struct PartitionLog {
     pub has_partial_dir: bool,
     /// Whether a background job has locked the directory.
     pub busy: bool,
+    /// Whether a truncation, reset, assignment or drop is running.
+    pub is_truncating: bool,
+    /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
+    pub assigned_at: u64,
+    /// A lower bound on the high watermark, saved with each checkpoint.
+    pub high_watermark_hint: Offset,
     /// The newest journal file ordinal under which write-back tracks this partition.
     pub tracked_ordinal: u64,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
@@ -94,6 +104,23 @@ pub struct NewBatch {
     pub crc: u32,
     /// The producer, when idempotent.
     pub producer: Option<ProducerBatch>,
+}
+
+impl NewBatch {
+    /// Describes a batch that already has its offsets.
+    pub(crate) fn of(batch: &RecordBatch<'_>) -> Self {
+        let last_offset_delta = batch.last_offset_delta();
+        let largest = find_max_timestamp(batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX).ok().flatten();
+        let (id, epoch, sequence) = (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
+        Self {
+            size: batch.size() as u32,
+            last_offset_delta,
+            max_timestamp_ms: batch.max_timestamp(),
+            max_timestamp_delta: largest.map_or(last_offset_delta, |(offset, _)| (offset - batch.base_offset()) as i32),
+            crc: batch.crc(),
+            producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, last_offset_delta),
+        }
+    }
 }
 
 /// The byte range of a segment that one write-back job flushes.
@@ -144,11 +171,26 @@ impl PartitionLog {
             has_dir: false,
             has_partial_dir: false,
             busy: false,
+            is_truncating: false,
+            assigned_at: 0,
+            high_watermark_hint: Offset(0),
             tracked_ordinal: 0,
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
             counts: PartitionCounts::default(),
+        }
+    }
+
+    /// Returns a new log of the same partition that starts at `offset`.
+    pub(crate) fn empty_at(&self, offset: Offset, block: usize) -> Self {
+        Self {
+            log_start: offset,
+            log_end: offset,
+            durable_end: offset,
+            segments: [Segment::new(offset, 0)].into(),
+            flushed: FlushPoint::begin(offset),
+            ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
         }
     }
 
@@ -234,6 +276,30 @@ impl PartitionLog {
             self.flushed = FlushPoint::begin(offset);
         }
         self.segments.push_back(Segment::new(offset, now_ms));
+    }
+
+    /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction.
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
+        self.log_end = offset;
+        let active = self.segments.back_mut().expect("a partition has a segment");
+        (active.next_offset, active.has_gaps) = (offset, true);
+    }
+
+    /// Begins a segment at `offset`, after a gap too wide for the active one. An empty active segment is kept, with a
+    /// range of one offset, because a running write-back may refer to it.
+    pub(crate) fn roll_at(&mut self, offset: Offset, now_ms: i64) {
+        if self.active().len > 0 {
+            return self.restart_at(offset, now_ms);
+        }
+        self.skip_to(self.log_end + 1);
+        self.log_end = offset;
+        self.segments.push_back(Segment::new(offset, now_ms));
+    }
+
+    /// Returns the offset from which all batches are in the tail, or `None` if it is empty.
+    pub(crate) fn cached_from(&self) -> Option<Offset> {
+        // A gap may separate the flushed offset from the first unflushed batch.
+        self.tail.first_offset().map(|first| first.min(self.flushed.offset))
     }
 
     /// After accepted data loss, discards the flushed prefix of a lost batch by rolling or restarting its segment.
@@ -339,7 +405,7 @@ impl PartitionLog {
         max_bytes: usize,
         min_one_batch: bool,
     ) -> Option<(Slices, usize)> {
-        let in_memory = self.tail.first_offset().is_some_and(|first| first <= from);
+        let in_memory = self.cached_from().is_some_and(|first| first <= from);
         if !in_memory {
             return None;
         }
@@ -380,7 +446,7 @@ impl PartitionLog {
             0 => None,
             n => batches.get(n - 1),
         };
-        let in_memory = self.tail.first_offset().is_some_and(|first| first <= from);
+        let in_memory = self.cached_from().is_some_and(|first| first <= from);
         let start = if in_memory { batches.get(self.tail.find(from)).map(|b| (b.segment, b.position)) } else { None };
         match (start, visible_end) {
             (Some((segment, position)), Some(end)) if segment == end.segment => end.end() - position,

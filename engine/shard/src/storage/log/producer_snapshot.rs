@@ -1,6 +1,6 @@
 //! Producer snapshot files (`<offset>.snapshot`) in Kafka's format, version 1 (KIP-98).
 //!
-//! They are written at each segment boundary and at shutdown, only for compatibility with Kafka and its tools; recovery
+//! They are written at each segment boundary and at shutdown, for truncation and for Kafka's tools; recovery
 //! uses the checkpoint. No file is written for a partition without producers.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! ```
 
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::producer_state::{AppendedBatch, Producer};
+use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerBatch, ProducerState};
 use crate::storage::paths;
 use crate::types::{Offset, ProducerEpoch};
 use alloc::collections::BTreeMap;
@@ -90,6 +90,21 @@ pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntr
 /// The producers at the log end, in the order of their ids.
 pub(crate) fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
     p.producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
+}
+
+/// Returns the state in the snapshot file at `offset`, with one batch per producer, or `None` if the file is invalid.
+pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
+    let mut state = ProducerState::default();
+    for entry in decode(content).ok()? {
+        let ProducerEntry { last_offset, offset_delta, .. } = entry;
+        if last_offset >= offset || !(0..=last_offset.0).contains(&offset_delta.into()) {
+            return None;
+        }
+        let base_sequence = entry.last_sequence.wrapping_sub(offset_delta) & i32::MAX;
+        let batch = ProducerBatch::new(entry.producer_id, entry.producer_epoch, base_sequence, offset_delta)?;
+        state.append(batch, last_offset - i64::from(offset_delta), last_offset, entry.timestamp_ms, 0);
+    }
+    Some(state)
 }
 
 /// Returns the path of the snapshot that a clean shutdown may have written mid-segment. Recovery removes it, since no

@@ -198,6 +198,11 @@ impl ProducerState {
         self.producers.iter().map(|(id, p)| (*id, p))
     }
 
+    /// Returns a producer's state.
+    pub fn get(&self, producer_id: i64) -> Option<&Producer> {
+        self.producers.get(&producer_id)
+    }
+
     /// Returns whether the producer is known.
     pub fn contains(&self, producer_id: i64) -> bool {
         self.producers.contains_key(&producer_id)

@@ -38,6 +38,8 @@ pub struct Segment {
     pub last_offset_of_max_batch: Option<Offset>,
     /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
+    /// Whether it was replicated from a compacted log, with offset gaps.
+    pub has_gaps: bool,
     /// Wall-clock creation time. The reference for `segment.ms` if records have no timestamps.
     pub created_ms: i64,
     /// Index entries not yet written. Empty once sealed.
@@ -62,6 +64,7 @@ impl Segment {
             offset_of_max_timestamp: Offset::NONE,
             last_offset_of_max_batch: None,
             cleaned: 0,
+            has_gaps: false,
             created_ms: now_ms,
             index: SegmentIndex::default(),
             index_written: (0, 0),
@@ -94,9 +97,9 @@ impl Segment {
         self.index.append_time(self.largest_time());
     }
 
-    /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compacted segments have gaps.
+    /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compaction leaves gaps.
     pub fn can_follow(&self, expected: Offset, base_offset: Offset) -> bool {
-        base_offset == expected || self.cleaned > 0 && base_offset > expected
+        base_offset == expected || (self.cleaned > 0 || self.has_gaps) && base_offset > expected
     }
 
     /// Returns the number of offset index entries, written or not.

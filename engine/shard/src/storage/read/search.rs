@@ -292,11 +292,15 @@ mod tests {
                 created_ms: 0,
                 first_timestamp_ms: 1_000,
                 cleaned: 0,
+                has_gaps: false,
             }],
             epochs: Vec::new(),
             producers: Vec::new(),
             cleanings: 0,
             first_dirty: Offset(0),
+            has_gaps: false,
+            assigned_at: 0,
+            high_watermark_hint: Offset(0),
         };
         let id = TopicId(saved.topic_id);
         let mut partition =

@@ -172,7 +172,7 @@ fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>)
     write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }
 
-fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
+pub(crate) fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
     let file = ids.file();
     let len = content.len() as u64;
     steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
@@ -183,7 +183,7 @@ fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut V
 }
 
 /// Adds the steps that write a producer snapshot, unless there are no producers.
-fn write_producer_snapshot(
+pub(crate) fn write_producer_snapshot(
     dir: &str,
     offset: Offset,
     producers: &[ProducerEntry],

@@ -31,8 +31,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "carried-forgotten",
         breaks: "replay ignores carried-forward records",
         file: REPLAY,
-        original: "EntryKind::Records | EntryKind::CarriedRecords => {",
-        mutated: "EntryKind::CarriedRecords if MUTANT => {} EntryKind::Records | EntryKind::CarriedRecords => {",
+        original: "EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {",
+        mutated: "EntryKind::CarriedRecords if MUTANT => {} \
+                  EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {",
     },
     Mutant {
         name: "leader-epoch-not-raised",
