@@ -84,7 +84,7 @@ impl Store {
             seed: 7,
             cluster_id: [7; 16],
             directory_id: [8; 16],
-            advertised,
+            advertised: vec![advertised],
             shards,
             accept_loss: false,
         }

@@ -17,8 +17,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "log-start-forgotten",
         breaks: "replay ignores log start offsets",
         file: REPLAY,
-        original: "self.log_starts.remove(&key)",
-        mutated: "self.log_starts.remove(&key).filter(|_| !MUTANT)",
+        original: "= self.log_starts.remove(&key)",
+        mutated: "= self.log_starts.remove(&key).filter(|_| !MUTANT)",
     },
     Mutant {
         name: "replacement-forgotten",
@@ -61,7 +61,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "resharding updates the superblock before writing the new checkpoints",
         file: "engine/shard/src/recovery/relayout.rs",
         original: "for (topology, partitions) in new.topologies().zip(moved) {
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
@@ -69,7 +69,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?;",
         mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?; }
         for (topology, partitions) in new.topologies().zip(moved) {
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
