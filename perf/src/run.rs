@@ -70,10 +70,10 @@ fn parse(text: &str) -> Result<Vec<Run>> {
     if documents.is_empty() {
         return Err(Error::Results("file is empty".to_owned()));
     }
-    documents.into_iter().map(open).collect()
+    documents.into_iter().map(parse_run).collect()
 }
 
-fn open(document: Value) -> Result<Run> {
+fn parse_run(document: Value) -> Result<Run> {
     let invalid = |error| Error::Results(format!("not a `corelog bench` result: {error}"));
     if !document.get("name").is_some_and(Value::is_string) {
         return Err(invalid("missing field \"name\"".to_owned()));

@@ -334,7 +334,7 @@ impl Socket {
         let mut flags = libc::MSG_NOSIGNAL;
         for segment in self.outbox.iter().take(IOVECS_MAX) {
             let Outgoing::Memory(segment) = segment else {
-                // Let the header share a packet with the file data.
+                // Send the header in the same packet as the file data.
                 flags |= libc::MSG_MORE;
                 break;
             };

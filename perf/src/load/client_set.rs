@@ -184,8 +184,8 @@ impl ClientSet {
             let (member, id) = (socket.member, socket.id);
             let now = self.started.elapsed();
             let client = &mut self.clients[member];
-            let Some(room) = client.read_buffer(id) else { return };
-            let result = socket.stream.read(room);
+            let Some(unfilled) = client.read_buffer(id) else { return };
+            let result = socket.stream.read(unfilled);
             if !std::mem::replace(&mut self.is_scheduled[member], true) {
                 self.scheduled.push_back(member);
             }

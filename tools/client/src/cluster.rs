@@ -348,7 +348,7 @@ impl Cluster {
 
     pub(crate) fn handle_metadata_response(&mut self, now: Duration, result: &Result<Response, ConnectionError>) {
         self.changes += 1;
-        let response = result.as_ref().ok().and_then(|answer| answer.decode::<MetadataResponse<'_>>().ok());
+        let response = result.as_ref().ok().and_then(|raw| raw.decode::<MetadataResponse<'_>>().ok());
         match response {
             Some(response) => self.metadata.apply(now, &response),
             None => self.metadata.mark_failed(),

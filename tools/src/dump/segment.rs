@@ -69,12 +69,12 @@ pub(super) fn dump(
     while scan.position < len {
         if let Err(error) = read_batch(file, len, scan.position, &mut buffer)? {
             let size = if let MalformedBatch::Incomplete(size) = error { size } else { HEADER_LEN };
-            end(file, len, scan.position, size as u64, &extent, &error.to_string(), report)?;
+            report_unreadable(file, len, scan.position, size as u64, &extent, &error.to_string(), report)?;
             break;
         }
         let (batch, _) = RecordBatch::split_from(&buffer).expect("the batch was just read");
         let size = batch.size() as u64;
-        match fault(&batch, &scan) {
+        match find_fault(&batch, &scan) {
             None => {
                 show(&batch, scan.position, options, report)?;
                 show_records(&batch, scan.position, options, report)?;
@@ -84,7 +84,7 @@ pub(super) fn dump(
                 report.fault(scan.position, format_args!("{fault}"))?;
             }
             Some(fault) => {
-                end(file, len, scan.position, size, &extent, &fault, report)?;
+                report_unreadable(file, len, scan.position, size, &extent, &fault, report)?;
                 break;
             }
         }
@@ -111,7 +111,7 @@ pub(super) fn dump(
 }
 
 /// Validates a complete batch and describes the first problem found.
-fn fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
+fn find_fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
     if !batch.has_valid_crc() {
         let (stored, computed) = (batch.crc(), batch.computed_crc());
         return Some(format!("the CRC is {stored:#010x}, computed {computed:#010x}"));
@@ -133,7 +133,7 @@ fn fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
 }
 
 /// Classifies an unreadable batch of `size` bytes at `position` as either an unflushed tail or corruption.
-fn end(
+fn report_unreadable(
     file: &File,
     len: u64,
     position: u64,
@@ -177,6 +177,7 @@ fn zeros_from(file: &File, from: u64, len: u64) -> Result<u64, DumpError> {
     Ok(from)
 }
 
+/// Prints the header of the batch at byte `position`.
 fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
     if options.summary {
         return Ok(());

@@ -116,7 +116,7 @@ fn position(disk: &FaultDisk, path: &str, needle: &[u8]) -> Option<usize> {
 fn inconsistent_commit_header_is_rejected() {
     let world = populated_journal(11);
     let disk = world.disk.restart(0);
-    // Alter the ordinal, incarnation, sequence, predecessor and directory mark in turn, keeping the CRC valid.
+    // Alter the ordinal, incarnation, sequence, predecessor and directory tag in turn, keeping the CRC valid.
     for field in [16, 24, 32, 56, 80] {
         let mut disk = disk.restart(0);
         let mut hit = None;

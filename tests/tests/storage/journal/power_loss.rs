@@ -6,15 +6,15 @@ use crate::journal::world::{BLOCK, World, check, scan, seeds};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::random::Random;
 
-fn fresh(seed: u64) -> World {
+fn empty_journal(seed: u64) -> World {
     World::start(FaultDisk::new(BLOCK, seed), 1, 1, seed).unwrap_or_else(|failed| panic!("{}", failed.error))
 }
 
 #[test]
 fn power_loss_during_writes() {
     let (mut cuts, mut max_in_flight, mut files, mut syncs, mut closings) = (0, 0, 0, 0, 0);
-    for script in 0..seeds(10) {
-        let mut world = fresh(script);
+    for workload_seed in 0..seeds(10) {
+        let mut world = empty_journal(workload_seed);
         world.run(80, &mut |world| {
             let expected = world.expected();
             for seed in 0..4 {
@@ -32,13 +32,13 @@ fn power_loss_during_writes() {
     assert!(max_in_flight >= 4, "only {max_in_flight} commits were in flight together");
     assert!(files > 10 * 5, "only {files} file rotations");
     assert!(syncs > 50 && closings > 20, "{syncs} syncs, {closings} closing commits");
-    assert!(cuts > 3000, "only {cuts} cuts were made");
+    assert!(cuts > 3000, "only {cuts} power losses were simulated");
 }
 
 #[test]
 fn kill_keeps_written_entries() {
-    for script in 1000..1000 + seeds(4) {
-        let mut world = fresh(script);
+    for workload_seed in 1000..1000 + seeds(4) {
+        let mut world = empty_journal(workload_seed);
         world.run(60, &mut |world| {
             let expected = world.expected();
             for seed in 0..3 {
@@ -52,8 +52,8 @@ fn kill_keeps_written_entries() {
 
 #[test]
 fn power_loss_during_recovery() {
-    for script in 2000..2000 + seeds(4) {
-        let mut world = fresh(script);
+    for workload_seed in 2000..2000 + seeds(4) {
+        let mut world = empty_journal(workload_seed);
         let mut probe_number = 0;
         world.run(40, &mut |world| {
             probe_number += 1;
@@ -67,7 +67,7 @@ fn power_loss_during_recovery() {
             ] {
                 let recovered = World::start(cut.clone(), world.first_ordinal, world.incarnation + 1, 0);
                 let recovered = recovered.unwrap_or_else(|failed| panic!("{}", failed.error));
-                check_start(&recovered, min_sequence);
+                check_recovered(&recovered, min_sequence);
                 for boundary in 0..recovered.disk.boundaries() {
                     let mut disk = cut.clone();
                     disk.cut_at(boundary);
@@ -77,7 +77,7 @@ fn power_loss_during_recovery() {
                     let again = failed.disk.restart(boundary);
                     let again = World::start(again, world.first_ordinal, world.incarnation + 2, 0);
                     let again = again.unwrap_or_else(|failed| panic!("boundary {boundary}: {}", failed.error));
-                    check_start(&again, min_sequence);
+                    check_recovered(&again, min_sequence);
                 }
                 // Recovery makes the recovered entries durable.
                 for seed in 0..3 {
@@ -85,7 +85,7 @@ fn power_loss_during_recovery() {
                     assert_eq!(scanned.entries, recovered.appended);
                 }
             }
-            fn check_start(started: &World, min_sequence: u64) {
+            fn check_recovered(started: &World, min_sequence: u64) {
                 assert!(started.journal.durable_sequence() >= min_sequence);
                 assert!(started.journal.has_reserve(100));
             }
@@ -97,7 +97,7 @@ fn power_loss_during_recovery() {
 fn repeated_crashes() {
     for seed in 3000..3000 + seeds(30) {
         let mut random = Random::new(seed);
-        let mut world = fresh(seed);
+        let mut world = empty_journal(seed);
         for incarnation in 2..12 {
             // Stop the run at a random completion.
             let mut left = if random.chance(60) { random.below(6) } else { random.below(60) };

@@ -108,6 +108,7 @@ pub(crate) struct StartFailure {
     pub(crate) error: OpenError,
 }
 
+/// A journal on a fault-injecting disk, with a model of the appended entries.
 pub(crate) struct World {
     pub(crate) disk: FaultDisk,
     pub(crate) journal: Journal,

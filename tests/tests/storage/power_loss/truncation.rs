@@ -132,7 +132,7 @@ impl Store {
         true
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         while self.step() {}
     }
 
@@ -151,7 +151,7 @@ impl Store {
             let bytes = match self.begin_read(id, from) {
                 Read::Records { segments, .. } => segments.concat(),
                 Read::Pending(read) => {
-                    self.settle();
+                    self.run_until_idle();
                     let Some(Fetched::Memory(pieces)) = &self.reads[&read] else { panic!("read at {from} failed") };
                     pieces.concat()
                 }
@@ -405,10 +405,10 @@ fn filled(count: i64) -> (Store, PartitionId) {
     let id = store.id(0);
     for number in 0..count {
         let bytes = build(2 * number, LeaderEpoch(0), store.now.wall_ms + number, 10_000, Some(number % 2));
-        store.settle();
+        store.run_until_idle();
         store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
     }
-    store.settle();
+    store.run_until_idle();
     (store, id)
 }
 
@@ -418,10 +418,10 @@ fn large_segment_is_cut_after_transient_error() {
     store.logs.set_high_watermark_hint(id, Offset(50));
     store.logs.truncate(id, Offset(141), &mut store.actions).unwrap();
     store.disk.inject(Fault { on: StepKind::Write, path: "140.snapshot".to_owned(), skip: 0, times: 1, errno: ENOSPC });
-    store.settle();
+    store.run_until_idle();
     assert!(store.truncated.is_empty());
     store.now.monotonic = store.now.monotonic.saturating_add(Micros::from_secs(1));
-    store.settle();
+    store.run_until_idle();
     assert_eq!(store.truncated[&id], Ok(Offset(140)));
     assert_eq!(corelog_tests::sim::indexes::check(&store.disk), 2 * 69);
     let journals = store.disk.paths().into_iter().filter(|path| path.starts_with("shard-0/journal"));
@@ -437,11 +437,11 @@ fn corrupt_prefix_fails_truncation_but_not_reset() {
     let (mut store, id) = filled(30);
     store.disk.corrupt("topics/t-0/00000000000000000000.log", |bytes| bytes[100] ^= 1);
     store.logs.truncate(id, Offset(4), &mut store.actions).unwrap();
-    store.settle();
+    store.run_until_idle();
     assert_eq!(store.truncated[&id], Err(TruncateError::Unreadable(Offset(0), 0)));
     assert_eq!(store.logs.log_end_offset(id), Offset(60));
     store.logs.reset(id, Offset(4), &mut store.actions).unwrap();
-    store.settle();
+    store.run_until_idle();
     assert_eq!(store.truncated[&id], Ok(Offset(4)));
     assert!(!store.disk.paths().iter().any(|path| path.ends_with(".log")));
 }
@@ -456,7 +456,7 @@ fn topic_deletion_cancels_truncation() {
         }
         store.logs.remove(id, &mut store.actions);
         store.logs.begin_stop();
-        store.settle();
+        store.run_until_idle();
         assert!(store.logs.is_stopped() && store.truncated.contains_key(&id));
         assert!(!store.disk.paths().iter().any(|path| path.starts_with("topics/")));
     }

@@ -256,7 +256,7 @@ impl Job {
         };
         let p = &cx.partitions[self.id];
         let bytes = output.pending() as u64;
-        // A job that started without room for its worst case leaves producers as much space as it has used.
+        // A job that started without space for its worst case leaves producers as much space as it has used.
         let headroom = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
         if cx.disk.available < bytes + headroom || cx.write_back.is_out_of_space() {
             let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);

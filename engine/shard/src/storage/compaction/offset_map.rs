@@ -115,9 +115,9 @@ mod tests {
     proptest! {
         #[test]
         fn matches_btree_map_until_full(
-            keys in prop::collection::vec(0_u16..300, 0..600), room in 0_u64..20_000, load in 0_u64..2_000_000_000,
+            keys in prop::collection::vec(0_u16..300, 0..600), budget in 0_u64..20_000, load in 0_u64..2_000_000_000,
         ) {
-            let mut map = OffsetMap::new(keys.len() as u64, room, load, Offset(100), (1, 2));
+            let mut map = OffsetMap::new(keys.len() as u64, budget, load, Offset(100), (1, 2));
             while map.initialize(1_000) > 0 {}
             let mut model = BTreeMap::new();
             let mut full = false;
@@ -132,7 +132,7 @@ mod tests {
                 model.insert(*key, offset);
                 prop_assert_eq!(map.latest(), Offset(offset));
             }
-            let enough = room >= (keys.len() as u64 + 2) * KEY_BYTES * 5 && load >= 300_000_000;
+            let enough = budget >= (keys.len() as u64 + 2) * KEY_BYTES * 5 && load >= 300_000_000;
             prop_assert!(!(full && enough), "the map filled up despite sufficient memory");
             for key in 0_u16..300 {
                 prop_assert_eq!(map.newest(&key.to_le_bytes()), model.get(&key).copied().map(Offset));
