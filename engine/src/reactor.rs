@@ -535,7 +535,7 @@ impl<D: StateMachine> Reactor<D> {
         while let Some(event) = self.connections.poll_event() {
             match event {
                 ConnectionEvent::Opened(connection, client_addr, listener) => {
-                    self.deliver(Event::ConnectionOpened { connection, peer: client_addr, listener })
+                    self.deliver(Event::ConnectionOpened { connection, client_addr, listener })
                 }
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
                 ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),

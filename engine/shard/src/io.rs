@@ -103,7 +103,7 @@ pub enum Event<M> {
         /// The new connection.
         connection: ConnectionId,
         /// The client's address, for logs.
-        peer: SocketAddr,
+        client_addr: SocketAddr,
         /// The listener that accepted the connection.
         listener: ListenerId,
     },

@@ -313,37 +313,37 @@ impl KafkaServer {
     }
 
     fn invoke(&mut self, env: &mut Env<'_>, request: &Request, attempt: Attempt) {
-        let result = RequestContext::new(&env.cx, request, attempt).and_then(|mut call| {
+        let result = RequestContext::new(&env.cx, request, attempt).and_then(|mut request_cx| {
             #[cfg(test)]
-            self.seen_sessions.push(call.session().clone());
-            let api = ApiSpec::of(call.to.api);
-            self.record_usage(&mut env.cx, api, &mut call);
+            self.seen_sessions.push(request_cx.session().clone());
+            let api = ApiSpec::of(request_cx.to.api);
+            self.record_usage(&mut env.cx, api, &mut request_cx);
             if api.routing == Routing::MetadataShard && !env.cx.topology.is_metadata_shard() {
                 return Ok(HandlerResult::Forward(METADATA_SHARD));
             }
-            (api.handler)(env.services, &mut env.cx, &call)
+            (api.handler)(env.services, &mut env.cx, &request_cx)
         });
         self.apply_result(env, request.id, Some(request), result.unwrap_or_else(HandlerResult::Close));
     }
 
     /// Resolves the request's quota entity and charges the request to it.
-    fn record_usage(&mut self, cx: &mut Context<'_>, api: &ApiSpec, call: &mut RequestContext<'_>) {
+    fn record_usage(&mut self, cx: &mut Context<'_>, api: &ApiSpec, request_cx: &mut RequestContext<'_>) {
         let now = cx.now.monotonic;
         // The origin shard charges everything except the processing time spent here.
-        let is_time_only = call.is_subrequest && api.routing != Routing::MetadataShard;
+        let is_time_only = request_cx.is_subrequest && api.routing != Routing::MetadataShard;
         if is_time_only && !cx.quotas.measures_time() {
             return;
         }
-        let client = cx.quotas.client(call.client_id, now.as_millis());
+        let client = cx.quotas.client(request_cx.client_id, now.as_millis());
         cx.quotas.dispatched(client);
         if is_time_only {
             return;
         }
-        call.to.client = client;
-        if let Some(connection) = self.connections.get(call.request.id.connection) {
+        request_cx.to.client = client;
+        if let Some(connection) = self.connections.get(request_cx.request.id.connection) {
             connection.client = client;
             if api.appends_records {
-                cx.quotas.record(client, Kind::Produce, call.request.frame.len() as f64, now);
+                cx.quotas.record(client, Kind::Produce, request_cx.request.frame.len() as f64, now);
             }
         }
     }
@@ -352,10 +352,10 @@ impl KafkaServer {
     fn resume(&mut self, env: &mut Env<'_>, source: Source) {
         let (request, produce) = self.scheduler.take_suspended(source, &mut self.connections);
         let Some(produce) = produce else { return self.dispatch(env, &request) };
-        let result = RequestContext::new(&env.cx, &request, Attempt::default()).and_then(|call| {
+        let result = RequestContext::new(&env.cx, &request, Attempt::default()).and_then(|request_cx| {
             #[cfg(test)]
-            self.seen_sessions.push(call.session().clone());
-            produce.resume(&mut env.cx, &call)
+            self.seen_sessions.push(request_cx.session().clone());
+            produce.resume(&mut env.cx, &request_cx)
         });
         self.apply_result(env, request.id, Some(&request), result.unwrap_or_else(HandlerResult::Close));
         self.flush(env, request.id.connection);

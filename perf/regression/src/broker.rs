@@ -71,7 +71,7 @@ impl Broker {
         let connection = ConnectionId(self.connections);
         self.serve(vec![Event::ConnectionOpened {
             connection,
-            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
         }]);
         connection

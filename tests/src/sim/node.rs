@@ -309,7 +309,7 @@ impl<D: NodeDisk> Node<D> {
         let connection = ConnectionId(shard << 48 | self.connections);
         self.event(Event::ConnectionOpened {
             connection,
-            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
         });
         connection

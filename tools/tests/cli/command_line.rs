@@ -4,6 +4,12 @@ use crate::broker::{Broker, corelog, text};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
+/// Asserts a successful exit with nothing logged, except for the one warning on hosts without io_uring.
+fn assert_clean_exit(status: Option<i32>, stderr: &str) {
+    let warnings = usize::from(stderr.contains("using the slower epoll backend"));
+    assert_eq!((status, stderr.lines().count()), (Some(0), warnings), "{stderr}");
+}
+
 /// Asserts that the command fails with `status`, the given text on stderr and an empty stdout.
 fn assert_fails(arguments: &[&str], status: i32, expected_text: &str) {
     let output = corelog(arguments);
@@ -164,7 +170,7 @@ fn broker_prints_ready_line_and_stops_on_signal() {
     let broker = Broker::start(&data_dir, &[]);
     assert!(broker.ready.contains("after a clean stop"), "{}", broker.ready);
     let (status, _, err) = broker.stop(Signal::SIGINT);
-    assert_eq!((status, err.as_str()), (Some(0), ""));
+    assert_clean_exit(status, &err);
     let files = ["superblock-a", "superblock-b", "shard-0/journal-0000", "metadata/journal-0000"];
     let files: Vec<_> = files.iter().map(|name| data_dir.join(name)).collect();
     let files: Vec<_> = files.iter().map(|path| path.to_str().unwrap()).collect();
@@ -200,7 +206,7 @@ fn ready_line_includes_metrics_address() {
     std::io::Read::read_to_string(&mut stream, &mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("\r\n\r\nok\n"), "{response}");
     let (status, _, err) = broker.stop(Signal::SIGTERM);
-    assert_eq!((status, err.as_str()), (Some(0), ""));
+    assert_clean_exit(status, &err);
 }
 
 #[test]

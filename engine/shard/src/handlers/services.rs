@@ -89,9 +89,9 @@ impl ClientInfo {
         }
     }
 
-    pub(super) fn source<'a>(&'a self, call: &RequestContext<'a>) -> Source<'a> {
+    pub(super) fn source<'a>(&'a self, request_cx: &RequestContext<'a>) -> Source<'a> {
         let software = (self.software.0.as_str(), self.software.1.as_str());
-        Source { client_id: call.client_id.unwrap_or_default(), software, address: call.session().address }
+        Source { client_id: request_cx.client_id.unwrap_or_default(), software, address: request_cx.session().address }
     }
 }
 

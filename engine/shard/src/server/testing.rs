@@ -467,7 +467,7 @@ impl TestBroker {
         self.closed.remove(&connection);
         self.event(Event::ConnectionOpened {
             connection,
-            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
+            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
         });
         connection

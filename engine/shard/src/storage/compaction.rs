@@ -102,7 +102,7 @@ pub(super) struct CompactionContext<'a> {
     pub(super) removals: &'a mut Removals,
     pub(super) reads: &'a mut Reads,
     pub(super) write_back: &'a mut WriteBack,
-    pub(super) progress: &'a mut LogEvents,
+    pub(super) events: &'a mut LogEvents,
 }
 
 /// An incremental scan for the dirtiest partition.

@@ -132,7 +132,7 @@ struct Abandoned {
 /// The parts of the store that reads borrow.
 pub(super) struct ReadContext<'a> {
     pub(super) io: Io<'a>,
-    pub(super) progress: &'a mut LogEvents,
+    pub(super) events: &'a mut LogEvents,
 }
 
 /// The disk reads of a shard, queued and in flight.
@@ -403,8 +403,8 @@ impl Reads {
         {
             let p = &partitions[partition];
             match self.start_lookup(id, p, target, bound(p), cx) {
-                Lookup::Done(found) => cx.progress.lookups.push((id, Ok(found))),
-                Lookup::Failed(error) => cx.progress.lookups.push((id, Err(error))),
+                Lookup::Done(found) => cx.events.lookups.push((id, Ok(found))),
+                Lookup::Failed(error) => cx.events.lookups.push((id, Err(error))),
                 Lookup::Pending(_) => {}
             }
         }
@@ -439,7 +439,7 @@ impl Reads {
         (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
-                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress);
+                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events);
             }
             Purpose::Fetch { from, .. } => {
                 job.segment = segment_for(p, from).base_offset;
@@ -459,7 +459,7 @@ impl Reads {
     fn continue_fetch(&mut self, p: &PartitionLog, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
         let Purpose::Fetch { max_bytes, min_one_batch, .. } = job.purpose else { unreachable!("the job is a fetch") };
         if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
-            return finish(&job, Ok(Found::Batches(pieces)), cx.progress);
+            return finish(&job, Ok(Found::Batches(pieces)), cx.events);
         }
         self.set_first_stage(p, &mut job, cx.io.block);
         self.submit(p, job, cx);
@@ -469,7 +469,7 @@ impl Reads {
     fn handle_deleted_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         cx.io.close(job.file.take());
         match job.purpose {
-            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress),
+            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events),
             Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
         }
     }
@@ -522,7 +522,7 @@ impl Reads {
                 } else {
                     cx.io.close(job.file.take());
                     cx.io.log(LogLevel::Error, format!("{error}"));
-                    return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.progress);
+                    return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
                 }
             }
         };
@@ -559,13 +559,13 @@ impl Reads {
             Next::Batches(bytes, end, next_offset) => {
                 self.cache.insert_cursor((partition.id, next_offset), (job.segment, end as u64));
                 let pieces = Some(bytes).into_iter().filter(|bytes| !bytes.is_empty()).collect();
-                finish(&job, Ok(Found::Batches(pieces)), cx.progress);
+                finish(&job, Ok(Found::Batches(pieces)), cx.events);
             }
-            Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), cx.progress),
+            Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), cx.events),
             Next::Exhausted => self.next_segment(partition, job, cx),
             Next::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
-                finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.progress);
+                finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
             }
         }
     }
@@ -586,7 +586,7 @@ impl Reads {
         match zero_copy::scan_headers(p, job.segment, from, position, (job.expected, job.offset_hint), data) {
             HeaderScan::Found { size, .. } if size > max_bytes && !min_one_batch => {
                 cx.io.close(job.file.take());
-                finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
+                finish(&job, Ok(Found::Batches(Slices::new())), cx.events);
             }
             HeaderScan::Found { position, size } => {
                 let index = self.cache.indexes.get(&(p.id, job.segment));
@@ -594,7 +594,7 @@ impl Reads {
                 let file = job.file.take().expect("its headers were read");
                 let range = FileRange { file, position, len };
                 let found = SegmentRange { range, partition: p.id, segment: job.segment };
-                cx.progress.reads.push((job.id, Ok(Fetched::FileRange(found))));
+                cx.events.reads.push((job.id, Ok(Fetched::FileRange(found))));
             }
             HeaderScan::Continue { position, expected } if reads < zero_copy::HEADER_READS_MAX => {
                 job.stage = Stage::Headers { position, len: zero_copy::NEXT_READ_BYTES, reads: reads + 1 };
@@ -621,7 +621,7 @@ impl Reads {
                 let is_sealed = job.segment < p.flushed.segment;
                 let is_later = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
                 let Some(next) = p.segments.iter().find(is_later).map(|s| s.base_offset) else {
-                    return finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
+                    return finish(&job, Ok(Found::Batches(Slices::new())), cx.events);
                 };
                 (job.segment, job.expected, job.time_hint, job.is_zero_copy) = (next, None, None, false);
                 return self.continue_fetch(p, job, from.max(next), cx);
@@ -631,7 +631,7 @@ impl Reads {
                 return finish(
                     &job,
                     Ok(Found::Offset(later(best, largest_timestamp(p, job.end, &mut self.searched_bytes)))),
-                    cx.progress,
+                    cx.events,
                 );
             }
         };
@@ -645,7 +645,7 @@ impl Reads {
             return self.submit(p, job, cx);
         }
         let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes).map(Found::Offset);
-        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.progress);
+        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.events);
     }
 
     /// Takes the segments whose index files were found missing or corrupt.
@@ -679,7 +679,7 @@ impl Reads {
             if let Some(mut job) = self.jobs.remove(&op) {
                 let (reserved, opened, file) = (job.reserved, core::mem::take(&mut job.opened), job.file.take());
                 self.abandoned.insert(op, Abandoned { reserved, opened, file });
-                finish(&job, Err(error), cx.progress);
+                finish(&job, Err(error), cx.events);
             }
         }
         let (cancelled, retained) =
@@ -692,9 +692,9 @@ impl Reads {
         let awaiting_swap: Vec<Job> = awaiting_swap;
         cancelled.extend(awaiting_swap);
         cx.io.close(cancelled.iter().filter_map(|job| job.file));
-        cancelled.iter().for_each(|job| finish(job, Err(error), cx.progress));
+        cancelled.iter().for_each(|job| finish(job, Err(error), cx.events));
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
-            cx.progress.lookups.push((*id, Err(error)));
+            cx.events.lookups.push((*id, Err(error)));
         }
         self.lookups.retain(|(_, of, _)| *of != partition);
         self.zero_copy_disabled.retain(|(p, _)| *p != partition);
@@ -716,19 +716,18 @@ enum Found {
     Offset(Option<FoundOffset>),
 }
 
-fn finish(job: &Job, found: Result<Found, ErrorCode>, progress: &mut LogEvents) {
+fn finish(job: &Job, found: Result<Found, ErrorCode>, events: &mut LogEvents) {
     match (job.purpose, found) {
-        (Purpose::Fetch { .. }, Ok(Found::Batches(pieces))) => {
-            progress.reads.push((job.id, Ok(Fetched::Memory(pieces))))
-        }
-        (Purpose::Fetch { .. }, Err(error)) => progress.reads.push((job.id, Err(error))),
+        (Purpose::Fetch { .. }, Ok(Found::Batches(pieces))) => events.reads.push((job.id, Ok(Fetched::Memory(pieces)))),
+        (Purpose::Fetch { .. }, Err(error)) => events.reads.push((job.id, Err(error))),
         (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Offset(found))) => {
-            progress.lookups.push((job.id, Ok(found)))
+            events.lookups.push((job.id, Ok(found)))
         }
-        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Err(error)) => {
-            progress.lookups.push((job.id, Err(error)))
+        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Err(error)) => events.lookups.push((job.id, Err(error))),
+        (Purpose::Fetch { .. }, Ok(Found::Offset(_)))
+        | (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Batches(_))) => {
+            unreachable!("a fetch finds batches and a lookup an offset")
         }
-        _ => unreachable!("a fetch finds batches and a lookup an offset"),
     }
 }
 

@@ -75,7 +75,7 @@ pub struct LogStore {
     repair: IndexRepair,
     compactor: Compactor,
     truncations: Truncations,
-    progress: LogEvents,
+    events: LogEvents,
     reached: JournalWatermarks,
     counts: LogCounts,
     commits: CommitStats,
@@ -99,7 +99,7 @@ macro_rules! context {
     ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
         &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
     };
-    (Read, $($args:tt)*) => { context!(ReadContext { progress }, $($args)*) };
+    (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
     (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (WriteBack, $($args:tt)*) => {
@@ -107,13 +107,13 @@ macro_rules! context {
     };
     (Truncation, $($args:tt)*) => {
         context!(
-            TruncationContext { partitions, journal, tails, slots, removals, write_back, compactor, progress },
+            TruncationContext { partitions, journal, tails, slots, removals, write_back, compactor, events },
             $($args)*
         )
     };
     (Compaction, $($args:tt)*) => {
         context!(
-            CompactionContext { partitions, journal, tails, disk, slots, removals, reads, write_back, progress },
+            CompactionContext { partitions, journal, tails, disk, slots, removals, reads, write_back, events },
             $($args)*
         )
     };
@@ -145,7 +145,7 @@ impl LogStore {
             repair: IndexRepair::default(),
             truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
-            progress: LogEvents::default(),
+            events: LogEvents::default(),
             reached,
             counts: LogCounts::default(),
             commits: CommitStats::new(reached.written),
@@ -530,7 +530,7 @@ impl LogStore {
         let reached = self.reached;
         let Some(partition) = self.partitions.get_mut(id) else { return };
         if partition.advance_durable_end(reached) {
-            self.progress.advanced.push(id);
+            self.events.advanced.push(id);
         }
     }
 
@@ -648,7 +648,7 @@ impl LogStore {
             return Err(TruncateError::BelowLogStart);
         }
         if offset >= log.log_end && !log.is_truncating {
-            self.progress.truncated.push((id, Ok(log.log_end)));
+            self.events.truncated.push((id, Ok(log.log_end)));
             return Ok(());
         }
         self.begin_change(id, Change::Truncate(offset), actions)
@@ -713,8 +713,8 @@ impl LogStore {
         self.tails.memory -= partition.tail.memory();
         self.tails.dirty_bytes -= partition.dirty_bytes();
         // Waiters must not be woken to read a removed partition.
-        self.progress.advanced.retain(|advanced| *advanced != id);
-        self.progress.removed.push(id);
+        self.events.advanced.retain(|advanced| *advanced != id);
+        self.events.removed.push(id);
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
         partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
         self.removals.remove_dir(&partition);
@@ -760,9 +760,9 @@ impl LogStore {
             return self.reads.abandoned(op, result.is_err(), context!(Read, self, actions));
         };
         let partition = &mut self.partitions[id];
-        let before = self.progress.reads.len();
+        let before = self.events.reads.len();
         self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
-        for (_, result) in &self.progress.reads[before..] {
+        for (_, result) in &self.events.reads[before..] {
             self.counts.segment_bytes += partition.counts.record_fetch(result.as_ref().ok().map(super::Fetched::len));
         }
     }
@@ -815,7 +815,7 @@ impl LogStore {
         }
         self.reached = reached;
         self.commits.durable(reached.durable, now.monotonic);
-        self.progress.acks = true;
+        self.events.acks = true;
         while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
             self.advance(id);
         }
@@ -839,7 +839,7 @@ impl LogStore {
 
     /// Returns whether [`Self::take_events`] would return any event.
     pub fn has_events(&self) -> bool {
-        !self.progress.is_empty()
+        !self.events.is_empty()
     }
 
     /// Resets the per-iteration budget of timestamp lookups.
@@ -849,13 +849,13 @@ impl LogStore {
 
     /// Takes the events since the last call.
     pub fn take_events(&mut self) -> LogEvents {
-        core::mem::take(&mut self.progress)
+        core::mem::take(&mut self.events)
     }
 
     /// Recycles the allocation returned by [`Self::take_events`].
-    pub(crate) fn recycle_events(&mut self, progress: LogEvents) {
-        if self.progress.is_empty() {
-            self.progress = progress.cleared();
+    pub(crate) fn recycle_events(&mut self, events: LogEvents) {
+        if self.events.is_empty() {
+            self.events = events.cleared();
         }
     }
 

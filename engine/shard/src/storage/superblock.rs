@@ -17,11 +17,11 @@ use crate::io::{Disk, ENOENT, IoError, OpenMode, Step};
 use crate::storage::journal::format::COUNT_MAX;
 use crate::storage::paths::TOPICS;
 
-/// The newest superblock format version.
-pub const VERSION: u16 = 2;
-/// Version written for a directory that has only ever had one shard. The encoding is the same; the higher version locks
-/// out readers that ignore the shard count.
-const VERSION_SINGLE_SHARD: u16 = 1;
+/// Format version of the data directory.
+///
+/// Raise it with every incompatible change to any file. The superblock is read first, so an incompatible directory is
+/// rejected before anything in it is modified.
+pub const VERSION: u16 = 3;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
 /// Minimum block size in bytes.
@@ -89,7 +89,7 @@ pub struct NewDirectory {
 pub enum SuperblockError {
     #[error("superblock: {0}")]
     Io(#[from] IoError),
-    #[error("{path}: {}; use the Corelog version that wrote it, or a later one", DecodeError::Version(*.found))]
+    #[error("{path}: {}; use the Corelog version that wrote it, or a new data directory", DecodeError::Version(*.found))]
     Version { path: &'static str, found: u16 },
     #[error("neither {} nor {} is valid; restore one from a backup or use another data directory", PATHS[0], PATHS[1])]
     Corrupt,
@@ -295,7 +295,7 @@ enum CopyState {
 pub enum DecodeError {
     #[error("bad magic number or checksum")]
     Corrupt,
-    #[error("unsupported format version {0} (expected at most version {VERSION})")]
+    #[error("unsupported format version {0} (expected version {VERSION})")]
     Version(u16),
 }
 
@@ -321,14 +321,10 @@ fn read_copy(disk: &mut dyn Disk, ids: &mut Ids, path: &str) -> Result<Option<Ve
 }
 
 impl Contents {
-    fn version(&self) -> u16 {
-        if self.shards == 1 && self.layout_generation == 0 { VERSION_SINGLE_SHARD } else { VERSION }
-    }
-
     fn encode(&self) -> [u8; LEN] {
         let mut bytes = [0; LEN];
         bytes[..4].copy_from_slice(&MAGIC);
-        put(&mut bytes, 8, self.version().to_le_bytes());
+        put(&mut bytes, 8, VERSION.to_le_bytes());
         put(&mut bytes, 12, self.block.to_le_bytes());
         put(&mut bytes, 16, self.generation.to_le_bytes());
         put(&mut bytes, 24, self.incarnation.to_le_bytes());
@@ -354,7 +350,7 @@ impl Contents {
             return Err(DecodeError::Corrupt);
         }
         let version = u16::from_le_bytes(at(bytes, 8));
-        if !(VERSION_SINGLE_SHARD..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(DecodeError::Version(version));
         }
         let block = u32::from_le_bytes(at(bytes, 12));
@@ -431,20 +427,13 @@ mod tests {
     }
 
     #[test]
-    fn version_depends_on_shard_layout() {
-        let single = Contents { shards: 1, layout_generation: 0, ..contents() };
-        assert_eq!((single.encode()[8], inspect(&single.encode())), (1, Ok(single)));
-        for other in [Contents { shards: 2, ..single }, Contents { layout_generation: 1, ..single }] {
-            assert_eq!((other.encode()[8], inspect(&other.encode())), (2, Ok(other)));
+    fn rejects_older_and_newer_versions() {
+        for version in [1, 2, VERSION + 1] {
+            let mut bytes = contents().encode();
+            put(&mut bytes, 8, version.to_le_bytes());
+            let crc = crc32c::crc32c(&bytes[8..]);
+            put(&mut bytes, 4, crc.to_le_bytes());
+            assert_eq!(inspect(&bytes), Err(DecodeError::Version(version)));
         }
-    }
-
-    #[test]
-    fn rejects_unsupported_version() {
-        let mut bytes = contents().encode();
-        bytes[8] = 3;
-        let crc = crc32c::crc32c(&bytes[8..]);
-        put(&mut bytes, 4, crc.to_le_bytes());
-        assert_eq!(inspect(&bytes), Err(DecodeError::Version(3)));
     }
 }

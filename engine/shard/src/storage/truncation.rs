@@ -70,6 +70,8 @@ struct Job {
     prefix: Option<Prefix>,
     /// The journaled state.
     state: Option<PartitionCheckpoint>,
+    /// Whether the partition had a directory when the state was journaled.
+    owns_dir: bool,
 }
 
 /// The parts of the store that truncation borrows.
@@ -82,7 +84,7 @@ pub(super) struct TruncationContext<'a> {
     pub(super) removals: &'a mut Removals,
     pub(super) write_back: &'a mut WriteBack,
     pub(super) compactor: &'a Compactor,
-    pub(super) progress: &'a mut LogEvents,
+    pub(super) events: &'a mut LogEvents,
 }
 
 /// The unfinished jobs of a shard, at most one per partition.
@@ -108,7 +110,14 @@ impl Truncations {
 
     pub(super) fn add(&mut self, log: &mut PartitionLog, change: Change) {
         log.is_truncating = true;
-        self.waiting.push(Job { id: log.id, change, stage: Stage::Draining, prefix: None, state: None });
+        self.waiting.push(Job {
+            id: log.id,
+            change,
+            stage: Stage::Draining,
+            prefix: None,
+            state: None,
+            owns_dir: false,
+        });
     }
 
     pub(super) fn poll(&mut self, now: Now, cx: &mut TruncationContext<'_>) {
@@ -204,7 +213,7 @@ impl Truncations {
                         segment_base_offset: state.flushed_segment,
                         payload_crc: crc32c::crc32c(&payload),
                     };
-                    (log.busy, job.state) = (true, Some(state));
+                    (log.busy, job.state, job.owns_dir) = (true, Some(state), log.may_have_files());
                     self.journaled += 1;
                     Stage::Journaled(cx.journal.append(entry, &[&payload]).sequence)
                 }
@@ -256,10 +265,14 @@ impl Truncations {
     fn finish(&mut self, job: Job, outcome: Result<(), TruncateError>, cx: &mut TruncationContext<'_>) {
         if job.state.is_some() {
             self.journaled -= 1;
+            if !job.owns_dir {
+                // If the topic was deleted meanwhile, a directory of that name belongs to another topic.
+                cx.removals.dirs.cancel(job.id);
+            }
             JobSlots::unlock(job.id, cx.partitions, cx.removals);
         }
         let Some(log) = cx.partitions.get_mut(job.id) else {
-            return cx.progress.truncated.push((job.id, Err(TruncateError::Cancelled)));
+            return cx.events.truncated.push((job.id, Err(TruncateError::Cancelled)));
         };
         log.is_truncating = false;
         if let Some(state) = job.state {
@@ -275,7 +288,7 @@ impl Truncations {
                 self.dropped.push(job.id);
             }
         }
-        cx.progress.truncated.push((job.id, outcome.map(|()| log.log_end)));
+        cx.events.truncated.push((job.id, outcome.map(|()| log.log_end)));
     }
 }
 

@@ -277,12 +277,12 @@ impl World {
         let broker_connection = ConnectionId((core as u64) << 48 | link);
         self.links.insert(link, Link::new(client, client_connection, node, broker_connection));
         self.actors[client].links.insert(client_connection, link);
-        let peer = SocketAddr::from(([10, 0, 0, client as u8], 40_000));
+        let client_addr = SocketAddr::from(([10, 0, 0, client as u8], 40_000));
         self.nodes[node].process.as_mut().expect("process is running").cores[core].connections += 1;
         self.deliver(
             node,
             core,
-            Event::ConnectionOpened { connection: broker_connection, peer, listener: ListenerId(0) },
+            Event::ConnectionOpened { connection: broker_connection, client_addr, listener: ListenerId(0) },
         );
         self.schedule_in(us, SimEvent::Opened { link });
     }

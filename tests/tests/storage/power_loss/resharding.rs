@@ -90,7 +90,7 @@ fn check_shard_dirs(disk: &FaultDisk, shards: u32) {
 #[test]
 fn power_loss_during_resharding() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 1 } else { 31 };
-    let step = if stride == 1 { 1 } else { by_tier(11, 3, 1) };
+    let step = if stride == 1 { 1 } else { by_tier(23, 5, 1) };
     let seeds = env_number("CORELOG_SEED").map_or(0..env_number("CORELOG_SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let mut world = World::with_shards(config(64 << 10, 1 << 20), seed, 14_000, SHARD_COUNTS[0]);

@@ -19,11 +19,11 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: AlterReplicaLogDirsRequest<'_> = call.decode()?;
+    let request: AlterReplicaLogDirsRequest<'_> = request_cx.decode()?;
     let topics = || request.dirs.iter().flat_map(|dir| dir.topics.iter().map(move |topic| (dir.path, topic)));
-    call.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
+    request_cx.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
     let mut found: BTreeMap<&str, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
     for (path, topic) in topics() {
         let partitions = found.entry(topic.name).or_default();
@@ -43,7 +43,7 @@ pub(crate) fn handle(
         .iter()
         .map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions: partitions.into() })
         .collect();
-    Ok(call.to.respond(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() }))
+    Ok(request_cx.to.respond(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {

@@ -31,43 +31,43 @@ const FEATURES_EPOCH: i64 = 1;
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let image = cx.metadata.image();
     let identity = &services.identity;
-    if !ApiKey::ApiVersions.serves(call.to.version) {
+    if !ApiKey::ApiVersions.serves(request_cx.to.version) {
         // List the supported versions so that a newer client can retry with one of them (KIP-511).
         return Ok(error_response(
-            &ReplyTo { version: 0, ..call.to },
+            &ReplyTo { version: 0, ..request_cx.to },
             ErrorCode::UNSUPPORTED_VERSION,
             &version_ranges(image),
         ));
     }
-    let request: ApiVersionsRequest<'_> = call.decode()?;
-    let client = services.clients.entry(call.request.id.connection).or_default();
+    let request: ApiVersionsRequest<'_> = request_cx.decode()?;
+    let client = services.clients.entry(request_cx.request.id.connection).or_default();
     client.set_software(request.client_software_name, request.client_software_version);
-    let version = call.to.version;
+    let version = request_cx.to.version;
     let has_valid_software =
         is_software_name(request.client_software_name) && is_software_name(request.client_software_version);
     if version >= 3 && !has_valid_software {
-        return Ok(error_response(&call.to, ErrorCode::INVALID_REQUEST, &[]));
+        return Ok(error_response(&request_cx.to, ErrorCode::INVALID_REQUEST, &[]));
     }
     match (request.cluster_id, request.node_id) {
         (None, NO_NODE) => {}
         // A mismatch means that the client's metadata is stale (KIP-1242).
         (Some(cluster_id), node_id) if node_id != NO_NODE => {
             if cluster_id != identity.cluster_id || node_id != identity.node_id {
-                return Ok(error_response(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
+                return Ok(error_response(&request_cx.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
             }
         }
         // Cluster ID and node ID must be set together.
-        _ => return Ok(error_response(&call.to, ErrorCode::INVALID_REQUEST, &[])),
+        _ => return Ok(error_response(&request_cx.to, ErrorCode::INVALID_REQUEST, &[])),
     }
     let (lowest, highest) = METADATA_LEVELS.into_inner();
     let supported = [SupportedFeatureKey { name: METADATA_VERSION, min_version: lowest, max_version: highest }];
     let finalized =
         [FinalizedFeatureKey { name: METADATA_VERSION, max_version_level: highest, min_version_level: highest }];
-    Ok(call.to.respond(&ApiVersionsResponse {
+    Ok(request_cx.to.respond(&ApiVersionsResponse {
         api_keys: (&version_ranges(image)).into(),
         supported_features: (&supported).into(),
         finalized_features_epoch: FEATURES_EPOCH,

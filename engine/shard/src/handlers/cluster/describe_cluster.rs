@@ -23,18 +23,18 @@ const NO_CONTROLLER: i32 = -1;
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let identity = &services.identity;
-    let request: DescribeClusterRequest = call.decode()?;
+    let request: DescribeClusterRequest = request_cx.decode()?;
     if let Err((error_code, message)) = check_endpoint_type(request.endpoint_type) {
         let error_message = Some(&*message);
-        return Ok(call.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
+        return Ok(request_cx.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
     }
     let brokers: Vec<_> = cx
         .metadata
         .image()
-        .endpoints(call.to.listener_name(cx.config))
+        .endpoints(request_cx.to.listener_name(cx.config))
         .map(|(id, endpoint)| DescribeClusterBroker {
             broker_id: id.0,
             host: &endpoint.host,
@@ -44,7 +44,7 @@ pub(crate) fn handle(
         })
         .collect();
     let is_controller = |broker: &DescribeClusterBroker<'_>| broker.broker_id == identity.node_id;
-    Ok(call.to.respond(&DescribeClusterResponse {
+    Ok(request_cx.to.respond(&DescribeClusterResponse {
         endpoint_type: BROKER_ENDPOINTS,
         cluster_id: &identity.cluster_id,
         controller_id: brokers.iter().find(|broker| is_controller(broker)).map_or(NO_CONTROLLER, |it| it.broker_id),

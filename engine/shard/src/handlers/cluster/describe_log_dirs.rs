@@ -34,21 +34,21 @@ pub(crate) struct DelayedDescribeLogDirs {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeLogDirsRequest<'_> = call.decode()?;
+    let request: DescribeLogDirsRequest<'_> = request_cx.decode()?;
     let entries = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
-    call.check_entries(entries)?;
+    request_cx.check_entries(entries)?;
     let found = describe_local(cx, &request);
-    if call.is_subrequest {
+    if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
     }
     let pending_shards: Vec<ShardId> = cx.topology.others().collect();
-    let pending = DelayedDescribeLogDirs { to: call.to, found, pending_shards: pending_shards.clone() };
+    let pending = DelayedDescribeLogDirs { to: request_cx.to, found, pending_shards: pending_shards.clone() };
     if pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let weight = call.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).shards(pending_shards).delay(pending))
 }
 

@@ -22,13 +22,13 @@ const NO_QUORUM: &str = "this server does not host this topic-partition in a quo
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeQuorumRequest<'_> = call.decode()?;
+    let request: DescribeQuorumRequest<'_> = request_cx.decode()?;
     let entries = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
-    call.check_entries(entries)?;
+    request_cx.check_entries(entries)?;
     if !targets_metadata_partition(&request) {
-        return Ok(error_response(call, &request));
+        return Ok(error_response(request_cx, &request));
     }
     let image = cx.metadata.image();
     let node = cx.config.node_id;
@@ -39,7 +39,7 @@ pub(crate) fn handle(
         // Added in version 2.
         replica_directory_id: broker
             .map(|broker| broker.directory_id)
-            .filter(|_| call.to.version >= 2)
+            .filter(|_| request_cx.to.version >= 2)
             .unwrap_or_default(),
         log_end_offset: offset(cx.metadata.log_end().next().0),
         last_fetch_timestamp: cx.now.wall_ms,
@@ -57,16 +57,16 @@ pub(crate) fn handle(
     }];
     let topics = [TopicResult { topic_name: METADATA_TOPIC, partitions: (&partitions).into() }];
     // Kafka reports the controller listener, which a single node does not bind.
-    let name = call.to.listener_name(cx.config);
+    let name = request_cx.to.listener_name(cx.config);
     let endpoint = broker.and_then(|broker| broker.endpoint(name));
     let listeners: Vec<_> = endpoint.iter().map(|at| Listener { name, host: &at.host, port: at.port }).collect();
     let nodes = [Node { node_id: node, listeners: (&listeners).into() }];
-    Ok(call.to.respond(&DescribeQuorumResponse {
+    Ok(request_cx.to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
         topics: (&topics).into(),
         // Added in version 2.
-        nodes: if call.to.version >= 2 { (&nodes).into() } else { Default::default() },
+        nodes: if request_cx.to.version >= 2 { (&nodes).into() } else { Default::default() },
     }))
 }
 
@@ -78,7 +78,7 @@ fn targets_metadata_partition(request: &DescribeQuorumRequest<'_>) -> bool {
     })
 }
 
-fn error_response(call: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {
+fn error_response(request_cx: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {
     let rejected = |partition: PartitionData| PartitionResult {
         partition_index: partition.partition_index,
         error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -93,7 +93,11 @@ fn error_response(call: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>
         .zip(&rows)
         .map(|(topic, partitions)| TopicResult { topic_name: topic.topic_name, partitions: partitions.into() })
         .collect();
-    call.to.respond(&DescribeQuorumResponse { error_message: None, topics: (&topics).into(), ..Default::default() })
+    request_cx.to.respond(&DescribeQuorumResponse {
+        error_message: None,
+        topics: (&topics).into(),
+        ..Default::default()
+    })
 }
 
 #[cfg(test)]

@@ -11,15 +11,19 @@ use corelog_wire::error_code::ErrorCode;
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: UnregisterBrokerRequest = call.decode()?;
+    let request: UnregisterBrokerRequest = request_cx.decode()?;
     let id = request.broker_id;
     let (error_code, message) = match cx.metadata.image().brokers().contains_key(&BrokerId(id)) {
         true => (ErrorCode::INVALID_REQUEST, format!("Broker ID {id} is active and cannot be unregistered")),
         false => (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("Broker ID {id} is not currently registered")),
     };
-    Ok(call.to.respond(&UnregisterBrokerResponse { error_code, error_message: Some(&message), ..Default::default() }))
+    Ok(request_cx.to.respond(&UnregisterBrokerResponse {
+        error_code,
+        error_message: Some(&message),
+        ..Default::default()
+    }))
 }
 
 #[cfg(test)]

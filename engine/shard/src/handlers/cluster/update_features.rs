@@ -21,10 +21,10 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: UpdateFeaturesRequest<'_> = call.decode()?;
-    call.check_entries(request.feature_updates.len())?;
+    let request: UpdateFeaturesRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.feature_updates.len())?;
     let mut names = BTreeSet::new();
     let duplicate = request.feature_updates.iter().find(|update| !names.insert(update.feature));
     let rejected = match duplicate {
@@ -42,7 +42,7 @@ pub(crate) fn handle(
     let updates = request.feature_updates.iter().filter(|_| rejected.is_none());
     let results: Vec<_> =
         updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
-    Ok(call.to.respond(&UpdateFeaturesResponse {
+    Ok(request_cx.to.respond(&UpdateFeaturesResponse {
         error_code: rejected.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
         error_message: rejected.as_ref().map(|(_, message)| message.as_str()),
         results: (&results).into(),

@@ -39,16 +39,16 @@ struct EntityOutcome {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: AlterClientQuotasRequest<'_> = call.decode()?;
+    let request: AlterClientQuotasRequest<'_> = request_cx.decode()?;
     let entries = |entry: EntryData<'_>| 1 + entry.entity.len() + entry.ops.len();
-    call.check_entries(request.entries.iter().map(entries).sum())?;
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(None));
+    request_cx.check_entries(request.entries.iter().map(entries).sum())?;
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(None));
     }
     let mut pending = DelayedAlterClientQuotas {
-        to: call.to,
+        to: request_cx.to,
         entries: Vec::with_capacity(request.entries.len()),
         waiting: BTreeMap::new(),
     };
@@ -73,7 +73,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let proposals = pending.waiting.keys().copied().collect();
-    let weight = call.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).proposals(proposals).delay(pending))
 }
 

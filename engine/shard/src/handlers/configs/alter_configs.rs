@@ -16,16 +16,16 @@ use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Serv
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: AlterConfigsRequest<'_> = call.decode()?;
+    let request: AlterConfigsRequest<'_> = request_cx.decode()?;
     let entries = |resource: AlterConfigsResource<'_>| 1 + resource.configs.len();
-    call.check_entries(request.resources.iter().map(entries).sum())?;
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(None));
+    request_cx.check_entries(request.resources.iter().map(entries).sum())?;
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(None));
     }
     let resources = request.resources.iter().map(resource).collect();
-    Ok(config_changes::alter(cx, call.to, respond, resources, request.validate_only))
+    Ok(config_changes::alter(cx, request_cx.to, respond, resources, request.validate_only))
 }
 
 fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {

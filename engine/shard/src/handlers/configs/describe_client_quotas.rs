@@ -16,14 +16,14 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeClientQuotasRequest<'_> = call.decode()?;
-    call.check_entries(request.components.len())?;
+    let request: DescribeClientQuotasRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.components.len())?;
     let filter = match filter(&request) {
         Ok(filter) => filter,
         Err(rejection) => {
-            return Ok(call.to.respond(&DescribeClientQuotasResponse {
+            return Ok(request_cx.to.respond(&DescribeClientQuotasResponse {
                 error_code: rejection.code,
                 error_message: Some(&rejection.message),
                 entries: None,
@@ -41,7 +41,7 @@ pub(crate) fn handle(
         .collect();
     let entries: Vec<_> =
         rows.iter().map(|(entity, values)| EntryData { entity: entity.into(), values: values.into() }).collect();
-    Ok(call.to.respond(&DescribeClientQuotasResponse {
+    Ok(request_cx.to.respond(&DescribeClientQuotasResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
         entries: Some((&entries).into()),

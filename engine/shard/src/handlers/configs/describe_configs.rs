@@ -35,14 +35,14 @@ use crate::limits;
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeConfigsRequest<'_> = call.decode()?;
+    let request: DescribeConfigsRequest<'_> = request_cx.decode()?;
     let entries = |resource: DescribeConfigsResource<'_>| 1 + resource.configuration_keys.map_or(0, |keys| keys.len());
-    call.check_entries(request.resources.iter().map(entries).sum())?;
+    request_cx.check_entries(request.resources.iter().map(entries).sum())?;
     // Encode each resource immediately to bound memory: a request may list every topic, and descriptions are much
     // larger than their encoding.
-    let version = call.to.version;
+    let version = request_cx.to.version;
     let mut remaining_bytes = limits::DESCRIBED_BYTES_MAX;
     let mut responses = Vec::with_capacity(request.resources.len());
     // Topics without overrides have identical descriptions, so compute that one once.
@@ -63,7 +63,7 @@ pub(crate) fn handle(
         }
         match response {
             Ok(response) => responses.push(response),
-            Err(error) => return Err(RequestError::Encode { api: call.to.api, version, error }),
+            Err(error) => return Err(RequestError::Encode { api: request_cx.to.api, version, error }),
         }
         if uses_defaults {
             cached_defaults = described.ok();
@@ -74,7 +74,7 @@ pub(crate) fn handle(
         response.results.first().expect("one result per resource")
     };
     let results: Vec<DescribeConfigsResult<'_>> = responses.iter().map(|response| result(response)).collect();
-    Ok(call.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
+    Ok(request_cx.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 /// Returns whether `resource` requests all keys of a topic that has no overrides.

@@ -22,17 +22,17 @@ const RESOURCE_TYPES: [i8; 5] =
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ListConfigResourcesRequest<'_> = call.decode()?;
-    let requested: Vec<i8> = match (call.to.version, request.resource_types.is_empty()) {
+    let request: ListConfigResourcesRequest<'_> = request_cx.decode()?;
+    let requested: Vec<i8> = match (request_cx.to.version, request.resource_types.is_empty()) {
         (0, _) => [CLIENT_METRICS_RESOURCE].into(),
         (_, true) => RESOURCE_TYPES.into(),
         (_, false) => request.resource_types.iter().collect(),
     };
     if requested.iter().any(|kind| !RESOURCE_TYPES.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
-        return Ok(call.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
+        return Ok(request_cx.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
     let image = cx.metadata.image();
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
@@ -52,7 +52,7 @@ pub(crate) fn handle(
             }
         }
     }
-    Ok(call.to.respond(&ListConfigResourcesResponse { config_resources: (&found).into(), ..Default::default() }))
+    Ok(request_cx.to.respond(&ListConfigResourcesResponse { config_resources: (&found).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

@@ -25,14 +25,14 @@ pub(crate) struct DelayedDeleteGroups {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: DeleteGroupsRequest<'_> = call.decode()?;
-    call.check_entries(request.groups_names.len())?;
+    let request: DeleteGroupsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.groups_names.len())?;
     let mut pending = DelayedDeleteGroups {
-        to: call.to,
-        groups: PerGroup::new(call.is_subrequest, request.groups_names.len()),
+        to: request_cx.to,
+        groups: PerGroup::new(request_cx.is_subrequest, request.groups_names.len()),
         unwritten: BTreeSet::new(),
     };
     for group in request.groups_names {
@@ -40,7 +40,7 @@ pub(crate) fn handle(
         let found = coordinator.locate(cx, group);
         let mut is_writing = false;
         pending.groups.push(found, |location| {
-            let waiter = Waiter { request: call.request.id, entry };
+            let waiter = Waiter { request: request_cx.request.id, entry };
             let result = location.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
             is_writing = result.is_ok();
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
@@ -53,7 +53,7 @@ pub(crate) fn handle(
     if shards.is_empty() && pending.unwritten.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2)
+    let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)))
         .shards(shards);
     Ok(wait.delay(pending))

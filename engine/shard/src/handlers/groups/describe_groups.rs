@@ -56,16 +56,16 @@ struct Member {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: DescribeGroupsRequest<'_> = call.decode()?;
-    call.check_entries(request.groups.len())?;
+    let request: DescribeGroupsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.groups.len())?;
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     let mut pending = DelayedDescribeGroups {
-        to: call.to,
+        to: request_cx.to,
         with_operations: request.include_authorized_operations,
-        groups: PerGroup::new(call.is_subrequest, request.groups.len()),
+        groups: PerGroup::new(request_cx.is_subrequest, request.groups.len()),
     };
     for group in request.groups {
         let found = coordinator.locate(cx, group);
@@ -73,7 +73,7 @@ pub(crate) fn handle(
             Err(error) => GroupDescription::with_error(group, error),
             Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
             Ok(index) => match coordinator.describe(index, group) {
-                None => GroupDescription::unknown(group, call.to.version),
+                None => GroupDescription::unknown(group, request_cx.to.version),
                 Some(described) => match remaining.checked_sub(estimated_size(&described)) {
                     Some(rest) => {
                         remaining = rest;
@@ -92,7 +92,7 @@ pub(crate) fn handle(
     if shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2).shards(shards);
+    let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
     Ok(wait.delay(pending))
 }
 

@@ -39,15 +39,15 @@ pub(crate) struct DelayedFindCoordinator {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: FindCoordinatorRequest<'_> = call.decode()?;
-    call.check_entries(request.coordinator_keys.len())?;
-    let keys = match call.to.version >= FIRST_WITH_KEYS {
+    let request: FindCoordinatorRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.coordinator_keys.len())?;
+    let keys = match request_cx.to.version >= FIRST_WITH_KEYS {
         true => request.coordinator_keys.iter().map(ToString::to_string).collect(),
         false => [request.key.to_string()].into(),
     };
-    let pending = DelayedFindCoordinator { to: call.to, key_type: request.key_type, keys };
+    let pending = DelayedFindCoordinator { to: request_cx.to, key_type: request.key_type, keys };
     let needs_offsets_topic = pending.key_type == GROUP_KEY && !pending.keys.is_empty();
     if !needs_offsets_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
         return Ok(pending.on_complete(services, cx));
@@ -55,12 +55,12 @@ pub(crate) fn handle(
     if !cx.topology.is_metadata_shard() {
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(None));
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(None));
     }
     Ok(match services.topic_creator.create_offsets_topic(cx) {
         Ok(proposal) => {
-            let wait = Wait::new(call.body.remaining() * 2).proposals([proposal].into());
+            let wait = Wait::new(request_cx.body.remaining() * 2).proposals([proposal].into());
             wait.delay(pending)
         }
         Err(_) => pending.on_complete(services, cx),

@@ -10,12 +10,12 @@ use super::routing::{forward_or_reject, locate_non_empty};
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: HeartbeatRequest<'_> = call.decode()?;
-    let respond = |error_code| call.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
-    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
+    let request: HeartbeatRequest<'_> = request_cx.decode()?;
+    let respond = |error_code| request_cx.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
+    let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // As in Kafka, heartbeats succeed while the coordinator loads, so that members need not rejoin.

@@ -29,14 +29,14 @@ pub(crate) struct DelayedJoinGroup {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: JoinGroupRequest<'_> = call.decode()?;
-    call.check_entries(request.protocols.len())?;
-    let pending = DelayedJoinGroup { to: call.to, result: None };
+    let request: JoinGroupRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.protocols.len())?;
+    let pending = DelayedJoinGroup { to: request_cx.to, result: None };
     let error_response = |error| pending.error_response(error, request.member_id);
-    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, error_response)),
     };
@@ -44,12 +44,12 @@ pub(crate) fn handle(
     if !bounds.contains(&request.session_timeout_ms) {
         return Ok(error_response(ErrorCode::INVALID_SESSION_TIMEOUT));
     }
-    let version = call.to.version;
-    let client_host = format!("/{}", call.session().address.ip());
+    let version = request_cx.to.version;
+    let client_host = format!("/{}", request_cx.session().address.ip());
     let params = JoinParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
-        client_id: call.client_id.unwrap_or_default(),
+        client_id: request_cx.client_id.unwrap_or_default(),
         client_host: &client_host,
         session_timeout_ms: request.session_timeout_ms,
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
@@ -63,7 +63,7 @@ pub(crate) fn handle(
         reason: request.reason.filter(|reason| !reason.is_empty()),
         new_member_id: coordinator.generate_member_id(),
     };
-    match coordinator.join(cx, index, request.group_id, params, call.request.id) {
+    match coordinator.join(cx, index, request.group_id, params, request_cx.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

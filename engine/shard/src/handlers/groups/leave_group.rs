@@ -17,17 +17,18 @@ const FIRST_WITH_MEMBERS: i16 = 3;
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: LeaveGroupRequest<'_> = call.decode()?;
-    call.check_entries(request.members.len())?;
-    let respond = |error_code| call.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
-    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
+    let request: LeaveGroupRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.members.len())?;
+    let respond =
+        |error_code| request_cx.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
+    let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, respond)),
     };
-    let has_members = call.to.version >= FIRST_WITH_MEMBERS;
+    let has_members = request_cx.to.version >= FIRST_WITH_MEMBERS;
     let leaving: Vec<LeavingMember<'_>> = match has_members {
         true => request
             .members
@@ -52,7 +53,9 @@ pub(crate) fn handle(
                     error_code,
                 })
                 .collect();
-            Ok(call.to.respond(&LeaveGroupResponse { members: (&members).into(), ..LeaveGroupResponse::default() }))
+            Ok(request_cx
+                .to
+                .respond(&LeaveGroupResponse { members: (&members).into(), ..LeaveGroupResponse::default() }))
         }
     }
 }

@@ -25,11 +25,11 @@ pub(crate) struct DelayedListGroups {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: ListGroupsRequest<'_> = call.decode()?;
-    call.check_entries(request.states_filter.len() + request.types_filter.len())?;
+    let request: ListGroupsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.states_filter.len() + request.types_filter.len())?;
     let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
         filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
@@ -39,14 +39,14 @@ pub(crate) fn handle(
         groups.retain(|listed| has_type && matches_filter(&request.states_filter, listed.state.name()));
         groups
     });
-    if call.is_subrequest {
+    if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::ListGroups(found)));
     }
-    let pending = DelayedListGroups { to: call.to, pending_shards: cx.topology.others().collect(), found };
+    let pending = DelayedListGroups { to: request_cx.to, pending_shards: cx.topology.others().collect(), found };
     if pending.pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2).shards(pending.pending_shards.clone());
+    let wait = Wait::new(request_cx.body.remaining() * 2).shards(pending.pending_shards.clone());
     Ok(wait.delay(pending))
 }
 

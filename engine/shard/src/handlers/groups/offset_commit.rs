@@ -57,15 +57,15 @@ enum TopicName {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: OffsetCommitRequest<'_> = call.decode()?;
+    let request: OffsetCommitRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
-    let by_id = call.to.version >= FIRST_WITH_TOPIC_IDS;
+    request_cx.check_entries(request.topics.len() + count)?;
+    let by_id = request_cx.to.version >= FIRST_WITH_TOPIC_IDS;
     let mut pending = DelayedOffsetCommit {
-        to: call.to,
+        to: request_cx.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
@@ -112,7 +112,7 @@ pub(crate) fn handle(
         // As in Kafka, skip group validation if no partition exists.
         return Ok(pending.respond(Ok(())));
     }
-    let index = match locate(coordinator, cx, call, request.group_id) {
+    let index = match locate(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
@@ -120,16 +120,16 @@ pub(crate) fn handle(
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
-        unknown_group_error: match call.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
+        unknown_group_error: match request_cx.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
             true => ErrorCode::GROUP_ID_NOT_FOUND,
             false => ErrorCode::ILLEGAL_GENERATION,
         },
     };
-    let waiter = Waiter { request: call.request.id, entry: 0 };
+    let waiter = Waiter { request: request_cx.request.id, entry: 0 };
     match coordinator.commit(cx, index, request.group_id, committer, offsets, waiter) {
         Ok(WriteStatus::NotNeeded) => Ok(pending.respond(Ok(()))),
         Ok(WriteStatus::Pending) => {
-            let wait = Wait::new(call.body.remaining() * 2)
+            let wait = Wait::new(request_cx.body.remaining() * 2)
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
         }

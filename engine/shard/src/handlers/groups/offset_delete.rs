@@ -30,14 +30,14 @@ pub(crate) struct DelayedOffsetDelete {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: OffsetDeleteRequest<'_> = call.decode()?;
+    let request: OffsetDeleteRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
+    request_cx.check_entries(request.topics.len() + count)?;
     let mut pending = DelayedOffsetDelete {
-        to: call.to,
+        to: request_cx.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
@@ -59,11 +59,11 @@ pub(crate) fn handle(
         }
         pending.topics.push((topic.name.to_string(), first..pending.partitions.len()));
     }
-    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
-    let waiter = Waiter { request: call.request.id, entry: 0 };
+    let waiter = Waiter { request: request_cx.request.id, entry: 0 };
     match coordinator.delete_offsets(cx, index, request.group_id, &requested, waiter) {
         Ok((errors, written)) => {
             for (entry, error) in entries.into_iter().zip(errors) {
@@ -72,7 +72,7 @@ pub(crate) fn handle(
             if written == WriteStatus::NotNeeded {
                 return Ok(pending.respond(Ok(())));
             }
-            let wait = Wait::new(call.body.remaining() * 2)
+            let wait = Wait::new(request_cx.body.remaining() * 2)
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
         }

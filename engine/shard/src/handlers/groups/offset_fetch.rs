@@ -81,47 +81,49 @@ struct RequestedTopic<'a, P> {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    if !call.attempt.has_waited
-        && let Ok(request) = call.decode::<OffsetFetchRequest<'_>>()
+    if !request_cx.attempt.has_waited
+        && let Ok(request) = request_cx.decode::<OffsetFetchRequest<'_>>()
         && request.require_stable
         && request.groups.len() <= limits::REQUEST_ENTRIES_MAX
     {
         let mut remaining = 0;
-        let single = (call.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
+        let single = (request_cx.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
         for group in single.into_iter().chain(request.groups.iter().map(|group| group.group_id)) {
-            let waiter = Waiter { request: call.request.id, entry: remaining };
+            let waiter = Waiter { request: request_cx.request.id, entry: remaining };
             let found = coordinator.locate(cx, group);
             remaining += usize::from(found.is_ok_and(|index| coordinator.wait_for_commits(index, waiter)));
         }
         if remaining > 0 {
-            let unstable = DelayedStableOffsets { request: call.request.clone(), remaining };
-            let wait = Wait::new(call.request.frame.len())
+            let unstable = DelayedStableOffsets { request: request_cx.request.clone(), remaining };
+            let wait = Wait::new(request_cx.request.frame.len())
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             return Ok(wait.delay(unstable));
         }
     }
-    fetch_offsets(Some(coordinator), cx, call)
+    fetch_offsets(Some(coordinator), cx, request_cx)
 }
 
 /// Looks up the offsets. Without a `coordinator`, fails every group with `NOT_COORDINATOR`.
 fn fetch_offsets(
     mut coordinator: Option<&mut Coordinator>,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: OffsetFetchRequest<'_> = call.decode()?;
-    let version = call.to.version;
+    let request: OffsetFetchRequest<'_> = request_cx.decode()?;
+    let version = request_cx.to.version;
     let single = request.topics.into_iter().flatten().map(|topic| 1 + topic.partition_indexes.len()).sum::<usize>();
     let batched = request.groups.iter().map(|group| {
         1 + group.topics.into_iter().flatten().map(|topic| 1 + topic.partition_indexes.len()).sum::<usize>()
     });
-    call.check_entries(single + batched.sum::<usize>())?;
+    request_cx.check_entries(single + batched.sum::<usize>())?;
     let mut remaining = limits::FETCHED_OFFSETS_BYTES_MAX;
-    let mut pending =
-        DelayedOffsetFetch { to: call.to, groups: PerGroup::new(call.is_subrequest, request.groups.len().max(1)) };
+    let mut pending = DelayedOffsetFetch {
+        to: request_cx.to,
+        groups: PerGroup::new(request_cx.is_subrequest, request.groups.len().max(1)),
+    };
     if version < FIRST_WITH_GROUPS {
         let topics = request.topics.map(|topics| {
             topics.iter().map(|it| RequestedTopic {
@@ -142,7 +144,7 @@ fn fetch_offsets(
     if shards.is_empty() {
         return Ok(pending.respond());
     }
-    let wait = Wait::new(call.body.remaining() * 2).shards(shards);
+    let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
     Ok(wait.delay(pending))
 }
 
@@ -271,7 +273,7 @@ impl DelayedOperation for DelayedStableOffsets {
         }
         // Timed out: fail every group.
         RequestContext::new(cx, &self.request, attempt)
-            .and_then(|call| fetch_offsets(None, cx, &call))
+            .and_then(|request_cx| fetch_offsets(None, cx, &request_cx))
             .unwrap_or_else(HandlerResult::Close)
     }
 }

@@ -17,12 +17,14 @@ use crate::types::ShardId;
 pub(super) fn locate(
     coordinator: &mut Coordinator,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
     group: &str,
 ) -> Result<i32, LocateError> {
     match coordinator.locate(cx, group) {
         // The origin routed on stale metadata. Let the client rediscover the coordinator.
-        Err(LocateError::OtherShard(_)) if call.is_subrequest => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
+        Err(LocateError::OtherShard(_)) if request_cx.is_subrequest => {
+            Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR))
+        }
         found => found,
     }
 }
@@ -31,12 +33,12 @@ pub(super) fn locate(
 pub(super) fn locate_non_empty(
     coordinator: &mut Coordinator,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
     group: &str,
 ) -> Result<i32, LocateError> {
     match group {
         "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
-        _ => locate(coordinator, cx, call, group),
+        _ => locate(coordinator, cx, request_cx, group),
     }
 }
 

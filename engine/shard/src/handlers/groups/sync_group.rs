@@ -22,19 +22,19 @@ pub(crate) struct DelayedSyncGroup {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
-    let request: SyncGroupRequest<'_> = call.decode()?;
-    call.check_entries(request.assignments.len())?;
-    let pending = DelayedSyncGroup { to: call.to, result: None };
+    let request: SyncGroupRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.assignments.len())?;
+    let pending = DelayedSyncGroup { to: request_cx.to, result: None };
     let error_response =
         |error_code| pending.to.respond(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
     let lacks_protocol = request.protocol_type.is_none() || request.protocol_name.is_none();
-    if call.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
+    if request_cx.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
         return Ok(error_response(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
-    let index = match locate_non_empty(coordinator, cx, call, request.group_id) {
+    let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS here. Make them rejoin, as Kafka 3.x does.
@@ -52,7 +52,7 @@ pub(crate) fn handle(
         protocol_name: request.protocol_name,
         assignments: request.assignments.iter().map(|it| (it.member_id, it.assignment)).collect(),
     };
-    match coordinator.sync(cx, index, request.group_id, params, call.request.id) {
+    match coordinator.sync(cx, index, request.group_id, params, request_cx.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

@@ -42,12 +42,12 @@ enum Deletion {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DeleteRecordsRequest<'_> = call.decode()?;
+    let request: DeleteRecordsRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
-    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
+    request_cx.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut last = AckPoint::NOW;
     for topic in request.topics {
         for requested in topic.partitions {
@@ -71,12 +71,12 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.name);
     }
-    let pending = DelayedDeleteRecords { to: call.to, partitions, is_acknowledged: cx.logs.reached(last) };
+    let pending = DelayedDeleteRecords { to: request_cx.to, partitions, is_acknowledged: cx.logs.reached(last) };
     if pending.is_complete() {
         return Ok(pending.on_complete(services, cx));
     }
     let wait_ms = i64::from(request.timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64);
-    let wait = Wait::new(call.body.remaining() * 2)
+    let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, wait_ms)))
         .ack((!pending.is_acknowledged).then_some(last))
         .shards(pending.partitions.pending_shards().to_vec());

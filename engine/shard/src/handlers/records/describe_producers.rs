@@ -37,12 +37,12 @@ pub(crate) struct DelayedDescribeProducers {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeProducersRequest<'_> = call.decode()?;
+    let request: DescribeProducersRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
-    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
+    request_cx.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
         for index in topic.partition_indexes {
@@ -62,7 +62,7 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.name);
     }
-    let pending = DelayedDescribeProducers { to: call.to, partitions };
+    let pending = DelayedDescribeProducers { to: request_cx.to, partitions };
     if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
     }

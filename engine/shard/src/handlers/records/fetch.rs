@@ -156,12 +156,12 @@ impl PartitionState {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: FetchRequest<'_> = call.decode()?;
+    let request: FetchRequest<'_> = request_cx.decode()?;
     let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
     let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + requested + forgotten)?;
+    request_cx.check_entries(request.topics.len() + requested + forgotten)?;
     let names = request.topics.iter().map(|topic| topic.topic);
     if names
         .chain(request.forgotten_topics_data.iter().map(|topic| topic.topic))
@@ -170,7 +170,7 @@ pub(crate) fn handle(
         // No such topic can exist, and a fetch session would retain the name.
         return Err(RequestError::TopicNameTooLong);
     }
-    let to = call.to;
+    let to = request_cx.to;
     let replica_id = if to.version >= 15 { request.replica_state.replica_id } else { request.replica_id };
     if replica_id >= 0 {
         return Ok(match to.version >= FIRST_WITH_ERROR {
@@ -190,7 +190,7 @@ pub(crate) fn handle(
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
     let pending = DelayedFetch {
-        id: call.request.id,
+        id: request_cx.request.id,
         to,
         context,
         state: SmallVec::with_capacity(partitions.len()),

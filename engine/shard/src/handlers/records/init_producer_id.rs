@@ -41,10 +41,10 @@ struct Block {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: InitProducerIdRequest<'_> = call.decode()?;
-    let pending = DelayedInitProducerId { to: call.to };
+    let request: InitProducerIdRequest<'_> = request_cx.decode()?;
+    let pending = DelayedInitProducerId { to: request_cx.to };
     let is_inconsistent = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
     Ok(match request.transactional_id {
         _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),

@@ -36,13 +36,13 @@ pub(crate) struct DelayedListOffsets {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ListOffsetsRequest<'_> = call.decode()?;
+    let request: ListOffsetsRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
-    let partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
-    let mut pending = DelayedListOffsets { to: call.to, partitions, pending_lookups: 0 };
+    request_cx.check_entries(request.topics.len() + count)?;
+    let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: 0 };
     let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
@@ -57,7 +57,7 @@ pub(crate) fn handle(
             let mut location = None;
             if duplicates.contains(&(topic.name, partition.partition_index)) {
                 response.error_code = ErrorCode::INVALID_REQUEST;
-            } else if !is_supported(partition.timestamp, call.to.version) {
+            } else if !is_supported(partition.timestamp, request_cx.to.version) {
                 response.error_code = ErrorCode::UNSUPPORTED_VERSION;
             } else {
                 match locate(cx, topic.name, &partition) {

@@ -26,19 +26,21 @@ const STATES: [&str; 8] = [
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ListTransactionsRequest<'_> = call.decode()?;
-    call.check_entries(request.state_filters.len() + request.producer_id_filters.len())?;
+    let request: ListTransactionsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.state_filters.len() + request.producer_id_filters.len())?;
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     if pattern.is_some_and(|pattern| Pattern::new(pattern).is_err()) {
         let error_code = ErrorCode::INVALID_REGULAR_EXPRESSION;
-        return Ok(call.to.respond(&ListTransactionsResponse { error_code, ..Default::default() }));
+        return Ok(request_cx.to.respond(&ListTransactionsResponse { error_code, ..Default::default() }));
     }
     let mut unknown: Vec<&str> = request.state_filters.iter().filter(|state| !STATES.contains(state)).collect();
     unknown.sort_unstable();
     unknown.dedup();
-    Ok(call.to.respond(&ListTransactionsResponse { unknown_state_filters: (&unknown).into(), ..Default::default() }))
+    Ok(request_cx
+        .to
+        .respond(&ListTransactionsResponse { unknown_state_filters: (&unknown).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

@@ -28,12 +28,12 @@ pub(crate) struct DelayedOffsetForLeaderEpoch {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: OffsetForLeaderEpochRequest<'_> = call.decode()?;
+    let request: OffsetForLeaderEpochRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + count)?;
-    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
+    request_cx.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     for topic in request.topics {
         for requested in topic.partitions {
             let found = locate(cx, topic.topic, &requested);
@@ -41,7 +41,7 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.topic);
     }
-    let pending = DelayedOffsetForLeaderEpoch { to: call.to, partitions };
+    let pending = DelayedOffsetForLeaderEpoch { to: request_cx.to, partitions };
     if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
     }

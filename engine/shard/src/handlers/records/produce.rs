@@ -152,14 +152,14 @@ struct ProduceParams<'a> {
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ProduceRequest<'_> = call.decode()?;
+    let request: ProduceRequest<'_> = request_cx.decode()?;
     let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>();
-    call.check_entries(request.topic_data.len() + count)?;
+    request_cx.check_entries(request.topic_data.len() + count)?;
     let pending = DelayedProduce {
-        to: call.to,
-        is_subrequest: call.is_subrequest,
+        to: request_cx.to,
+        is_subrequest: request_cx.is_subrequest,
         acks: request.acks,
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
@@ -167,13 +167,17 @@ pub(crate) fn handle(
         is_acknowledged: false,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
-    Ok(pending.append(cx, call, &request, None))
+    Ok(pending.append(cx, request_cx, &request, None))
 }
 
 impl SuspendedProduce {
-    /// Continues appending. `call` must be the original request.
-    pub(crate) fn resume(self, cx: &mut Context<'_>, call: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
-        Ok(self.pending.append(cx, call, &call.decode()?, self.work))
+    /// Continues appending. `request_cx` must be the original request.
+    pub(crate) fn resume(
+        self,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        Ok(self.pending.append(cx, request_cx, &request_cx.decode()?, self.work))
     }
 }
 
@@ -408,13 +412,13 @@ impl DelayedProduce {
     fn append(
         mut self,
         cx: &mut Context<'_>,
-        call: &RequestContext<'_>,
+        request_cx: &RequestContext<'_>,
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
         let params = ProduceParams {
-            version: call.to.version,
-            client_id: call.client_id,
+            version: request_cx.to.version,
+            client_id: request_cx.client_id,
             has_transactional_id: request.transactional_id.is_some(),
             acks: request.acks,
         };

@@ -13,13 +13,13 @@ pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: CreateAclsRequest<'_> = call.decode()?;
-    call.check_entries(request.creations.len())?;
+    let request: CreateAclsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.creations.len())?;
     let rejected = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
     let results = vec![rejected; request.creations.len()];
-    Ok(call.to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() }))
+    Ok(request_cx.to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

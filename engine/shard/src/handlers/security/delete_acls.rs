@@ -12,17 +12,17 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DeleteAclsRequest<'_> = call.decode()?;
-    call.check_entries(request.filters.len())?;
+    let request: DeleteAclsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.filters.len())?;
     let rejected = DeleteAclsFilterResult {
         error_code: ErrorCode::SECURITY_DISABLED,
         error_message: Some(NO_AUTHORIZER),
         ..Default::default()
     };
     let results = vec![rejected; request.filters.len()];
-    Ok(call.to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() }))
+    Ok(request_cx.to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

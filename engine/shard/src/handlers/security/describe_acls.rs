@@ -9,10 +9,10 @@ use corelog_wire::error_code::ErrorCode;
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    call.decode::<DescribeAclsRequest<'_>>()?;
-    Ok(call.to.respond(&DescribeAclsResponse {
+    request_cx.decode::<DescribeAclsRequest<'_>>()?;
+    Ok(request_cx.to.respond(&DescribeAclsResponse {
         error_code: ErrorCode::SECURITY_DISABLED,
         error_message: Some("No Authorizer is configured on the broker"),
         ..Default::default()

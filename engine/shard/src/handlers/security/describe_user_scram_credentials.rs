@@ -15,10 +15,10 @@ use corelog_wire::error_code::ErrorCode;
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeUserScramCredentialsRequest<'_> = call.decode()?;
-    call.check_entries(request.users.map_or(0, |users| users.len()))?;
+    let request: DescribeUserScramCredentialsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.users.map_or(0, |users| users.len()))?;
     // Maps each user to whether it appears only once.
     let mut users: BTreeMap<&str, bool> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
@@ -34,7 +34,7 @@ pub(crate) fn handle(
             ..Default::default()
         })
         .collect();
-    Ok(call.to.respond(&DescribeUserScramCredentialsResponse {
+    Ok(request_cx.to.respond(&DescribeUserScramCredentialsResponse {
         // Kafka sends an empty string, not null.
         error_message: Some(""),
         results: (&results).into(),

@@ -16,19 +16,19 @@ const CODECS: [i8; 5] = [4, 3, 1, 2, 0];
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: GetTelemetrySubscriptionsRequest = call.decode()?;
-    let client = services.clients.entry(call.request.id.connection).or_default();
+    let request: GetTelemetrySubscriptionsRequest = request_cx.decode()?;
+    let client = services.clients.entry(request_cx.request.id.connection).or_default();
     let subscription = match services.telemetry.subscribe(
         request.client_instance_id,
-        &client.source(call),
+        &client.source(request_cx),
         cx.now.monotonic.as_millis(),
     ) {
         Ok(subscription) => subscription,
         Err(error_code) => {
             let rejected = GetTelemetrySubscriptionsResponse { error_code, ..Default::default() };
-            return Ok(call.to.respond(&rejected));
+            return Ok(request_cx.to.respond(&rejected));
         }
     };
     let metrics: Vec<&str> = subscription.metrics.iter().map(|metric| metric.as_str()).collect();
@@ -46,5 +46,5 @@ pub(crate) fn handle(
     if let Some(previous) = client.instance.replace(subscription.id).filter(|previous| *previous != subscription.id) {
         services.telemetry.remove(previous);
     }
-    Ok(call.to.respond(&response))
+    Ok(request_cx.to.respond(&response))
 }

@@ -11,9 +11,9 @@ use crate::telemetry::Push;
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: PushTelemetryRequest<'_> = call.decode()?;
+    let request: PushTelemetryRequest<'_> = request_cx.decode()?;
     let push = Push {
         id: request.client_instance_id,
         subscription_id: request.subscription_id,
@@ -22,13 +22,14 @@ pub(crate) fn handle(
         metrics: request.metrics,
     };
     let now_ms = cx.now.monotonic.as_millis();
-    let client = services.clients.entry(call.request.id.connection).or_default();
-    let error_code = match services.telemetry.push(&push, &client.source(call), cx.config.telemetry_bytes_max, now_ms) {
-        Ok(log_line) => {
-            cx.actions.extend(log_line.map(|message| Action::Log { level: LogLevel::Info, message }));
-            ErrorCode::NONE
-        }
-        Err(error_code) => error_code,
-    };
-    Ok(call.to.respond(&PushTelemetryResponse { error_code, ..Default::default() }))
+    let client = services.clients.entry(request_cx.request.id.connection).or_default();
+    let error_code =
+        match services.telemetry.push(&push, &client.source(request_cx), cx.config.telemetry_bytes_max, now_ms) {
+            Ok(log_line) => {
+                cx.actions.extend(log_line.map(|message| Action::Log { level: LogLevel::Info, message }));
+                ErrorCode::NONE
+            }
+            Err(error_code) => error_code,
+        };
+    Ok(request_cx.to.respond(&PushTelemetryResponse { error_code, ..Default::default() }))
 }

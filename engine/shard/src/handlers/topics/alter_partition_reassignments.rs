@@ -21,12 +21,12 @@ type PartitionOutcome = (i32, Result<(), Rejection>);
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: AlterPartitionReassignmentsRequest<'_> = call.decode()?;
+    let request: AlterPartitionReassignmentsRequest<'_> = request_cx.decode()?;
     let partitions = || request.topics.iter().flat_map(|topic| topic.partitions.iter());
     let replicas = |partition: ReassignablePartition<'_>| 1 + partition.replicas.map_or(0, |replicas| replicas.len());
-    call.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>())?;
+    request_cx.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>())?;
     let allow_factor_change = request.allow_replication_factor_change;
     let outcomes: Vec<(&str, Vec<PartitionOutcome>)> = request
         .topics
@@ -56,7 +56,7 @@ pub(crate) fn handle(
         .iter()
         .map(|(name, partitions)| ReassignableTopicResponse { name, partitions: partitions.into() })
         .collect();
-    Ok(call.to.respond(&AlterPartitionReassignmentsResponse {
+    Ok(request_cx.to.respond(&AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: allow_factor_change,
         error_message: None,
         responses: (&responses).into(),

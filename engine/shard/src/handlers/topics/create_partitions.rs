@@ -43,28 +43,28 @@ struct Topic {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: CreatePartitionsRequest<'_> = call.decode()?;
+    let request: CreatePartitionsRequest<'_> = request_cx.decode()?;
     let replicas = |topic: CreatePartitionsTopic<'_>| {
         let assignments = topic.assignments.unwrap_or_default();
         1 + assignments.iter().map(|assignment| 1 + assignment.broker_ids.len()).sum::<usize>()
     };
-    call.check_entries(request.topics.iter().map(replicas).sum())?;
-    let deadline = call.write_deadline(request.timeout_ms);
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline)));
+    request_cx.check_entries(request.topics.iter().map(replicas).sum())?;
+    let deadline = request_cx.write_deadline(request.timeout_ms);
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
     let topics: Vec<NewPartitions<'_>> = request.topics.iter().map(to_new_partitions).collect();
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
     let mut pending = DelayedCreatePartitions {
-        to: call.to,
+        to: request_cx.to,
         topics: Vec::with_capacity(results.len()),
         waiting: BTreeMap::new(),
         throttle_ms: 0,
     };
     for result in results {
-        let mut outcome = match call.attempt.permit {
+        let mut outcome = match request_cx.attempt.permit {
             WritePermit::TimedOut => Err(permit_timed_out()),
             _ if result.outcome.is_ok() && is_internal(&result.name) => Err(internal_topic_error()),
             _ => result.outcome,
@@ -72,9 +72,9 @@ pub(crate) fn handle(
         if let Ok(records) = &outcome
             && !request.validate_only
         {
-            let strict = call.to.version >= FIRST_WITH_THROTTLING;
+            let strict = request_cx.to.version >= FIRST_WITH_THROTTLING;
             let partitions = records.iter().map(added_partition_count).sum();
-            let charge = cx.quotas.charge_mutations(call.to.client, partitions, strict, cx.now.monotonic);
+            let charge = cx.quotas.charge_mutations(request_cx.to.client, partitions, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
             if charge.rejected {
                 outcome = Err(quota_exceeded());
@@ -92,7 +92,7 @@ pub(crate) fn handle(
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2)
+    let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))

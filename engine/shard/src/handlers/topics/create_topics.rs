@@ -51,17 +51,17 @@ struct Topic {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: CreateTopicsRequest<'_> = call.decode()?;
+    let request: CreateTopicsRequest<'_> = request_cx.decode()?;
     let entries = |topic: CreatableTopic<'_>| {
         let replicas = topic.assignments.iter().map(|assignment| 1 + assignment.broker_ids.len()).sum::<usize>();
         1 + topic.configs.len() + replicas
     };
-    call.check_entries(request.topics.iter().map(entries).sum())?;
-    let deadline = call.write_deadline(request.timeout_ms);
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline)));
+    request_cx.check_entries(request.topics.iter().map(entries).sum())?;
+    let deadline = request_cx.write_deadline(request.timeout_ms);
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
     let topics: Vec<NewTopic<'_>> = request.topics.iter().map(new_topic).collect();
     let config = cx.config;
@@ -75,19 +75,20 @@ pub(crate) fn handle(
     );
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();
     let mut pending = DelayedCreateTopics {
-        to: call.to,
+        to: request_cx.to,
         topics: Vec::with_capacity(results.len()),
         waiting: BTreeMap::new(),
         throttle_ms: 0,
     };
     for mut result in results {
-        if call.attempt.permit == WritePermit::TimedOut {
+        if request_cx.attempt.permit == WritePermit::TimedOut {
             result.outcome = Err(permit_timed_out());
         }
         let partitions = result.outcome.as_ref().map_or(0, |created| created.num_partitions);
         if partitions > 0 && !request.validate_only {
-            let strict = call.to.version >= FIRST_WITH_THROTTLING;
-            let charge = cx.quotas.charge_mutations(call.to.client, partitions as usize, strict, cx.now.monotonic);
+            let strict = request_cx.to.version >= FIRST_WITH_THROTTLING;
+            let charge =
+                cx.quotas.charge_mutations(request_cx.to.client, partitions as usize, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
             if charge.rejected {
                 result.outcome = Err(quota_exceeded());
@@ -109,7 +110,7 @@ pub(crate) fn handle(
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2)
+    let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))

@@ -38,33 +38,33 @@ pub(crate) struct DelayedDeleteTopics {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DeleteTopicsRequest<'_> = call.decode()?;
-    let topics: Vec<TopicToDelete<'_>> = if call.to.version >= FIRST_WITH_TOPIC_IDS {
+    let request: DeleteTopicsRequest<'_> = request_cx.decode()?;
+    let topics: Vec<TopicToDelete<'_>> = if request_cx.to.version >= FIRST_WITH_TOPIC_IDS {
         request.topics.iter().map(|topic| TopicToDelete { name: topic.name, topic_id: topic.topic_id }).collect()
     } else {
         request.topic_names.iter().map(|name| TopicToDelete { name: Some(name), topic_id: TopicId::ZERO }).collect()
     };
-    call.check_entries(topics.len())?;
+    request_cx.check_entries(topics.len())?;
     if !cx.config.delete_topics {
-        return Ok(deletion_disabled(&call.to, &topics));
+        return Ok(deletion_disabled(&request_cx.to, &topics));
     }
-    let deadline = call.write_deadline(request.timeout_ms);
-    if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline)));
+    let deadline = request_cx.write_deadline(request.timeout_ms);
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
     let topics = controller::delete_topics(cx.metadata.image(), &topics);
-    let mut pending = DelayedDeleteTopics { to: call.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
+    let mut pending = DelayedDeleteTopics { to: request_cx.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
     for (index, topic) in pending.topics.iter_mut().enumerate() {
-        if call.attempt.permit == WritePermit::TimedOut {
+        if request_cx.attempt.permit == WritePermit::TimedOut {
             topic.outcome = Err(permit_timed_out());
         }
         if topic.outcome.is_ok() {
-            let strict = call.to.version >= FIRST_WITH_THROTTLING;
+            let strict = request_cx.to.version >= FIRST_WITH_THROTTLING;
             let found = cx.metadata.image().topic_by_id(topic.topic_id);
             let partitions = found.map_or(0, |topic| topic.partitions().len());
-            let charge = cx.quotas.charge_mutations(call.to.client, partitions, strict, cx.now.monotonic);
+            let charge = cx.quotas.charge_mutations(request_cx.to.client, partitions, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
             if charge.rejected {
                 topic.outcome = Err(quota_exceeded());
@@ -82,7 +82,7 @@ pub(crate) fn handle(
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2)
+    let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))

@@ -21,17 +21,17 @@ use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Serv
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: DescribeTopicPartitionsRequest<'_> = call.decode()?;
-    call.check_entries(request.topics.len())?;
+    let request: DescribeTopicPartitionsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.topics.len())?;
     let image = cx.metadata.image();
     let first = request.cursor.map_or("", |cursor| cursor.topic_name);
     let named: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name).filter(|name| *name >= first).collect();
     if let Some(cursor) = request.cursor {
         let is_named = request.topics.is_empty() || named.contains(cursor.topic_name);
         if !is_named || cursor.partition_index < 0 {
-            return Ok(invalid_cursor(&call.to, &request));
+            return Ok(invalid_cursor(&request_cx.to, &request));
         }
     }
     let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
@@ -47,7 +47,7 @@ pub(crate) fn handle(
         let find = |name| image.topic_by_name(name).map_or(TopicLookup::Unknown(name), TopicLookup::Topic);
         page.fill(image, named.into_iter().map(find));
     }
-    Ok(page.respond(&call.to))
+    Ok(page.respond(&request_cx.to))
 }
 
 /// Reports an invalid cursor on every requested topic, because the response has no top-level error code.

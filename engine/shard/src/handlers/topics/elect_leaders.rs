@@ -21,11 +21,11 @@ type ElectionError = (ErrorCode, String);
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: ElectLeadersRequest<'_> = call.decode()?;
+    let request: ElectLeadersRequest<'_> = request_cx.decode()?;
     let topics = || request.topic_partitions.into_iter().flatten();
-    call.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
+    request_cx.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
     let is_known = matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION);
     let unknown = || (ErrorCode::INVALID_REQUEST, format!("Unknown election type {}", request.election_type));
     let found: Vec<(&str, Vec<(i32, ElectionError)>)> = match request.topic_partitions {
@@ -69,9 +69,9 @@ pub(crate) fn handle(
         .iter()
         .map(|(topic, partitions)| ReplicaElectionResult { topic, partition_result: partitions.into() })
         .collect();
-    Ok(call.to.respond(&ElectLeadersResponse {
+    Ok(request_cx.to.respond(&ElectLeadersResponse {
         // Version 0 has no top-level error code.
-        error_code: if is_known || call.to.version == 0 { ErrorCode::NONE } else { ErrorCode::INVALID_REQUEST },
+        error_code: if is_known || request_cx.to.version == 0 { ErrorCode::NONE } else { ErrorCode::INVALID_REQUEST },
         replica_election_results: (&results).into(),
         ..Default::default()
     }))

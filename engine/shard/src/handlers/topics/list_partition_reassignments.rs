@@ -10,11 +10,11 @@ use corelog_wire::api::list_partition_reassignments::{
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     // No entry limit, because tools list every partition.
-    call.decode::<ListPartitionReassignmentsRequest<'_>>()?;
-    Ok(call.to.respond(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() }))
+    request_cx.decode::<ListPartitionReassignmentsRequest<'_>>()?;
+    Ok(request_cx.to.respond(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() }))
 }
 
 #[cfg(test)]

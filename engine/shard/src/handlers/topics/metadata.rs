@@ -78,18 +78,18 @@ pub(crate) struct TopicCreator {
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
-    call: &RequestContext<'_>,
+    request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: MetadataRequest<'_> = call.decode()?;
-    call.check_entries(request.topics.map_or(0, |topics| topics.len()))?;
-    let version = call.to.version;
+    let request: MetadataRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.topics.map_or(0, |topics| topics.len()))?;
+    let version = request_cx.to.version;
     let selection = match request.topics {
         None => TopicSelection::All,
         Some(topics) if version == 0 && topics.is_empty() => TopicSelection::All,
         Some(topics) => select_topics(version, topics),
     };
     let mut pending = DelayedMetadata {
-        to: call.to,
+        to: request_cx.to,
         selection,
         creation_errors: BTreeMap::new(),
         with_topic_operations: request.include_topic_authorized_operations,
@@ -101,8 +101,8 @@ pub(crate) fn handle(
         if !cx.topology.is_metadata_shard() {
             return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
-        if call.attempt.permit == WritePermit::Deferred {
-            return Ok(call.queue_for_metadata(None));
+        if request_cx.attempt.permit == WritePermit::Deferred {
+            return Ok(request_cx.queue_for_metadata(None));
         }
         proposals = pending.create_missing(services, cx);
     }
@@ -110,7 +110,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     pending.waiting = proposals.len();
-    let weight = call.body.remaining() * 2;
+    let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).proposals(proposals).delay(pending))
 }
 

@@ -370,7 +370,7 @@ impl Job {
         cx.tails.memory -= memory - p.tail.memory();
         cx.reads.segments_replaced(
             p,
-            &mut ReadContext { io: Io { ids: cx.io.ids, actions: cx.io.actions, ..cx.io }, progress: cx.progress },
+            &mut ReadContext { io: Io { ids: cx.io.ids, actions: cx.io.actions, ..cx.io }, events: cx.events },
         );
     }
 
