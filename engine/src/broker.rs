@@ -93,10 +93,10 @@ pub enum BrokerError {
     #[error("cannot listen on {0}: {1}")]
     Address(Endpoint, io::Error),
     /// The data directory could not be opened or locked.
-    #[error("cannot use the data directory {0}: {1}; choose another --data-dir")]
+    #[error("cannot use the data directory {path}: {1}; choose another --data-dir", path = .0.display())]
     Directory(PathBuf, io::Error),
     /// Another process holds the lock on the data directory.
-    #[error("the data directory {0} is in use by another process: stop it, or choose another --data-dir")]
+    #[error("the data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
     /// Recovery failed.
     #[error("{}", .0.message)]
@@ -248,6 +248,9 @@ fn recover(
 ) -> Result<(Vec<Shard>, StartReport, DiskFiles), BrokerError> {
     let random: [u8; 40] = random().map_err(|error| BrokerError::System("cannot read random numbers", error))?;
     let part = |at: usize| random[at..at + 16].try_into().expect("sixteen bytes");
+    let mut cluster_id: [u8; 16] = part(0);
+    // Keep the base64 form from starting with a dash, which command-line tools take for an option.
+    cluster_id[0] &= 0x7f;
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
         let mut disk =
@@ -255,7 +258,7 @@ fn recover(
         let start_options = StartOptions {
             now: clock::now(),
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
-            cluster_id: part(0),
+            cluster_id,
             directory_id: part(16),
             advertised: advertised.to_vec(),
             shards,

@@ -554,6 +554,8 @@ impl<D: StateMachine> Reactor<D> {
         self.free_space_at_us = self.now.monotonic.0 + FREE_SPACE_US;
         match self.files.free_bytes() {
             Ok((bytes, total_bytes)) => self.deliver(Event::FreeSpace { bytes, total_bytes }),
+            // The shard assumes unlimited space until it is told otherwise.
+            Err(nix::errno::Errno::ENOTSUP) => {}
             Err(errno) => tracing::warn!("cannot read the free space of the data directory: {}", errno.desc()),
         }
     }

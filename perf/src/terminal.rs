@@ -30,7 +30,8 @@ pub fn progress(progress: &Progress) -> String {
     line
 }
 
-/// Returns one row per metric. With `human_readable`, numbers are rounded and repeated labels left blank.
+/// Returns one row per metric. With `human_readable`, numbers are rounded, repeated labels are left blank
+/// and a last row names the I/O backend.
 pub fn rows(runs: &[Run], human_readable: bool) -> Vec<[String; 4]> {
     let mut rows = Vec::new();
     for run in runs {
@@ -43,6 +44,9 @@ pub fn rows(runs: &[Run], human_readable: bool) -> Vec<[String; 4]> {
             } else {
                 rows.push([name.clone(), metric.group, metric.name, metric.value.to_string()]);
             }
+        }
+        if human_readable && !run.outcome.io_backend.is_empty() {
+            rows.push([name, "Broker".to_owned(), "I/O backend".to_owned(), run.outcome.io_backend.clone()]);
         }
     }
     rows
@@ -69,7 +73,8 @@ mod tests {
     fn only_human_output_omits_repeated_labels() {
         let runs = ["a", "b"].map(|name| Run::new(outcome(name, 1.0)).unwrap());
         let (people, programs) = (rows(&runs, true), rows(&runs, false));
-        assert_eq!((people.len(), programs.len()), (2 * metrics(&runs[0]).len(), people.len()));
+        assert_eq!((programs.len(), people.len()), (2 * metrics(&runs[0]).len(), programs.len() + 2));
+        assert_eq!(people[people.len() - 1][2..], ["I/O backend", "io_uring"]);
         assert_eq!(people.iter().filter(|row| row[0] == "b").count(), 1);
         assert_eq!(people.iter().filter(|row| row[1] == "Latency of ack, ms").count(), 2);
         assert!(programs.iter().all(|row| row.iter().all(|cell| !cell.is_empty())));

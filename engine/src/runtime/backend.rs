@@ -59,7 +59,7 @@ impl FromStr for BackendChoice {
 
     fn from_str(text: &str) -> Result<Self, UnknownBackend> {
         match text {
-            "auto" => Ok(Self::Auto),
+            "" | "auto" => Ok(Self::Auto),
             "io-uring" | "io_uring" => Ok(Self::Only(IoBackend::IoUring)),
             "epoll" => Ok(Self::Only(IoBackend::Epoll)),
             _ => Err(UnknownBackend),

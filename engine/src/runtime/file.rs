@@ -147,9 +147,12 @@ impl FileOps {
         pieces.into_iter().map(outgoing).collect()
     }
 
-    /// Returns the available and the total bytes of the file system.
+    /// Returns the available and the total bytes of the file system, or `ENOTSUP` if it reports no size (ramfs).
     pub(crate) fn free_bytes(&self) -> Result<(u64, u64), Errno> {
         let space = nix::sys::statvfs::fstatvfs(&self.files.directory)?;
+        if space.blocks() == 0 {
+            return Err(Errno::ENOTSUP);
+        }
         let bytes = |blocks| blocks * space.fragment_size() as u64;
         Ok((bytes(space.blocks_available() as u64), bytes(space.blocks() as u64)))
     }

@@ -67,7 +67,7 @@ fn open_files() -> CheckResult {
 }
 
 fn direct(data: &Path) -> CheckResult {
-    let name = "direct I/O";
+    let name = "data directory";
     let at = data
         .ancestors()
         .find(|path| path.exists())
@@ -78,9 +78,9 @@ fn direct(data: &Path) -> CheckResult {
     match support {
         Ok(direct) if direct.offset > 0 => {
             let unit = direct.offset.max(direct.memory);
-            CheckResult::passed(name, format!("{}: {unit}-byte alignment", at.display()))
+            CheckResult::passed(name, format!("{}: direct I/O with {unit}-byte alignment", at.display()))
         }
-        Ok(_) => CheckResult::passed(name, format!("{}: not supported, using buffered I/O", at.display())),
+        Ok(_) => CheckResult::passed(name, format!("{}: no direct I/O, using buffered I/O", at.display())),
         Err(Errno::EACCES | Errno::EPERM | Errno::EROFS) => {
             let remediation = "make the data directory writable for this user, or choose another --data-dir";
             CheckResult::failed(name, format!("{}: not writable", at.display()), remediation)

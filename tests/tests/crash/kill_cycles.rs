@@ -6,9 +6,11 @@
 
 use std::time::{Duration, Instant};
 
+use corelog_tests::crash::mounts;
 use corelog_tests::crash::world::{self, World};
 use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::{by_tier, env_number};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 /// A run that takes longer has hung.
 const RUN_MAX: Duration = Duration::from_secs(600);
@@ -41,4 +43,16 @@ fn kills_with_a_small_journal() {
 #[test]
 fn kills_without_io_uring() {
     corelog_harness::without_io_uring(|| run(world::tiny(), 3));
+}
+
+/// ramfs has no `O_DIRECT` or `fallocate`, and reports a size of zero.
+#[test]
+#[ignore = "needs root"]
+fn kills_without_direct_io() {
+    mounts::enter_namespace().expect("enter a mount namespace");
+    let dir = tempfile::tempdir().unwrap();
+    mount(Some("ramfs"), dir.path(), Some("ramfs"), MsFlags::empty(), None::<&str>).expect("mount ramfs");
+    run(world::tiny().data_dir(&dir.path().join("default")), 4);
+    corelog_harness::without_io_uring(|| run(world::tiny().data_dir(&dir.path().join("epoll")), 5));
+    umount2(dir.path(), MntFlags::MNT_DETACH).unwrap();
 }

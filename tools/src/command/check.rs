@@ -98,6 +98,10 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
     let needed = initial_journal_bytes(config, shards).saturating_sub(allocated_in(data_dir, shards)) + reserve;
     let at = data_dir.ancestors().find(|path| path.exists() && !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match nix::sys::statvfs::statvfs(at) {
+        Ok(space) if space.blocks() == 0 => {
+            let observed = format!("{}: not reported by this file system", at.display());
+            CheckResult { name, ok: true, observed, remediation: String::new() }
+        }
         Ok(space) => {
             let free = space.blocks_available().saturating_mul(space.fragment_size());
             let observed = format!("{}: {} free", at.display(), size::show(free));
@@ -106,7 +110,7 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
                 String::new()
             } else {
                 format!(
-                    "free up disk space ({} needed for the journals of {shards} cores and a reserve), \
+                    "free up disk space ({} needed for one journal per core and a reserve), \
                      lower --cores, use another --data-dir, or lower corelog.journal.file.bytes before \
                      the first start",
                     size::show(needed)

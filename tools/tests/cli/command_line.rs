@@ -227,14 +227,18 @@ fn check_lists_results() {
     let output = corelog(&["check", "--data-dir", dir.path().to_str().unwrap()]);
     let printed = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{printed}");
-    for name in ["kernel", "I/O backend", "open files", "direct I/O", "free space"] {
+    for name in ["kernel", "I/O backend", "open files", "data directory", "free space"] {
         assert!(printed.contains(&format!("ok       {name}: ")), "{printed}");
     }
     let output = corelog(&["check", "--data-dir", "/proc/self/nowhere"]);
     let printed = text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{printed}");
-    assert!(printed.contains("MISSING  direct I/O: /proc/self") && printed.contains("         fix: "), "{printed}");
-    assert_fails(&["start", "--data-dir", "/proc/self/nowhere"], 1, "this machine cannot run the broker: direct I/O: ");
+    assert!(printed.contains("MISSING  data directory: /proc/self") && printed.contains("         fix: "), "{printed}");
+    assert_fails(
+        &["start", "--data-dir", "/proc/self/nowhere"],
+        1,
+        "this machine cannot run the broker: data directory: ",
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::fmt::Error;
 use super::Families;
 use crate::metrics::aggregator::Page;
 use crate::metrics::collector::ReactorSnapshot;
+use crate::runtime::backend::IoBackend;
 
 type Accessor = fn(&ReactorSnapshot) -> u64;
 /// Name, help text and accessor of a per-shard metric.
@@ -106,9 +107,11 @@ const MEMORY: [(&str, Accessor); 6] = [
 ];
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    if let Some((_, first)) = page.snapshots().next() {
+    // Like the ready line, report epoll if any shard has fallen back to it.
+    let backends = page.snapshots().map(|(_, snapshot)| snapshot.io_backend);
+    if let Some(backend) = backends.max_by_key(|backend| *backend == IoBackend::Epoll) {
         let mut family = out.gauge("corelog_io_backend", "I/O backend in use: io_uring or epoll. Always 1.")?;
-        family.sample(&[("backend", &first.io_backend.to_string())], 1)?;
+        family.sample(&[("backend", &backend.to_string())], 1)?;
     }
     let mut family =
         out.gauge("corelog_shard_responding", "1 if the shard responded to this scrape within a second.")?;
