@@ -110,7 +110,7 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
                 String::new()
             } else {
                 format!(
-                    "free up disk space ({} needed for one journal per core and a reserve), \
+                    "free up disk space ({} needed for the journals and a reserve with --cores {shards}), \
                      lower --cores, use another --data-dir, or lower corelog.journal.file.bytes before \
                      the first start",
                     size::show(needed)
@@ -216,7 +216,7 @@ mod tests {
         require(&config, Some(1), BackendChoice::Auto)
             .unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
         let rejected = require(&config, Some(2), BackendChoice::Auto).unwrap_err().to_string();
-        assert!(rejected.contains("for the journals of 2 cores") && rejected.contains("--cores"), "{rejected}");
+        assert!(rejected.contains("with --cores 2") && rejected.contains("lower --cores"), "{rejected}");
     }
 
     #[test]
