@@ -11,7 +11,9 @@ cd "$(dirname "$0")"
 . ./dependencies.sh
 port=$1 dir=$2 advertised=${3:-$1}
 mkdir -p "$dir"
+# Debian's Maven 3.8.7 prints ANSI resets without a newline even in batch mode. Keep them off the ready line.
 install_jars
+echo
 
 cat >"$dir/server.properties" <<END
 process.roles=broker,controller
