@@ -600,6 +600,7 @@ impl<D: StateMachine> Reactor<D> {
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),
                 Action::Close(connection) => self.connections.close(&mut self.ring, connection, now_us),
+                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(bounds) => self.quota.set(&bounds),
                 Action::Log { level, message } => log(level, &message),
                 Action::Fatal { message } => {

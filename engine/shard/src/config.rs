@@ -20,8 +20,8 @@ mod topic;
 mod undocumented;
 
 pub use broker::{
-    BROKER_KEYS, BrokerConfig, CleanerConfig, ConnectionBounds, Endpoint, JournalConfig, Listeners, NamedEndpoint,
-    SegmentReads,
+    BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint, JournalConfig, Listeners,
+    NamedEndpoint, ReplicationConfig, Secret, SegmentReads,
 };
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_ignored};

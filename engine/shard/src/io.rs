@@ -3,14 +3,23 @@
 //! The same [`Step`]s run on the reactor's I/O backend, synchronously during recovery, and on the simulated disk. Their
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
-use crate::config::ConnectionBounds;
+use crate::config::{ConnectionBounds, Endpoint};
 use crate::types::{ConnectionId, ListenerId, ShardId};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::net::SocketAddr;
+use corelog_replication::ids::BrokerId;
 use corelog_wire::encoder::Segments;
 use smallvec::SmallVec;
+
+pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
+
+/// The oldest version of the inter-node protocol that this build supports.
+pub const PEER_VERSION_MIN: u16 = 1;
+/// The newest version of the inter-node protocol that this build supports.
+pub const PEER_VERSION_MAX: u16 = 1;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;
@@ -95,6 +104,31 @@ impl FileId {
     }
 }
 
+/// The destination of an [`Action::Connect`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerAddress {
+    /// The expected node; `None` for a seed. The attempt is rejected if another node responds.
+    pub node: Option<BrokerId>,
+    /// The node's peer listener.
+    pub endpoint: Endpoint,
+    /// The state machine to connect to.
+    pub target: PeerTarget,
+}
+
+/// The reason why an [`Action::Connect`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    /// The host responded, but nothing listens on the port: the process is gone.
+    #[error("connection refused")]
+    Refused,
+    /// The name did not resolve, the attempt timed out, or the node is not serving yet.
+    #[error("unreachable")]
+    Unreachable,
+    /// The handshake failed for the given reason. A connection from a node to itself is also rejected.
+    #[error("{0}")]
+    Rejected(String),
+}
+
 /// An input to the shard.
 #[derive(Debug)]
 pub enum Event<M> {
@@ -130,6 +164,37 @@ pub enum Event<M> {
         connection: ConnectionId,
         /// The request header and body.
         frame: Bytes,
+    },
+    /// A connection to or from another node completed its handshake.
+    ///
+    /// Send with [`Action::Reply`] and close with [`Action::Close`]; [`Event::Drained`] is delivered as for clients.
+    /// Peer connections cannot be paused, and do not count against the clients' connection limits and frame memory.
+    PeerConnected {
+        /// The new connection.
+        connection: ConnectionId,
+        /// The [`Action::Connect`] that opened it; `None` if the other node did.
+        attempt: Option<ConnectId>,
+        /// The other node.
+        peer: PeerIdentity,
+    },
+    /// An [`Action::Connect`] failed.
+    ConnectFailed {
+        /// The attempt.
+        attempt: ConnectId,
+        /// The reason.
+        error: ConnectError,
+    },
+    /// A complete frame from another node, without its length prefix.
+    PeerFrame {
+        /// The connection it arrived on.
+        connection: ConnectionId,
+        /// The payload, not empty.
+        frame: Bytes,
+    },
+    /// A peer connection was closed by the other node, by an error or by [`Action::Close`]. This is its last event.
+    PeerClosed {
+        /// The connection that ended.
+        connection: ConnectionId,
     },
     /// A message that another shard of this node sent with [`Action::Send`].
     Message {
@@ -180,6 +245,15 @@ pub enum Action {
         /// The receiving shard.
         to: ShardId,
     },
+    /// Connects to another node. One [`Event::PeerConnected`] or [`Event::ConnectFailed`] follows within about 2 s.
+    Connect {
+        /// Echoed in the resulting event.
+        attempt: ConnectId,
+        /// The destination.
+        address: Box<PeerAddress>,
+    },
+    /// Starts accepting clients. Emitted once by the control plane; a standalone node accepts them from the start.
+    Ready,
     /// Stops reading from the connection.
     PauseInput(ConnectionId),
     /// Resumes reading from the connection.

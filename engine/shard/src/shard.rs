@@ -155,7 +155,8 @@ impl Shard {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
             }
-            Event::Tick => {}
+            Event::PeerConnected { connection, .. } => actions.push(Action::Close(connection)),
+            Event::ConnectFailed { .. } | Event::PeerFrame { .. } | Event::PeerClosed { .. } | Event::Tick => {}
         }
     }
 

@@ -5,7 +5,8 @@ use core::fmt;
 use core::net::SocketAddr;
 use core::ops::{Add, AddAssign, Sub};
 
-use corelog_wire::ids::TopicId;
+use corelog_replication::ids::BrokerId;
+use corelog_wire::ids::{DirectoryId, TopicId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 pub use corelog_replication::ids::LeaderEpoch;
@@ -42,6 +43,11 @@ impl ShardTopology {
     /// Whether the local shard hosts the metadata log.
     pub fn is_metadata_shard(self) -> bool {
         self.shard_id == METADATA_SHARD
+    }
+
+    /// Returns the mesh endpoint of the control plane, which exists only in cluster mode.
+    pub fn control_id(self) -> ShardId {
+        ShardId(self.shard_count as u16)
     }
 
     /// Returns the other shards of the node.
@@ -163,7 +169,7 @@ pub struct Now {
     pub wall_ms: i64,
 }
 
-/// Identifies a client connection.
+/// Identifies a client or peer connection.
 ///
 /// Assigned by the reactor and not reused within 2^28 connections. The upper 16 bits are the owning shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -174,6 +180,30 @@ impl ConnectionId {
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
+}
+
+/// Identifies an attempt to connect to another node. Chosen by the state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectId(pub u64);
+
+/// The state machine at the far end of a peer connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PeerTarget {
+    /// The control plane.
+    Control,
+    /// A shard.
+    Shard(ShardId),
+}
+
+/// The authenticated identity of another node of the same cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerIdentity {
+    /// Its node id.
+    pub node: BrokerId,
+    /// The id of its data directory.
+    pub directory_id: DirectoryId,
+    /// The highest peer protocol version that both nodes support.
+    pub version: u16,
 }
 
 /// Index of a listener in `listeners`, not counting controller listeners.

@@ -157,6 +157,10 @@ impl StateMachine for Echo {
                 assert_eq!(&read[0][..frame.len()], &frame[..]);
                 Self::reply(actions, connection, vec![read[0].slice(..frame.len())]);
             }
+            Event::PeerConnected { .. }
+            | Event::ConnectFailed { .. }
+            | Event::PeerFrame { .. }
+            | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::Tick => {
                 let due: Vec<_> =

@@ -192,6 +192,10 @@ impl StateMachine for Relay {
             Event::Completed { op, result } => {
                 Self::reply(actions, ConnectionId(op.0), result.expect("read succeeds").remove(0));
             }
+            Event::PeerConnected { .. }
+            | Event::ConnectFailed { .. }
+            | Event::PeerFrame { .. }
+            | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::Stop => self.stopping = true,
             Event::Drained { .. } | Event::ReplyFailed { .. } | Event::Tick => {}

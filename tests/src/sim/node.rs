@@ -233,6 +233,7 @@ impl<D: NodeDisk> Node<D> {
                     self.fatal = Some(message);
                     return;
                 }
+                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(_) => {}
                 Action::Stopped => {
                     self.stopped.insert(from);

@@ -1,9 +1,11 @@
 //! Effective broker configuration: setting keys, derived values and cross-key validation.
 
+mod cluster;
 mod keys;
 mod listeners;
 mod values;
 
+pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint};
 
@@ -22,6 +24,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use cluster::{CLUSTER_KEYS, MembershipKeys};
 use core::fmt;
 use core::net::IpAddr;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
@@ -139,8 +142,10 @@ const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 pub struct BrokerConfig {
     /// `node.id`.
     pub node_id: i32,
-    /// `broker.rack`.
-    pub rack: Option<String>,
+    /// Membership settings; `None` for a standalone node. See [`Self::derive_cluster`].
+    pub cluster: Option<ClusterConfig>,
+    /// Replication and fail-over settings.
+    pub replication: ReplicationConfig,
     /// `listeners` and related keys.
     pub listeners: Listeners,
     /// The data directory (`log.dirs`).
@@ -191,6 +196,7 @@ pub struct BrokerConfig {
     pub journal: JournalConfig,
     /// Configuration of a topic without overrides.
     pub topic_defaults: TopicConfig,
+    membership: MembershipKeys,
     segment_bytes_min: u64,
     socket_request_bytes_max: usize,
     journal_files_max: Option<usize>,
@@ -205,7 +211,8 @@ impl Default for BrokerConfig {
         let unbounded = TopicBounds { segment_bytes_min: 0, journal_message_bytes_max: 0, frame_message_bytes_max: 0 };
         let mut config = Self {
             node_id: 0,
-            rack: None,
+            cluster: None,
+            replication: ReplicationConfig::default(),
             listeners: Listeners::default(),
             data_dir: String::new(),
             num_partitions: 0,
@@ -243,6 +250,7 @@ impl Default for BrokerConfig {
                 metadata_files_max: METADATA_FILES_MAX,
             },
             topic_defaults: TopicConfig::defaults(unbounded),
+            membership: MembershipKeys::default(),
             segment_bytes_min: 0,
             socket_request_bytes_max: 0,
             journal_files_max: None,
@@ -251,6 +259,7 @@ impl Default for BrokerConfig {
             unused: BTreeSet::new(),
         };
         set_defaults(BROKER_KEYS, &mut config);
+        set_defaults(CLUSTER_KEYS, &mut config);
         config.derive();
         config
     }
@@ -318,22 +327,20 @@ impl BrokerConfig {
             let message = "can be 0 only if max.connections.per.ip.overrides is set";
             return Err(ConfigError::new("max.connections.per.ip", message));
         }
-        for key in ["controller.quorum.voters", "controller.quorum.bootstrap.servers"] {
-            if let Some(Value::List(nodes)) = self.explicit.get(key)
-                && nodes.len() > 1
-            {
-                let message =
-                    format!("names {} nodes, but replication is not supported yet; list only this node", nodes.len());
-                return Err(ConfigError::new(key, message));
-            }
-        }
-        let [name, protocol] =
-            ["inter.broker.listener.name", "security.inter.broker.protocol"].map(|key| self.explicit(key));
-        if name.is_some() && protocol.is_some() {
+        if self.is_set("inter.broker.listener.name") && self.is_set("security.inter.broker.protocol") {
             let message = "conflicts with security.inter.broker.protocol; set only one of them";
             return Err(ConfigError::new("inter.broker.listener.name", message));
         }
-        self.listeners.check(name.or(protocol).as_deref().unwrap_or("PLAINTEXT"))
+        // A dedicated controller serves no clients.
+        match self.has_role("broker") {
+            true => self.listeners.check(&self.inter_broker_name()),
+            false => Ok(()),
+        }
+    }
+
+    fn inter_broker_name(&self) -> String {
+        let name = self.explicit("inter.broker.listener.name").or(self.explicit("security.inter.broker.protocol"));
+        name.map_or("PLAINTEXT".into(), |name| name.to_ascii_uppercase())
     }
 
     /// Checks that the journal file size and memory budget allow `message.max.bytes`.
@@ -466,6 +473,9 @@ impl BrokerConfig {
 
     /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
+        [self.replication.leader_throttle, self.replication.follower_throttle] =
+            ["leader.replication.throttled.rate", "follower.replication.throttled.rate"]
+                .map(|key| self.effective_value(key).map(Value::unsigned));
         let files =
             (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
         let files = usize::try_from(files).expect("at most four digits");
@@ -497,7 +507,12 @@ fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
 
 /// Looks up a broker key, including ignored ones.
 pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
-    find(BROKER_KEYS, name).or_else(|| ignored::find(name))
+    rows().find(|row| row.name == name)
+}
+
+/// Iterates over all broker keys, including ignored ones.
+pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
+    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(ignored::keys())
 }
 
 /// Replaces the topic key in `error` with its broker synonym.
@@ -512,6 +527,5 @@ fn unknown(name: &str) -> ConfigError {
         let hint = topic.synonyms.first().map_or(Hint::TopicKey, |synonym| Hint::Synonym(synonym.name));
         return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", hint));
     }
-    let rows = BROKER_KEYS.iter().chain(ignored::keys());
-    ConfigError::unknown(name, "broker", rows.map(|row| row.name).chain(undocumented::UNUSED.iter().copied()))
+    ConfigError::unknown(name, "broker", rows().map(|row| row.name).chain(undocumented::UNUSED.iter().copied()))
 }

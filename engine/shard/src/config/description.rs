@@ -5,9 +5,8 @@
 //! from the first entry with the primary name: if only `log.retention.hours` is set, `retention.ms` is reported as a
 //! default.
 
-use super::broker::{BROKER_KEYS, BrokerConfig, row};
+use super::broker::{BrokerConfig, row, rows};
 use super::dynamic::{Values, is_dynamic};
-use super::ignored;
 use super::key::{ConfigKey, Effect, Kind, Value};
 use super::topic::{TOPIC_KEYS, TopicConfig};
 use alloc::borrow::Cow;
@@ -170,8 +169,7 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
         }
     };
     let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
-    let rows = BROKER_KEYS.iter().chain(ignored::keys());
-    rows.filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect()
+    rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect()
 }
 
 /// Describes the requested dynamic cluster-wide defaults.
@@ -339,7 +337,7 @@ mod tests {
         assert_eq!(config.topic_defaults.timestamp_type(), TimestampType::LogAppendTime);
         assert_eq!(of_topic(&config, &[], "message.timestamp.type").0, some("LogAppendTime"));
         let all = describe_broker(&config, |_| true);
-        let rows = BROKER_KEYS.iter().chain(ignored::keys()).map(|row| row.name);
+        let rows = rows().map(|row| row.name);
         assert!(all.iter().map(|config| config.name).eq(rows.filter(|name| !SHOWN_WHEN_SET.contains(name))));
         assert_eq!(only(describe_broker(&config, |name| name == "node.id")).0, some("7"));
     }

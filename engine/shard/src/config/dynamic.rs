@@ -200,8 +200,7 @@ const DYNAMIC: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::BROKER_KEYS;
-    use crate::config::ignored;
+    use crate::config::broker::rows;
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
@@ -215,7 +214,7 @@ mod tests {
     fn dynamic_keys_are_sorted_and_known() {
         assert!(DYNAMIC.is_sorted());
         assert!(DYNAMIC.iter().all(|name| row(name).is_some()));
-        assert!(BROKER_KEYS.iter().chain(ignored::keys()).filter(|row| is_dynamic(row.name)).count() == DYNAMIC.len());
+        assert!(rows().filter(|row| is_dynamic(row.name)).count() == DYNAMIC.len());
     }
 
     #[test]

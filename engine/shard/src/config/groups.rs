@@ -21,8 +21,6 @@ pub struct GroupsConfig {
     pub offsets_check_interval_ms: u64,
     /// `offsets.topic.num.partitions`.
     pub topic_partitions: i32,
-    /// `offsets.topic.replication.factor`; there are never more replicas than brokers.
-    pub topic_replication_factor: i16,
     /// `offsets.topic.segment.bytes`.
     pub topic_segment_bytes: u64,
     /// `offsets.load.buffer.size`: bytes read at once from the topic.

@@ -35,7 +35,3 @@ const FAMILIES: [&[ConfigKey<BrokerConfig>]; 4] = [cluster::KEYS, groups::KEYS, 
 pub(super) fn keys() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
     FAMILIES.into_iter().flatten()
 }
-
-pub(super) fn find(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
-    keys().find(|row| row.name == name)
-}

@@ -27,11 +27,11 @@ fn rejection(pairs: &[(&str, &str)]) -> String {
 
 #[test]
 fn names_are_unique_and_defaults_valid() {
-    let broker: BTreeSet<&str> = BROKER_KEYS.iter().chain(ignored::keys()).map(|row| row.name).collect();
-    assert_eq!(broker.len(), BROKER_KEYS.len() + ignored::keys().count());
+    let broker: BTreeSet<&str> = broker::rows().map(|row| row.name).collect();
+    assert_eq!(broker.len(), broker::rows().count());
     let topic: BTreeSet<&str> = TOPIC_KEYS.iter().map(|row| row.name).collect();
     assert_eq!(topic.len(), TOPIC_KEYS.len());
-    for row in BROKER_KEYS.iter().chain(ignored::keys()) {
+    for row in broker::rows() {
         assert!(row.default.is_none_or(|text| row.parse(text).is_ok()), "{}", row.name);
         assert!(row.doc.ends_with('.') && row.doc.len() > 10, "{}", row.name);
     }
@@ -374,17 +374,6 @@ fn unsupported_listeners_are_rejected() {
         rejection(&[("authorizer.class.name", "org.example.Authorizer")]).contains("authorization is not supported")
     );
     assert!(rejection(&[("log.dirs", "/a,/b")]).contains("several directories"));
-}
-
-#[test]
-fn multi_node_quorum_is_rejected() {
-    let voters = "1@a:9093,2@b:9093,3@c:9093";
-    assert!(
-        rejection(&[("controller.quorum.voters", voters)])
-            .contains("names 3 nodes, but replication is not supported yet")
-    );
-    assert!(rejection(&[("controller.quorum.bootstrap.servers", "a:9093,b:9093")]).contains("names 2 nodes"));
-    configured(&[("controller.quorum.voters", "1@localhost:9093")]).unwrap();
 }
 
 #[test]

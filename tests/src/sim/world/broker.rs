@@ -299,6 +299,7 @@ impl World {
                 }
                 Action::ResumeInput(connection) => self.resume(connection),
                 Action::Close(connection) => self.close_from_broker(connection),
+                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(_) => {}
                 Action::Log { level, message } => trace::record(self.now_us, || format!("{level:?}: {message}")),
                 Action::Fatal { message } => return self.handle_fatal(node, message),

@@ -25,7 +25,7 @@ fn limit(value: &Value) -> Option<u64> {
     u64::try_from(value.number()).ok()
 }
 
-fn optional(value: &Value) -> Option<String> {
+pub(super) fn optional(value: &Value) -> Option<String> {
     Some(value.text().to_owned()).filter(|text| !text.is_empty())
 }
 
@@ -40,7 +40,7 @@ const fn topic_default(
 }
 
 /// Defines a key with a setter.
-const fn field(
+pub(super) const fn field(
     name: &'static str,
     kind: Kind,
     default: Option<&'static str>,
@@ -50,7 +50,7 @@ const fn field(
     ConfigKey { name, kind, default, synonyms: &[], doc, effect: Effect::Field(set) }
 }
 
-/// The implemented broker keys of Kafka 4.4, plus Corelog's own. Other Kafka keys are accepted and ignored.
+/// The implemented broker keys of Kafka 4.4, plus Corelog's own, except those for membership and replication.
 pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     field(
         "node.id",
@@ -74,16 +74,12 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
             Ok(())
         },
     ),
-    field("broker.rack", Kind::Text, None, "Rack id reported to clients.", |config, value| {
-        config.rack = optional(value);
-        Ok(())
-    }),
     field(
         "listeners",
         Kind::List(&[]),
         Some("PLAINTEXT://127.0.0.1:9092"),
         "Listen addresses, as NAME://HOST:PORT. An empty host binds all interfaces; port 0 selects a free \
-         port. Controller listeners are ignored.",
+         port. Controller listeners serve no clients.",
         |config, value| {
             config.listeners.configured = parse_endpoints(value)?;
             Ok(())
@@ -109,7 +105,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "controller.listener.names",
         Kind::List(&[]),
         None,
-        "Names of the controller's entries in `listeners`. A single node does not bind them.",
+        "Names of the controller's entries in `listeners`. In a cluster, the first is the peer listener.",
         |config, value| {
             config.listeners.controller_names = value.list().iter().map(|name| name.to_ascii_uppercase()).collect();
             Ok(())
@@ -656,17 +652,6 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Partition count with which `__consumer_offsets` is created.",
         |config, value| {
             config.groups.topic_partitions = value.int();
-            Ok(())
-        },
-    ),
-    field(
-        "offsets.topic.replication.factor",
-        Kind::Short(1, i16::MAX as i64),
-        Some("3"),
-        "Replication factor with which `__consumer_offsets` is created. Capped at the number of brokers.",
-        |config, value| {
-            config.groups.topic_replication_factor =
-                i16::try_from(value.number()).expect("the key's range fits 16 bits");
             Ok(())
         },
     ),

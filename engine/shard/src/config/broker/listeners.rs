@@ -88,6 +88,32 @@ impl Listeners {
         Ok(())
     }
 
+    /// Returns the first controller listener.
+    pub(super) fn controller(&self) -> Option<&NamedEndpoint> {
+        self.controller_names.iter().find_map(|name| self.configured.iter().find(|entry| entry.name == *name))
+    }
+
+    /// Returns the client listener named `name`.
+    pub(super) fn inter_broker(&self, name: &str) -> Option<&NamedEndpoint> {
+        self.iter().find(|entry| entry.name == name)
+    }
+
+    /// Whether any listener binds or advertises `host`.
+    pub(super) fn has_host(&self, host: &str) -> bool {
+        self.configured.iter().chain(&self.advertised).any(|entry| entry.endpoint.host == host)
+    }
+
+    /// Rejects a controller listener that is configured for encryption or SASL, which peer connections do not provide.
+    pub(super) fn check_controller_protocol(&self, name: &str) -> Result<(), ConfigError> {
+        match self.protocols.get(name).filter(|protocol| *protocol != "PLAINTEXT") {
+            Some(protocol) => {
+                let message = format!("listener {name} uses {protocol}, but only PLAINTEXT is supported");
+                Err(ConfigError::new("listeners", message))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Checks the constraints between the listener keys. `inter_broker` is the inter-broker listener's name.
     pub(super) fn check(&self, inter_broker: &str) -> Result<(), ConfigError> {
         self.check_protocols()?;

@@ -9,26 +9,16 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Number of sample windows for the log directory move quota.";
     "alter.log.dirs.replication.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
         "Sample window length for the log directory move quota.";
-    "auto.leader.rebalance.enable", Kind::Boolean => Some("true"),
-        "Whether leadership returns to preferred replicas automatically.";
     "background.threads", Int(1, I32_MAX) => Some("10"),
         "Number of threads for background work.";
-    "broker.heartbeat.interval.ms", Int(I32_MIN, I32_MAX) => Some("2000"),
-        "How often a broker sends a heartbeat to the controller.";
-    "broker.session.timeout.ms", Int(I32_MIN, I32_MAX) => Some("9000"),
-        "Time without a heartbeat after which a broker is fenced.";
     "client.quota.callback.class", Class => None,
         "Callback class that resolves client quotas.";
     "config.providers", List(&[]) => Some(""),
         "Names of providers of values for other settings.";
-    "controlled.shutdown.enable", Kind::Boolean => Some("true"),
-        "Whether a broker transfers leadership before shutting down.";
     "controller.quorum.append.linger.ms", Int(0, I32_MAX) => Some("25"),
         "Write batching delay of the leader of the quorum.";
     "controller.quorum.auto.join.enable", Kind::Boolean => Some("false"),
         "Whether a controller joins the quorum automatically.";
-    "controller.quorum.bootstrap.servers", List(&[]) => Some(""),
-        "Endpoints used to discover the controller quorum.";
     "controller.quorum.election.backoff.max.ms", Int(0, I32_MAX) => Some("1000"),
         "Maximum backoff between elections.";
     "controller.quorum.election.timeout.ms", Int(0, I32_MAX) => Some("1000"),
@@ -43,8 +33,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Timeout for a request within the quorum.";
     "controller.quorum.retry.backoff.ms", Int(0, I32_MAX) => Some("20"),
         "Retry backoff for quorum requests.";
-    "controller.quorum.voters", List(&[]) => Some(""),
-        "Quorum voters, as ID@HOST:PORT. At most one is supported.";
     "controller.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
         "Timeout for a request to the controller.";
     "cordoned.log.dirs", List(&[]) => Some(""),
@@ -57,8 +45,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Requests between purges of the Fetch purgatory.";
     "follower.fetch.last.tiered.offset.enable", Kind::Boolean => Some("false"),
         "Whether a new follower starts after the last tiered offset.";
-    "follower.replication.throttled.rate", Long(0, i64::MAX) => None,
-        "Bytes per second that throttled replicas may fetch.";
     "initial.broker.registration.timeout.ms", Int(I32_MIN, I32_MAX) => Some("60000"),
         "How long a broker tries to register before it gives up.";
     "inter.broker.listener.name", Text => None,
@@ -67,10 +53,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Polling interval of legacy metrics reporters.";
     "kafka.metrics.reporters", List(&[]) => Some(""),
         "Legacy metrics reporter classes.";
-    "leader.imbalance.check.interval.seconds", Long(1, i64::MAX) => Some("300"),
-        "Interval between leader imbalance checks.";
-    "leader.replication.throttled.rate", Long(0, i64::MAX) => None,
-        "Bytes per second that leaders of throttled replicas may serve.";
     "metadata.log.dir", Text => None,
         "The directory of the metadata log. It is inside the data directory.";
     "metadata.log.max.record.bytes.between.snapshots", Long(1, i64::MAX) => Some("20971520"),
@@ -105,8 +87,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Number of threads that move replicas between directories.";
     "num.replica.fetchers", Int(1, I32_MAX) => Some("1"),
         "Number of threads that fetch from each leader.";
-    "process.roles", List(&["broker", "controller"]) => None,
-        "Roles of this process: broker, controller or both.";
     "producer.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
         "Requests between purges of the Produce purgatory.";
     "queued.max.request.bytes", Long(i64::MIN, i64::MAX) => Some("-1"),
@@ -127,10 +107,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Maximum wait time of a follower fetch.";
     "replica.high.watermark.checkpoint.interval.ms", Long(i64::MIN, i64::MAX) => Some("5000"),
         "Interval between high watermark checkpoints.";
-    "replica.lag.time.max.ms", Long(i64::MIN, i64::MAX) => Some("30000"),
-        "Lag time after which a follower is removed from the ISR.";
-    "replica.selector.class", Text => None,
-        "Class that picks the replica a consumer reads from.";
     "replica.socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("65536"),
         "The receive buffer of connections between brokers.";
     "replica.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
@@ -151,6 +127,4 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Socket receive buffer size. Corelog relies on kernel autotuning.";
     "socket.send.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
         "Socket send buffer size. Corelog relies on kernel autotuning.";
-    "unclean.leader.election.enable", Kind::Boolean => Some("false"),
-        "Default of the topic config of the same name.";
 };

@@ -416,7 +416,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[same("unclean.leader.election.enable")],
         doc: "Whether an out-of-sync replica may become leader.",
-        effect: Effect::Ignored,
+        // The controller reads the value from the metadata image.
+        effect: Effect::Field(|_, _| Ok(())),
     },
     ConfigKey {
         name: "corelog.durability",

@@ -39,7 +39,7 @@ pub(crate) fn handle(
             broker_id: id.0,
             host: &endpoint.host,
             port: i32::from(endpoint.port),
-            rack: cx.config.rack.as_deref().filter(|_| id.0 == identity.node_id),
+            rack: cx.config.replication.rack.as_deref().filter(|_| id.0 == identity.node_id),
             is_fenced: false,
         })
         .collect();

@@ -152,7 +152,7 @@ impl TopicCreator {
         let topic = NewTopic {
             name: OFFSETS_TOPIC,
             num_partitions: groups.topic_partitions.min(partitions_max),
-            replication_factor: groups.topic_replication_factor.min(brokers.max(1)),
+            replication_factor: (cx.config.replication.internal_replication_factor as i16).min(brokers.max(1)),
             configs: vec![
                 ("cleanup.policy", Some("compact")),
                 ("compression.type", Some("producer")),
@@ -296,7 +296,7 @@ impl DelayedOperation for DelayedMetadata {
                 node_id: id.0,
                 host: &endpoint.host,
                 port: i32::from(endpoint.port),
-                rack: cx.config.rack.as_deref().filter(|_| id.0 == services.identity.node_id),
+                rack: cx.config.replication.rack.as_deref().filter(|_| id.0 == services.identity.node_id),
             })
             .collect();
         self.to.respond(&MetadataResponse {
