@@ -263,6 +263,8 @@ fn recover(
             advertised: advertised.to_vec(),
             shards,
             accept_loss: options.accept_loss,
+            is_joining: false,
+            force_new_quorum: false,
         };
         let mut config = options.config.clone();
         if !is_single_file_system(directory) || !disk.has_reliable_syncfs() {

@@ -10,6 +10,7 @@ extern crate alloc;
 
 pub mod config;
 mod context;
+pub mod control;
 mod coordinator;
 mod handlers;
 pub mod ids;
@@ -17,6 +18,7 @@ pub mod io;
 pub mod limits;
 pub mod metadata;
 pub mod metrics;
+pub mod node;
 mod partition;
 mod pattern;
 mod quota;

@@ -290,6 +290,7 @@ impl Shard {
                 }
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
+            Body::Submit(_) => unreachable!("addressed to the control plane"),
             Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),

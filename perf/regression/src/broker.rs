@@ -166,6 +166,8 @@ fn options() -> StartOptions {
         advertised: [("broker.example".to_owned(), 9092)].into(),
         shards: 1,
         accept_loss: false,
+        is_joining: false,
+        force_new_quorum: false,
     }
 }
 

@@ -115,6 +115,8 @@ impl<D: NodeDisk> Node<D> {
             advertised: [("broker.example".to_owned(), 9092)].into(),
             shards,
             accept_loss,
+            is_joining: false,
+            force_new_quorum: false,
         };
         let (shards, report) = match start(&mut disk, config.clone(), &options) {
             Ok(started) => started,

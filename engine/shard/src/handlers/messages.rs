@@ -13,6 +13,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_replication::metadata::MetadataRecord;
 use corelog_replication::quorum::Committed;
 
 use super::records::fetch::sub_fetch::SubFetch;
@@ -35,6 +36,9 @@ pub(crate) enum Body {
     Metadata(Arc<Committed>),
     /// To the metadata shard: entries up to this offset are applied.
     MetadataApplied(u64),
+    /// To the control plane: records to propose. There is no response, so the sender retries.
+    #[allow(dead_code, reason = "sent by the data plane")]
+    Submit(Vec<MetadataRecord>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.

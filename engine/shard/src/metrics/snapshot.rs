@@ -21,6 +21,8 @@ pub struct MetricsSnapshot {
     pub commits: CommitStats,
     /// Node-wide values, reported only by the metadata shard.
     pub node: Option<NodeStats>,
+    /// Quorum and controller values, reported only by the control plane of a cluster node.
+    pub control: Option<ControlStats>,
     /// Sum over all partitions, including deleted ones.
     pub total: PartitionCounts,
     /// Partitions that this shard leads.
@@ -104,6 +106,25 @@ pub struct NodeStats {
     pub partitions: u64,
     /// Brokers that are registered.
     pub brokers: u64,
+    /// The last applied offset of the metadata log.
+    pub metadata_offset: u64,
+}
+
+/// Gauges of the control plane, as seen by this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ControlStats {
+    /// Whether this node is the active controller.
+    pub is_active_controller: bool,
+    /// Node id of the active controller, if known.
+    pub controller_id: Option<i32>,
+    /// Partitions without a leader.
+    pub offline_partitions: u64,
+    /// Registered brokers that are not fenced.
+    pub active_brokers: u64,
+    /// Registered brokers that are fenced.
+    pub fenced_brokers: u64,
+    /// Voters of the metadata quorum.
+    pub voters: u64,
     /// The last applied offset of the metadata log.
     pub metadata_offset: u64,
 }

@@ -24,6 +24,7 @@ use crate::handlers::{Identity, Services};
 use crate::ids::Ids;
 use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata};
+use crate::node::Machine;
 use crate::shard::apply_metadata::{create_partitions, set_dynamic, topic_config};
 use crate::shard::{Shard, StartError, StartErrorKind};
 use crate::storage::compaction::replacement;
@@ -69,6 +70,10 @@ pub struct StartOptions {
     pub shards: u32,
     /// Start even if acknowledged data is lost.
     pub accept_loss: bool,
+    /// A new directory joins the running cluster `cluster_id` instead of founding it. Ignored for an existing one.
+    pub is_joining: bool,
+    /// Make this node the only voter of the metadata quorum, after the permanent loss of a majority.
+    pub force_new_quorum: bool,
 }
 
 /// Summary of a recovery.
@@ -114,6 +119,19 @@ pub fn start(
 ) -> Result<(Vec<Shard>, StartReport), StartError> {
     let (parts, report) = recover(disk, config, options)?;
     Ok((assemble(parts, options), report))
+}
+
+/// Like [`start`], but returns the shards followed, in cluster mode, by the control plane.
+///
+/// # Errors
+/// See [`start`].
+pub fn start_node(
+    disk: &mut dyn Disk,
+    config: BrokerConfig,
+    options: &StartOptions,
+) -> Result<(Vec<Machine>, StartReport), StartError> {
+    let (shards, report) = start(disk, config, options)?;
+    Ok((shards.into_iter().map(|shard| Machine::Shard(shard.into())).collect(), report))
 }
 
 /// Builds the shards. The first owns the metadata log and the superblock.

@@ -24,6 +24,8 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
         advertised: [("localhost".to_string(), 9092)].into(),
         shards: 1,
         accept_loss: true,
+        is_joining: false,
+        force_new_quorum: false,
     };
     let config = host.config().clone();
     let (parts, _) = recover(host.disk(), config, &options).unwrap();

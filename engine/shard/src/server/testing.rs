@@ -112,6 +112,8 @@ impl TestBroker {
                 .map(|(port, _)| ("broker.example".into(), port))
                 .collect(),
             accept_loss: false,
+            is_joining: false,
+            force_new_quorum: false,
             shards,
         };
         let (shards, report) = start(&mut disk, config, &options).unwrap();

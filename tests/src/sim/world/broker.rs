@@ -69,6 +69,8 @@ impl World {
             advertised: [(HOST.to_owned(), PORT)].into(),
             shards: self.nodes[node].shards,
             accept_loss: false,
+            is_joining: false,
+            force_new_quorum: false,
         }
     }
 

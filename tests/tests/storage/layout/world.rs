@@ -32,6 +32,8 @@ pub(crate) fn options(shards: u32) -> StartOptions {
         advertised: [("broker.example".to_owned(), 9092)].into(),
         shards,
         accept_loss: false,
+        is_joining: false,
+        force_new_quorum: false,
     }
 }
 

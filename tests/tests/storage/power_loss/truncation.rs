@@ -87,6 +87,8 @@ impl Store {
             advertised: vec![advertised],
             shards,
             accept_loss: false,
+            is_joining: false,
+            force_new_quorum: false,
         }
     }
 

@@ -1,0 +1,94 @@
+//! The state machines of a node, behind the one interface that a reactor or the simulator drives.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use crate::control::ControlPlane;
+use crate::io::Action;
+use crate::metrics::MetricsSnapshot;
+use crate::shard::{Event, Message, Shard};
+use crate::types::{Instant, Micros, Now};
+
+/// A state machine with its own reactor. Its position in the node's list is its mesh endpoint.
+pub enum Machine {
+    /// A shard.
+    Shard(Box<Shard>),
+    /// The control plane, present in cluster mode only.
+    Control(Box<ControlPlane>),
+}
+
+impl Machine {
+    /// Returns the shard, or `None` for the control plane.
+    pub fn as_shard(&self) -> Option<&Shard> {
+        match self {
+            Self::Shard(shard) => Some(shard),
+            Self::Control(_) => None,
+        }
+    }
+
+    /// See [`Shard::handle`].
+    #[inline]
+    pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
+        match self {
+            Self::Shard(shard) => shard.handle(now, event, actions),
+            Self::Control(control) => match **control {},
+        }
+    }
+
+    /// See [`Shard::poll`].
+    #[inline]
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        match self {
+            Self::Shard(shard) => shard.poll(now, actions),
+            Self::Control(control) => match **control {},
+        }
+    }
+
+    /// See [`Shard::take_message`].
+    pub fn take_message(&mut self) -> Message {
+        match self {
+            Self::Shard(shard) => shard.take_message(),
+            Self::Control(control) => match **control {},
+        }
+    }
+
+    /// See [`Shard::next_deadline`].
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self {
+            Self::Shard(shard) => shard.next_deadline(),
+            Self::Control(control) => match **control {},
+        }
+    }
+
+    /// See [`Shard::measures_time`].
+    #[inline]
+    pub fn measures_time(&self) -> bool {
+        self.as_shard().is_some_and(Shard::measures_time)
+    }
+
+    /// See [`Shard::record_elapsed`].
+    pub fn record_elapsed(&mut self, now: Now, elapsed: Micros) {
+        if let Self::Shard(shard) = self {
+            shard.record_elapsed(now, elapsed);
+        }
+    }
+
+    /// See [`Shard::metrics`].
+    pub fn metrics(&self) -> MetricsSnapshot {
+        match self {
+            Self::Shard(shard) => shard.metrics(),
+            Self::Control(control) => match **control {},
+        }
+    }
+
+    /// See [`Shard::collect_partition_stats`].
+    pub fn collect_partition_stats(
+        &self,
+        from: usize,
+        partitions_max: usize,
+        metrics: &mut MetricsSnapshot,
+    ) -> Option<usize> {
+        self.as_shard()?.collect_partition_stats(from, partitions_max, metrics)
+    }
+}
