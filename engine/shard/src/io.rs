@@ -492,6 +492,13 @@ pub fn is_transient(error: &IoError) -> bool {
     is_full(error) || error.errno == OUT_OF_MEMORY || TOO_MANY_FILES.contains(&error.errno)
 }
 
+/// Returns whether a failed open or read means that the file is missing or its data is unreadable.
+pub fn is_data_error(error: &IoError) -> bool {
+    /// EBADMSG and EUCLEAN, with which file systems report their own corruption.
+    const FILE_SYSTEM_CORRUPT: [i32; 2] = [74, 117];
+    [ENOENT, EIO].contains(&error.errno) || FILE_SYSTEM_CORRUPT.contains(&error.errno)
+}
+
 /// Returns whether the device is full or the disk quota is exceeded.
 pub fn is_full(error: &IoError) -> bool {
     [ENOSPC, EDQUOT].contains(&error.errno)

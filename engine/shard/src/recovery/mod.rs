@@ -89,6 +89,9 @@ pub struct StartReport {
     pub replayed_bytes: u64,
     /// Whether the last shutdown was clean and no data was lost since. True for a new directory.
     pub was_clean: bool,
+    /// Whether this or an earlier start accepted data loss that no registration has reported yet. Cluster mode only.
+    /// See [`crate::storage::repair_marker`].
+    pub needs_repair: bool,
     /// Whether the data directory was created.
     pub is_new: bool,
     /// Cluster id, as shown to clients.

@@ -1,4 +1,4 @@
-//! Free disk space accounting, and rejection of appends when the disk is full.
+//! Free disk space accounting, and rejection of appends when the disk is full or an earlier batch was refused.
 
 use crate::io::{Action, LogLevel};
 use crate::storage::journal::Journal;
@@ -67,10 +67,7 @@ impl DiskSpace {
             }
             self.rejected_first.remove(&key);
             if !fits {
-                if self.rejected_first.len() >= REJECTED_PRODUCERS_MAX {
-                    self.rejected_first.pop_first();
-                }
-                self.rejected_first.insert(key, (batch.producer_epoch, batch.base_sequence));
+                self.record_refusal(log.topic_id, log.index, batch);
             }
         }
         if !fits {
@@ -78,6 +75,23 @@ impl DiskSpace {
             return Err(AppendError::DiskFull);
         }
         Ok(())
+    }
+
+    /// Remembers the refused batch of an unknown producer, unless an earlier one of its epoch was refused too.
+    pub(super) fn record_refusal(&mut self, topic: TopicId, index: i32, batch: ProducerBatch) {
+        let (key, first) = ((topic, index, batch.producer_id), (batch.producer_epoch, batch.base_sequence));
+        if self.rejected_first.len() >= REJECTED_PRODUCERS_MAX && !self.rejected_first.contains_key(&key) {
+            self.rejected_first.pop_first();
+        }
+        let known = self.rejected_first.entry(key).or_insert(first);
+        if known.0 < first.0 || known.0 == first.0 && known.1 > first.1 {
+            *known = first;
+        }
+    }
+
+    /// Forgets a producer's refused batch, because another leader has accepted its records.
+    pub(super) fn forget_refusal(&mut self, log: &PartitionLog, producer_id: i64) {
+        self.rejected_first.remove(&(log.topic_id, log.index, producer_id));
     }
 
     /// Divides `free_bytes` between the reserve, journal growth (at most half of the rest) and producers.

@@ -38,6 +38,9 @@ pub enum TruncateError {
     /// A batch cannot be read or is corrupt. Holds the segment's base offset and the byte position.
     #[error("segment {0} is unreadable at byte {1}")]
     Unreadable(Offset, u64),
+    /// The segment to be cut cannot be written back. Try again later; retention and the other operations still work.
+    #[error("the data directory's file system is full")]
+    DiskFull,
     /// The list of retained segments exceeds half of a journal file.
     #[error("the log has too many segments for the journal file size")]
     TooManySegments,

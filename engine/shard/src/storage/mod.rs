@@ -18,6 +18,7 @@ pub mod paths;
 mod producer_limit;
 mod read;
 mod removal;
+pub mod repair_marker;
 mod retention;
 mod store;
 mod submit;
@@ -114,7 +115,7 @@ pub struct FlushPoint {
     pub first_timestamp_ms: i64,
     /// Largest timestamp of the segment's batches below `offset`, or -1.
     pub max_timestamp_ms: i64,
-    /// Offset of the record with that timestamp, or -1.
+    /// See [`log::segment::Segment::offset_of_max_timestamp`].
     pub offset_of_max_timestamp: Offset,
 }
 
@@ -137,7 +138,7 @@ impl FlushPoint {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }
-        if batch.max_timestamp_ms > self.max_timestamp_ms {
+        if batch.record_timestamp_ms() > self.max_timestamp_ms {
             self.max_timestamp_ms = batch.max_timestamp_ms;
             self.offset_of_max_timestamp = batch.offset_of_max_timestamp;
         }
@@ -214,13 +215,17 @@ pub struct LogEvents {
     pub removed: Vec<PartitionId>,
     /// Finished truncations, resets, assignments and drops, with the new log end offset.
     pub truncated: Vec<(PartitionId, Result<Offset, TruncateError>)>,
+    /// Partitions in which a read, compaction or truncation found a corrupt, short or missing segment. May contain
+    /// duplicates.
+    pub corrupt: Vec<PartitionId>,
 }
 
 impl LogEvents {
     /// Returns whether there are no events.
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
-        !self.acks && self.advanced.is_empty() && nothing_read && self.removed.is_empty() && self.truncated.is_empty()
+        let nothing_changed = self.removed.is_empty() && self.truncated.is_empty() && self.corrupt.is_empty();
+        !self.acks && self.advanced.is_empty() && nothing_read && nothing_changed
     }
 
     /// Clears the events, keeping the allocation of `advanced`.
@@ -277,6 +282,9 @@ pub struct Appended {
 }
 
 /// Parameters of [`LogStore::read`].
+///
+/// If `from` is in a gap left by compaction, the result starts with the next batch. With `min_one_batch`, an empty result
+/// therefore means that there is no batch between `from` and `end`.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
     /// The read starts with the batch containing this offset.

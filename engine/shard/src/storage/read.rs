@@ -17,7 +17,7 @@ mod timestamps;
 mod zero_copy;
 
 use self::search::{Next, advance};
-use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask};
+use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask, is_data_error};
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
@@ -225,19 +225,13 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let (purpose, segment) = match target {
-            TimestampTarget::Max => {
-                let known = largest_timestamp(partition, end, &mut self.searched_bytes);
-                let Some(segment) = segment_to_scan(partition, known) else { return Lookup::Done(known) };
-                (Purpose::MaxTimestamp { from: partition.log_start, best: None }, segment)
-            }
+            TimestampTarget::Max => return self.find_max(id, partition, None, Offset::NONE, end, cx),
             TimestampTarget::At(at_ms) => {
-                let candidate = partition
-                    .segments
-                    .iter()
-                    .find(|s| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > partition.log_start);
+                let begin = |s: &Segment| s.base_offset.max(partition.log_start);
+                let is_candidate = |s: &&Segment| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > begin(s);
+                let candidate = partition.segments.iter().find(is_candidate).filter(|s| begin(s) < end);
                 let Some(segment) = candidate else { return Lookup::Done(None) };
-                let begin = segment.base_offset.max(partition.log_start);
-                if partition.cached_from().is_some_and(|first| first <= begin) {
+                if partition.cached_from().is_some_and(|first| first <= begin(segment)) {
                     return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
                         Ok(found) => Lookup::Done(found),
                         Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
@@ -246,9 +240,43 @@ impl Reads {
                 (Purpose::Time { at_ms }, segment.base_offset)
             }
         };
-        let mut job = Self::new_job(id, partition, purpose, end, segment, false);
-        self.set_first_stage(partition, &mut job, cx.io.block);
-        self.submit(partition, job, cx);
+        self.start_scan(id, partition, purpose, segment, end, cx)
+    }
+
+    /// Continues a max-timestamp lookup that found `best` in the segments up to `scanned`.
+    fn find_max(
+        &mut self,
+        id: ReadId,
+        p: &PartitionLog,
+        best: Option<FoundOffset>,
+        scanned: Offset,
+        end: Offset,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        let best = best.filter(|found| found.offset >= p.log_start);
+        let known = later(best, largest_timestamp(p, end, &mut self.searched_bytes));
+        if let Some(segment) = segment_to_scan(p, known, scanned, end) {
+            return self.start_scan(id, p, Purpose::MaxTimestamp { from: p.log_start, best }, segment, end, cx);
+        }
+        match known {
+            // The in-memory state identifies only the batch.
+            Some(found) if known != best => self.start_lookup(id, p, TimestampTarget::At(found.timestamp_ms), end, cx),
+            _ => Lookup::Done(known),
+        }
+    }
+
+    fn start_scan(
+        &mut self,
+        id: ReadId,
+        p: &PartitionLog,
+        purpose: Purpose,
+        segment: Offset,
+        end: Offset,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        let mut job = Self::new_job(id, p, purpose, end, segment, false);
+        self.set_first_stage(p, &mut job, cx.io.block);
+        self.submit(p, job, cx);
         Lookup::Pending(id)
     }
 
@@ -402,11 +430,7 @@ impl Reads {
             self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
         {
             let p = &partitions[partition];
-            match self.start_lookup(id, p, target, bound(p), cx) {
-                Lookup::Done(found) => cx.events.lookups.push((id, Ok(found))),
-                Lookup::Failed(error) => cx.events.lookups.push((id, Err(error))),
-                Lookup::Pending(_) => {}
-            }
+            report(self.start_lookup(id, p, target, bound(p), cx), id, cx.events);
         }
         while let Some(mut job) = self
             .waiting
@@ -522,6 +546,7 @@ impl Reads {
                 } else {
                     cx.io.close(job.file.take());
                     cx.io.log(LogLevel::Error, format!("{error}"));
+                    cx.events.corrupt.extend(is_data_error(&error).then_some(partition.id));
                     return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
                 }
             }
@@ -565,6 +590,7 @@ impl Reads {
             Next::Exhausted => self.next_segment(partition, job, cx),
             Next::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
+                cx.events.corrupt.push(partition.id);
                 finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
             }
         }
@@ -614,31 +640,27 @@ impl Reads {
     fn next_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         let at_ms = match job.purpose {
             Purpose::Time { at_ms } => at_ms,
-            Purpose::Fetch { from, .. } => {
+            Purpose::Fetch { from, max_bytes, min_one_batch } => {
                 cx.io.close(job.file.take());
-                // A compacted segment may end before its offset range does, so try the next one. For an unsealed
-                // segment, return nothing: the client's next fetch finds the rest in the tail cache.
+                // A compacted segment may end before its offset range does, so try the next one. The rest of an
+                // unsealed segment is in the tail cache.
                 let is_sealed = job.segment < p.flushed.segment;
                 let is_later = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
                 let Some(next) = p.segments.iter().find(is_later).map(|s| s.base_offset) else {
-                    return finish(&job, Ok(Found::Batches(Slices::new())), cx.events);
+                    let cached = p.read_tail(from.max(job.segment), job.end, max_bytes, min_one_batch);
+                    return finish(&job, Ok(Found::Batches(cached.unwrap_or_default().0)), cx.events);
                 };
                 (job.segment, job.expected, job.time_hint, job.is_zero_copy) = (next, None, None, false);
                 return self.continue_fetch(p, job, from.max(next), cx);
             }
             Purpose::MaxTimestamp { best, .. } => {
-                let best = best.filter(|found| found.offset >= p.log_start);
-                return finish(
-                    &job,
-                    Ok(Found::Offset(later(best, largest_timestamp(p, job.end, &mut self.searched_bytes)))),
-                    cx.events,
-                );
+                return report(self.find_max(job.id, p, best, job.segment, job.end, cx), job.id, cx.events);
             }
         };
         let in_memory_from = p.cached_from().unwrap_or(p.log_end);
         let next = (p.segments.iter())
             .find(|s| s.base_offset > job.segment && s.max_timestamp_ms >= at_ms && s.base_offset < in_memory_from);
-        if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment) {
+        if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment && s.base_offset < job.end) {
             job.segment = next.base_offset;
             job.expected = None;
             self.set_first_stage(p, &mut job, cx.io.block);
@@ -728,6 +750,15 @@ fn finish(job: &Job, found: Result<Found, ErrorCode>, events: &mut LogEvents) {
         | (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Batches(_))) => {
             unreachable!("a fetch finds batches and a lookup an offset")
         }
+    }
+}
+
+/// Reports the result of a deferred lookup, unless it is still pending.
+fn report(lookup: Lookup, id: ReadId, events: &mut LogEvents) {
+    match lookup {
+        Lookup::Done(found) => events.lookups.push((id, Ok(found))),
+        Lookup::Failed(error) => events.lookups.push((id, Err(error))),
+        Lookup::Pending(_) => {}
     }
 }
 

@@ -384,6 +384,16 @@ impl LogStore {
         Ok(self.append_checked(now, id, batch, validated, producer))
     }
 
+    /// Records that a produced batch was refused with a retriable error before it reached [`Self::append`]. If its
+    /// producer is unknown, the batches pipelined after it are rejected until it is sent again.
+    pub fn record_refusal(&mut self, topic: TopicId, index: i32, batch: &RecordBatch<'_>) {
+        let (id, epoch) = (batch.producer_id(), ProducerEpoch(batch.producer_epoch()));
+        let is_known = self.find(topic, index).is_some_and(|log| self.partitions[log].producers.contains(id));
+        if let Some(producer) = ProducerBatch::new(id, epoch, batch.base_sequence(), 0).filter(|_| !is_known) {
+            self.disk.record_refusal(topic, index, producer);
+        }
+    }
+
     fn append_checked(
         &mut self,
         now: Now,
@@ -449,6 +459,7 @@ impl LogStore {
             self.tails.dirty_bytes += log.tail.segment_memory();
         }
         let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
+        self.disk.forget_refusal(log, batch.producer_id());
         let pieces = [batch.header(), batch.payload()];
         Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap }))
     }
@@ -549,11 +560,12 @@ impl LogStore {
             partition.counts.failed_fetch_requests += 1;
             return Read::OutOfRange;
         }
-        if from == end {
+        // Skip segments that compaction emptied.
+        let segment = crate::storage::read::segment_for(partition, from);
+        let at = segment.base_offset.max(from);
+        if at >= end || at >= segment.next_offset || segment.len == 0 {
             return Read::Records { segments: Slices::new(), bytes: 0 };
         }
-        // Skip segments that compaction emptied.
-        let at = crate::storage::read::segment_for(partition, from).base_offset.max(from);
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
             partition.counts.bytes_out += bytes as u64;
             self.counts.tail_hits += 1;
@@ -714,6 +726,7 @@ impl LogStore {
         self.tails.dirty_bytes -= partition.dirty_bytes();
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
+        self.events.corrupt.retain(|corrupt| *corrupt != id);
         self.events.removed.push(id);
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
         partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);

@@ -174,6 +174,7 @@ impl Truncations {
                     }
                 }
                 (Stage::Sealing(segment), _) if log.flushed.segment > segment => Stage::Scanning,
+                (Stage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
                 (Stage::Sealing(_), _) => {
                     if log.tail.batches().back().is_some_and(|last| last.sequence > cx.journal.durable_sequence()) {
                         cx.journal.request_sync(cx.io.ids, cx.io.actions);
@@ -275,6 +276,9 @@ impl Truncations {
             return cx.events.truncated.push((job.id, Err(TruncateError::Cancelled)));
         };
         log.is_truncating = false;
+        if let Err(TruncateError::Unreadable(..)) = outcome {
+            cx.events.corrupt.push(job.id);
+        }
         if let Some(state) = job.state {
             cx.tails.memory -= log.tail.memory();
             cx.tails.dirty_bytes -= log.dirty_bytes();

@@ -1,6 +1,6 @@
 //! State machine of one compaction job: map keys, copy surviving records, journal the replacement, swap files.
 
-use crate::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask};
+use crate::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask, is_data_error};
 use crate::storage::compaction::filter::{FilterContext, MaxTimestamp, Outcome};
 use crate::storage::compaction::offset_map::OffsetMap;
 use crate::storage::compaction::output::Output;
@@ -163,7 +163,10 @@ impl Job {
         };
         match self.source.next(p, segment, pacer.chunk_bytes()) {
             Next::Read(len) => self.read_source(now, len, pacer, cx),
-            Next::Corrupt(reason) => StepResult::Failed(reason),
+            Next::Corrupt(reason) => {
+                cx.events.corrupt.push(self.id);
+                StepResult::Failed(reason)
+            }
             Next::End => self.segment_ended(now, pacer, cx),
             Next::Batch(size) => {
                 let data = self.source.data.slice(..size);
@@ -431,6 +434,7 @@ impl Job {
             Err(error) => {
                 cx.io.close([file]);
                 let exists = cx.partitions.get(self.id).is_some_and(|p| p.sealed(self.source.segment).is_some());
+                cx.events.corrupt.extend((exists && is_data_error(&error)).then_some(self.id));
                 if exists { abort(&error, cx) } else { StepResult::Aborted }
             }
         }

@@ -20,10 +20,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{RecordBatch, find_max_timestamp};
-
-/// Decompression limit when searching a stored batch for its maximum timestamp.
-const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+use corelog_wire::record_batch::RecordBatch;
 
 /// Maximum size of one write-back job, for fairness between partitions.
 pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
@@ -98,7 +95,7 @@ pub struct NewBatch {
     pub last_offset_delta: i32,
     /// Largest timestamp in milliseconds, or -1.
     pub max_timestamp_ms: i64,
-    /// Offset delta of the record with that timestamp.
+    /// A lower bound on the offset delta of the record with that timestamp, or -1 if the batch has no records.
     pub max_timestamp_delta: i32,
     /// Its CRC field.
     pub crc: u32,
@@ -107,16 +104,15 @@ pub struct NewBatch {
 }
 
 impl NewBatch {
-    /// Describes a batch that already has its offsets.
+    /// Describes a batch that already has its offsets, from its header alone.
     pub(crate) fn of(batch: &RecordBatch<'_>) -> Self {
         let last_offset_delta = batch.last_offset_delta();
-        let largest = find_max_timestamp(batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX).ok().flatten();
         let (id, epoch, sequence) = (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
         Self {
             size: batch.size() as u32,
             last_offset_delta,
             max_timestamp_ms: batch.max_timestamp(),
-            max_timestamp_delta: largest.map_or(last_offset_delta, |(offset, _)| (offset - batch.base_offset()) as i32),
+            max_timestamp_delta: if batch.record_count() == 0 { -1 } else { 0 },
             crc: batch.crc(),
             producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, last_offset_delta),
         }
@@ -366,7 +362,7 @@ impl PartitionLog {
                 base_offset,
                 last_offset,
                 size: u64::from(batch.size),
-                max_timestamp_ms: batch.max_timestamp_ms,
+                max_timestamp_ms: tail_batch.record_timestamp_ms(),
                 offset_of_max_timestamp,
             },
             interval,

@@ -32,7 +32,8 @@ pub struct Segment {
     pub first_timestamp_ms: i64,
     /// Largest timestamp in it, or -1.
     pub max_timestamp_ms: i64,
-    /// Offset of the first record with that timestamp, or -1.
+    /// Offset of the first record with that timestamp, or -1. For a replicated or replayed batch it is the batch's base
+    /// offset, since finding the record would need decompression.
     pub offset_of_max_timestamp: Offset,
     /// Last offset of that record's batch; `None` if it was flushed by a previous process.
     pub last_offset_of_max_batch: Option<Offset>,

@@ -52,6 +52,11 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Returns the largest timestamp of its records, or -1. An emptied batch retains that of its removed records.
+    pub fn record_timestamp_ms(&self) -> i64 {
+        if self.offset_of_max_timestamp < self.base_offset { -1 } else { self.max_timestamp_ms }
+    }
+
     /// Returns the end position in the segment.
     pub fn end(&self) -> u64 {
         self.position + u64::from(self.size)

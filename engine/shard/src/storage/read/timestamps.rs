@@ -2,9 +2,11 @@
 
 use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::log::segment::Segment;
 use crate::storage::log::tail::Batch;
 use crate::storage::read::LOOKUP_BYTES_PER_ITERATION;
 use crate::types::Offset;
+use core::cmp::Ordering;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{self, RecordBatch};
 
@@ -42,15 +44,15 @@ fn scan_cost(batch: &RecordBatch<'_>) -> usize {
     }
 }
 
-/// Finds the first record below `end` with the largest timestamp (KIP-734), using only in-memory state. See
-/// [`segment_to_scan`] for the case that needs a disk read. Adds the cost to `searched_bytes`.
+/// Finds the largest timestamp below `end` (KIP-734) and a lower bound on the offset of its first record, using only
+/// in-memory state. See [`segment_to_scan`] for the cases that need a disk read. Adds the cost to `searched_bytes`.
 pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
     let from_segments = (p.segments.iter())
-        .filter(|s| s.offset_of_max_timestamp >= p.log_start && s.next_offset <= end)
+        .filter(|s| (p.log_start..end).contains(&s.offset_of_max_timestamp))
         .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
     let from_tail = (p.tail.batches().iter())
         .filter(|b| b.last_offset < end && b.offset_of_max_timestamp >= p.log_start)
-        .map(|b| (b.max_timestamp_ms, b.offset_of_max_timestamp));
+        .map(|b| (b.record_timestamp_ms(), b.offset_of_max_timestamp));
     let from_trimmed_batch = (p.tail.batches().get(p.tail.find(p.log_start)))
         .filter(|b| b.base_offset < p.log_start && b.offset_of_max_timestamp < p.log_start)
         .filter(|b| b.last_offset < end)
@@ -75,17 +77,28 @@ fn largest_in(bytes: &[u8], from: Offset, searched_bytes: &mut usize) -> Option<
     found.map(|(offset, timestamp_ms)| (timestamp_ms, Offset(offset)))
 }
 
-/// Returns the first segment's base offset if it must be scanned: its recorded maximum belongs to a deleted record, and
-/// its remaining records could match or exceed `known`.
-pub(super) fn segment_to_scan(p: &PartitionLog, known: Option<FoundOffset>) -> Option<Offset> {
-    let segment = &p.segments[p.segment_of(p.log_start)];
-    let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= p.log_start;
-    let (max_ms, offset) = match segment.base_offset == p.flushed.segment {
-        true => (p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp),
-        false => (segment.max_timestamp_ms, segment.offset_of_max_timestamp),
+/// Returns the base offset of the next segment above `after` that must be scanned: its recorded maximum is below the log
+/// start or at or above `end`, and its records in between could match or exceed `known`.
+pub(super) fn segment_to_scan(
+    p: &PartitionLog,
+    known: Option<FoundOffset>,
+    after: Offset,
+    end: Offset,
+) -> Option<Offset> {
+    let needs_scan = |segment: &&Segment| {
+        let begin = segment.base_offset.max(p.log_start);
+        let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= begin;
+        let (max_ms, offset) = match segment.base_offset.cmp(&p.flushed.segment) {
+            Ordering::Less => (segment.max_timestamp_ms, segment.offset_of_max_timestamp),
+            Ordering::Equal => (p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp),
+            Ordering::Greater => return false,
+        };
+        let is_hidden = max_ms >= 0 && !(p.log_start..end).contains(&offset);
+        let may_exceed = known.is_none_or(|known| known.timestamp_ms <= max_ms);
+        segment.base_offset > after && begin < end && segment.len > 0 && !in_memory && is_hidden && may_exceed
     };
-    let is_hidden = max_ms >= 0 && offset < p.log_start && known.is_none_or(|known| known.timestamp_ms <= max_ms);
-    (segment.len > 0 && !in_memory && is_hidden).then_some(segment.base_offset)
+    let boundaries = [p.log_start, end].map(|offset| &p.segments[p.segment_of(offset)]);
+    boundaries.into_iter().find(needs_scan).map(|segment| segment.base_offset)
 }
 
 /// Returns the record with the larger timestamp, or the lower offset on a tie.

@@ -66,6 +66,7 @@ impl Prefix {
             }
             if batch.segment == base {
                 let (size, offset_of_max_timestamp) = (batch.size.into(), batch.offset_of_max_timestamp);
+                let max_timestamp_ms = batch.record_timestamp_ms();
                 let appended =
                     AppendedToSegment { base_offset, last_offset, size, max_timestamp_ms, offset_of_max_timestamp };
                 prefix.segment.append(appended, u64::MAX);
