@@ -12,6 +12,7 @@ mod assignment;
 mod create_partitions;
 mod create_topics;
 mod delete_topics;
+mod periodic;
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -33,10 +34,11 @@ pub use self::create_topics::{
     CheckConfigs, CreatedTopic, NewAssignment, NewTopic, TopicDefaults, TopicResult, create_topics,
 };
 pub use self::delete_topics::{DeletionResult, TopicToDelete, delete_topics};
+pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topics};
 use crate::ids::{BrokerId, ProducerId, TopicId};
 use crate::metadata::encoding::EncodeError;
 use crate::metadata::topic_name::TopicNameError;
-use crate::metadata::{ApplyError, BrokerImage, MetadataImage, MetadataRecord};
+use crate::metadata::{ApplyError, BrokerImage, MetadataImage, MetadataRecord, PreviousShutdown};
 use crate::quorum::ProposeError;
 
 /// Number of producer ids allocated to a broker at a time, as in Kafka.
@@ -68,6 +70,7 @@ impl From<&ApplyError> for Rejection {
             ApplyError::TopicExists(_) | ApplyError::TopicIdExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
             ApplyError::TopicNameCollision(..) => ErrorCode::INVALID_TOPIC_EXCEPTION,
             ApplyError::UnexpectedPartitionIndex(..) => ErrorCode::INVALID_PARTITIONS,
+            ApplyError::InvalidReassignment(..) => ErrorCode::INVALID_REPLICA_ASSIGNMENT,
             ApplyError::UnknownTopicId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
             ApplyError::UnknownBroker(_) => ErrorCode::BROKER_ID_NOT_REGISTERED,
             ApplyError::StaleIncarnation(_) => ErrorCode::STALE_BROKER_EPOCH,
@@ -163,16 +166,11 @@ pub fn allocate_producer_ids(
     Ok(ProducerIdAllocation { records: vec![record], first, length })
 }
 
-/// Returns the records that register a broker and, after an unclean shutdown, bump the leader epoch of every partition
-/// it leads. The broker must not append until they are committed.
+/// Returns the records that register a standalone broker and, after an unclean shutdown, bump the leader epoch of every
+/// partition it leads. The broker must not append until they are committed.
 #[must_use]
 pub fn start_broker(broker: &BrokerImage, stopped_clean: bool) -> Vec<MetadataRecord> {
-    let mut records = vec![MetadataRecord::RegisterBroker {
-        broker_id: broker.id,
-        incarnation: broker.incarnation,
-        endpoints: broker.endpoints.clone(),
-        directory_id: broker.directory_id,
-    }];
+    let mut records = vec![broker.registration(PreviousShutdown::Clean)];
     if !stopped_clean {
         records.push(MetadataRecord::RaiseLeaderEpochs { broker_id: broker.id });
     }

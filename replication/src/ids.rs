@@ -29,7 +29,7 @@ number!(
     LeaderEpoch(i32)
 );
 number!(
-    /// A partition's metadata version, bumped on each replica or leader epoch change (KIP-497).
+    /// A partition's metadata version, bumped on each change to the partition (KIP-497).
     PartitionEpoch(i32)
 );
 number!(
@@ -47,6 +47,10 @@ number!(
 number!(
     /// A counter that increases with each broker restart.
     Incarnation(u64)
+);
+number!(
+    /// Identifies one registration of a broker: the offset of its metadata log entry (KIP-380).
+    BrokerEpoch(u64)
 );
 
 impl MetadataOffset {

@@ -2,9 +2,11 @@
 //!
 //! Replay is deterministic: the same log produces the same image and the same errors on every node.
 
+pub mod broker;
 pub mod delta;
 pub mod encoding;
 pub mod image;
+pub mod partition;
 pub mod record;
 pub mod replay;
 pub mod resource;
@@ -12,9 +14,11 @@ pub mod snapshot;
 pub mod topic;
 pub mod topic_name;
 
+pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
 pub use delta::{MetadataChange, MetadataDelta};
-pub use image::{BrokerImage, MetadataImage};
-pub use record::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
+pub use image::{MIN_INSYNC_REPLICAS, MetadataImage};
+pub use partition::{BrokerList, PartitionAssignment};
+pub use record::{BrokerEndpoint, IsrChange, MetadataRecord};
 pub use replay::ApplyError;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;

@@ -7,7 +7,7 @@
 
 use std::cell::Cell;
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::types::{ConnectionId, Instant, Now};
@@ -65,13 +65,7 @@ impl Bench {
         let (mut node, _) =
             Node::start(FaultDisk::new(4096, 1), &config, now, false).map_err(|(_, error)| error).unwrap();
         let broker = BrokerId(config.node_id);
-        let partition = PartitionAssignment {
-            index: PartitionIndex(0),
-            replicas: vec![broker],
-            leader: broker,
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: PartitionEpoch(0),
-        };
+        let partition = PartitionAssignment::new(PartitionIndex(0), &[broker]);
         node.propose(&[MetadataRecord::Topic { name: "hot".to_owned(), topic_id: TOPIC, partitions: vec![partition] }]);
         node.run_until_idle();
         let mut builder = BatchBuilder::new();

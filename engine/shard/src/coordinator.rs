@@ -125,7 +125,8 @@ impl Coordinator {
         let Some(topic) = topic else { return };
         for assignment in topic.partitions() {
             let index = assignment.index.0;
-            let is_owned = assignment.leader == BrokerId(cx.config.node_id) && cx.topology.owns(topic.id(), index);
+            let is_owned =
+                assignment.leader == Some(BrokerId(cx.config.node_id)) && cx.topology.owns(topic.id(), index);
             if !is_owned || self.partitions.contains_key(&index) {
                 continue;
             }

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use corelog_regression::broker::{Broker, START, frame, logs, request_event};
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
 use corelog_shard::shard::Event;
@@ -83,13 +83,7 @@ fn fetch_frame(partitions: i32, bytes_max: i32) -> Bytes {
 /// A broker with a topic of [`PARTITIONS`] partitions.
 fn broker() -> Broker {
     let mut broker = Broker::start(&[("offsets.topic.num.partitions", "1"), ("num.partitions", "1")]);
-    let partition = |index| PartitionAssignment {
-        index: PartitionIndex(index),
-        replicas: vec![BrokerId(1)],
-        leader: BrokerId(1),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    };
+    let partition = |index| PartitionAssignment::new(PartitionIndex(index), &[BrokerId(1)]);
     let partitions = (0..PARTITIONS).map(partition).collect();
     broker.propose(&[MetadataRecord::Topic { name: "hot".to_owned(), topic_id: TOPIC, partitions }]);
     broker

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::Rejection;
-use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId};
+use crate::ids::{BrokerId, PartitionIndex, TopicId};
 use crate::limits;
 use crate::metadata::PartitionAssignment;
 
@@ -81,12 +81,6 @@ pub(super) fn first_broker(topic_id: TopicId) -> u64 {
 
 /// Creates partitions numbered from `first`, each led by its first replica.
 pub(super) fn new_partitions(first: i32, replicas: Vec<Vec<BrokerId>>) -> Vec<PartitionAssignment> {
-    let assign = |(index, replicas): (i32, Vec<BrokerId>)| PartitionAssignment {
-        index: PartitionIndex(index),
-        leader: replicas[0],
-        replicas,
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    };
+    let assign = |(index, replicas): (i32, Vec<BrokerId>)| PartitionAssignment::new(PartitionIndex(index), &replicas);
     (first..).zip(replicas).map(assign).collect()
 }

@@ -20,6 +20,7 @@ fn broker(id: i32) -> BrokerImage {
         incarnation: Incarnation(1),
         endpoints: [crate::metadata::BrokerEndpoint::plaintext("localhost", 9092)].into(),
         directory_id: DirectoryId([1; 16]),
+        ..BrokerImage::default()
     }
 }
 
@@ -102,8 +103,8 @@ fn applies_topic_defaults() {
     assert_eq!(topic.id(), created.topic_id);
     assert_eq!(topic.configs()["retention.ms"], "5");
     for (index, partition) in (0..2).zip(topic.partitions()) {
-        assert_eq!((partition.index, partition.leader), (PartitionIndex(index), BrokerId(1)));
-        assert_eq!(partition.replicas, [BrokerId(1)]);
+        assert_eq!((partition.index, partition.leader), (PartitionIndex(index), Some(BrokerId(1))));
+        assert_eq!(*partition.replicas, [BrokerId(1)]);
         assert_eq!(partition.leader_epoch, LeaderEpoch(0));
     }
 }
@@ -252,7 +253,8 @@ fn validates_manual_assignments() {
     let created = results[0].outcome.as_ref().unwrap();
     assert_eq!((created.num_partitions, created.replication_factor), (2, 2));
     apply(&mut image, &created.records);
-    let replicas: Vec<_> = topic(&image, "a").partitions().iter().map(|partition| partition.replicas.clone()).collect();
+    let replicas: Vec<_> =
+        topic(&image, "a").partitions().iter().map(|partition| partition.replicas.to_vec()).collect();
     assert_eq!(replicas, [[BrokerId(2), BrokerId(3)], [BrokerId(3), BrokerId(1)]]);
 }
 
@@ -326,8 +328,8 @@ fn create_partitions_continues_round_robin() {
     let topic = topic(&image, "a");
     assert_eq!(topic.partitions().len(), 9);
     for [one, next] in topic.partitions().windows(2).map(|pair| [&pair[0], &pair[1]]) {
-        assert_eq!((one.leader, one.leader_epoch), (one.replicas[0], LeaderEpoch(0)));
-        assert_eq!(next.leader, one.replicas[1], "the next leader is the next broker");
+        assert_eq!((one.leader, one.leader_epoch), (Some(one.replicas[0]), LeaderEpoch(0)));
+        assert_eq!(next.leader, Some(one.replicas[1]), "the next leader is the next broker");
     }
 }
 
@@ -363,13 +365,7 @@ fn partitions_are_added_independently() {
 #[test]
 fn create_partitions_needs_enough_brokers() {
     let mut image = image(&[], &[]);
-    let partitions = vec![crate::metadata::PartitionAssignment {
-        index: PartitionIndex(0),
-        replicas: vec![BrokerId(1), BrokerId(2)],
-        leader: BrokerId(1),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: crate::ids::PartitionEpoch(0),
-    }];
+    let partitions = vec![crate::metadata::PartitionAssignment::new(PartitionIndex(0), &[BrokerId(1), BrokerId(2)])];
     apply(&mut image, &[MetadataRecord::Topic { name: "a".to_string(), topic_id: TopicId([5; 16]), partitions }]);
     assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
     apply(&mut image, &start_broker(&broker(1), true));
@@ -520,7 +516,7 @@ fn unclean_start_bumps_leader_epochs() {
     assert_eq!(epochs, [1, 0]);
     assert!(matches!(
         changes.as_slice(),
-        [MetadataChange::LeaderEpochsRaised { partitions, .. }, MetadataChange::BrokerRegistered(broker)]
+        [MetadataChange::PartitionsChanged { partitions, .. }, MetadataChange::BrokerRegistered(broker)]
             if *partitions == [PartitionIndex(0)] && broker.incarnation == Incarnation(2)
     ));
 }
@@ -618,7 +614,7 @@ proptest! {
                 prop_assert_eq!(topic.partitions().len(), created.num_partitions as usize);
                 let known = |id: &BrokerId| image.brokers().contains_key(id);
                 prop_assert!(topic.partitions().iter().all(|partition| partition.replicas.iter().all(known)
-                    && partition.leader == partition.replicas[0]
+                    && partition.leader == Some(partition.replicas[0])
                     && partition.replicas.len() == created.replication_factor as usize));
             }
         }

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::image::BrokerImage;
+use super::broker::BrokerImage;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
 use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId};
@@ -16,7 +16,7 @@ use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId};
 /// The net effect of one log entry. No-op entries yield an empty delta so that shards can track the applied offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataDelta {
-    /// The entry's offset. Deltas are delivered in order, without gaps.
+    /// The entry's offset. Deltas are delivered in order, without gaps except across a snapshot.
     pub offset: MetadataOffset,
     /// The changes. Topic deletions come first, so that a name is released before it is reused.
     pub changes: Vec<MetadataChange>,
@@ -43,8 +43,8 @@ pub enum MetadataChange {
         /// The index of the first new partition.
         first: PartitionIndex,
     },
-    /// Leader epochs of existing partitions were bumped.
-    LeaderEpochsRaised {
+    /// The partition epochs of existing partitions were bumped.
+    PartitionsChanged {
         /// The updated topic.
         topic: Arc<TopicImage>,
         /// The affected partitions, sorted.
@@ -66,8 +66,12 @@ pub enum MetadataChange {
         /// The new value, or `None` if removed.
         value: Option<String>,
     },
-    /// A broker registered or updated its registration.
+    /// A broker registered, or its registration changed. This includes fencing and unfencing.
     BrokerRegistered(BrokerImage),
+    /// A broker's registration was removed.
+    BrokerUnregistered(BrokerId),
+    /// The cluster members changed.
+    NodesChanged,
     /// All producer ids below this one are allocated.
     NextProducerIdRaised(ProducerId),
     /// A finalized feature level changed. Level 0 means disabled.

@@ -19,6 +19,8 @@
 //! kind 6, version 1, register broker    i32 broker, u64 incarnation, string host, u16 port, 16 bytes directory id
 //! kind 6, version 2, register broker    i32 broker, u64 incarnation, u32 count, endpoints, 16 bytes directory id
 //!   endpoint                            string listener, string host, u16 port
+//! kind 6, version 3, register broker    as version 2, then optional string rack, u32 shard count, u8 previous shutdown
+//!                                       (0 clean, 1 crash, 2 crash with durable default, 3 data loss)
 //! kind 7, version 1, raise leader epochs  i32 broker
 //! kind 8, version 1, feature level      string name, i16 level
 //! kind 9, version 1, more partitions    16 bytes id, u32 count, partitions as in kind 1
@@ -27,6 +29,19 @@
 //! kind 11, version 1, client quota      parts of the entity: user, client id, address; string key, optional u64 bits
 //!                                       of the limit (IEEE 754, 64 bits)
 //!   part                                u8 0: not there, 1: the default, 2: string name
+//! kind 12, version 1, fence brokers     u32 count, each i32 broker, u64 broker epoch
+//! kind 13, version 1, unfence broker    i32 broker, u64 broker epoch
+//! kind 14, version 1, unregister broker i32 broker
+//! kind 15, version 1, register node     i32 node, 16 bytes directory id, string host, u16 port, u8 is controller,
+//!                                       u8 is excluded from the voters, u16 peer version
+//! kind 16, version 1, unregister node   i32 node
+//! kind 17, version 1, alter ISR         i32 leader, u32 count, changes
+//!   change                              16 bytes id, i32 partition, i32 partition epoch, additions as in kind 12,
+//!                                       u32 count, i32 removed brokers
+//! kind 18, version 1, elect leaders     u8 is unclean, u32 count, each 16 bytes id, i32 partition
+//! kind 19, version 1, reassign          16 bytes id, i32 partition, optional (u32 count, i32 replicas)
+//! kind 20, version 1, reset replica     i32 broker, 16 bytes id, i32 partition, u64 assigned at
+//! kind 21, version 1, default min ISR   u32 count
 //! ```
 //!
 //! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
@@ -36,10 +51,12 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::record::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
+use super::broker::{NodeImage, PreviousShutdown};
+use super::partition::PartitionAssignment;
+use super::record::{BrokerEndpoint, IsrChange, MetadataRecord};
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use crate::ids::{
-    BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 use crate::limits;
 
@@ -49,6 +66,8 @@ const VERSION: u8 = 1;
 const PER_BROKER_VERSION: u8 = 2;
 /// The [`REGISTER_BROKER`] version with named endpoints. Used unless the only listener is `PLAINTEXT`.
 const ENDPOINTS_VERSION: u8 = 2;
+/// The [`REGISTER_BROKER`] version with rack, shard count and previous shutdown. Used unless all have their defaults.
+const CLUSTER_VERSION: u8 = 3;
 
 const TOPIC: u8 = 1;
 const REMOVE_TOPIC: u8 = 2;
@@ -61,6 +80,16 @@ const FEATURE_LEVEL: u8 = 8;
 const ADD_PARTITIONS: u8 = 9;
 const RESOURCE_CONFIG: u8 = 10;
 const CLIENT_QUOTA: u8 = 11;
+const FENCE_BROKERS: u8 = 12;
+const UNFENCE_BROKER: u8 = 13;
+const UNREGISTER_BROKER: u8 = 14;
+const REGISTER_NODE: u8 = 15;
+const UNREGISTER_NODE: u8 = 16;
+const ALTER_ISR: u8 = 17;
+const ELECT_LEADERS: u8 = 18;
+const REASSIGN: u8 = 19;
+const RESET_REPLICA: u8 = 20;
+const DEFAULT_MIN_ISR: u8 = 21;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -71,6 +100,12 @@ const RECORD_BYTES_MIN: usize = 6;
 const ENDPOINT_BYTES_MIN: usize = 6;
 /// Minimum encoded partition size: five integers and no replicas.
 const PARTITION_BYTES_MIN: usize = 20;
+/// Encoded size of a topic id and a partition index.
+const TOPIC_PARTITION_BYTES: usize = 20;
+/// Minimum encoded ISR change size: a partition, its epoch and two empty lists.
+const ISR_CHANGE_BYTES_MIN: usize = TOPIC_PARTITION_BYTES + 12;
+/// Encoded size of a broker id and a broker epoch.
+const BROKER_EPOCH_BYTES: usize = 12;
 
 /// A batch exceeds the limits for one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -179,20 +214,29 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
         }
         MetadataRecord::PerBrokerConfig { broker_id, key, value } => {
             out.extend_from_slice(&[BROKER_CONFIG, PER_BROKER_VERSION]);
-            out.extend_from_slice(&broker_id.0.to_le_bytes());
+            put_broker(out, broker_id);
             put_string(out, key)?;
             put_optional(out, value.as_deref())?;
         }
         MetadataRecord::ProducerIdBlock { broker_id, first_producer_id, next_producer_id } => {
             out.extend_from_slice(&[PRODUCER_ID_BLOCK, VERSION]);
-            out.extend_from_slice(&broker_id.0.to_le_bytes());
+            put_broker(out, broker_id);
             out.extend_from_slice(&first_producer_id.0.to_le_bytes());
             out.extend_from_slice(&next_producer_id.0.to_le_bytes());
         }
-        MetadataRecord::RegisterBroker { broker_id, incarnation, endpoints, directory_id } => {
-            let has_names = BrokerEndpoint::only_default(endpoints).is_none();
-            out.extend_from_slice(&[REGISTER_BROKER, if has_names { ENDPOINTS_VERSION } else { VERSION }]);
-            out.extend_from_slice(&broker_id.0.to_le_bytes());
+        MetadataRecord::RegisterBroker {
+            broker_id,
+            incarnation,
+            endpoints,
+            directory_id,
+            rack,
+            shard_count,
+            previous,
+        } => {
+            let version = registration_version(endpoints, rack.as_deref(), *shard_count, *previous);
+            let has_names = version >= ENDPOINTS_VERSION;
+            out.extend_from_slice(&[REGISTER_BROKER, version]);
+            put_broker(out, broker_id);
             out.extend_from_slice(&incarnation.0.to_le_bytes());
             if has_names {
                 put_count(out, endpoints.len());
@@ -205,10 +249,76 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
                 out.extend_from_slice(&port.to_le_bytes());
             }
             out.extend_from_slice(&directory_id.0);
+            if version >= CLUSTER_VERSION {
+                put_optional(out, rack.as_deref())?;
+                out.extend_from_slice(&shard_count.to_le_bytes());
+                out.push(match previous {
+                    PreviousShutdown::Clean => 0,
+                    PreviousShutdown::Crash { is_default_durable } => 1 + u8::from(*is_default_durable),
+                    PreviousShutdown::DataLoss => 3,
+                });
+            }
+        }
+        MetadataRecord::FenceBrokers { brokers } => {
+            out.extend_from_slice(&[FENCE_BROKERS, VERSION]);
+            put_list(out, brokers, put_broker_epoch);
+        }
+        MetadataRecord::UnfenceBroker { broker_id, epoch } => {
+            out.extend_from_slice(&[UNFENCE_BROKER, VERSION]);
+            put_broker_epoch(out, &(*broker_id, *epoch));
+        }
+        MetadataRecord::UnregisterBroker { broker_id } => {
+            out.extend_from_slice(&[UNREGISTER_BROKER, VERSION]);
+            put_broker(out, broker_id);
+        }
+        MetadataRecord::RegisterNode(node) => {
+            out.extend_from_slice(&[REGISTER_NODE, VERSION]);
+            put_broker(out, &node.id);
+            out.extend_from_slice(&node.directory_id.0);
+            put_string(out, &node.peer_host)?;
+            out.extend_from_slice(&node.peer_port.to_le_bytes());
+            out.extend_from_slice(&[node.is_controller.into(), node.is_voter_excluded.into()]);
+            out.extend_from_slice(&node.peer_version.to_le_bytes());
+        }
+        MetadataRecord::UnregisterNode { node_id } => {
+            out.extend_from_slice(&[UNREGISTER_NODE, VERSION]);
+            put_broker(out, node_id);
+        }
+        MetadataRecord::AlterIsr { leader, changes } => {
+            out.extend_from_slice(&[ALTER_ISR, VERSION]);
+            put_broker(out, leader);
+            put_list(out, changes, |out, change| {
+                put_topic_partition(out, &(change.topic_id, change.partition));
+                out.extend_from_slice(&change.partition_epoch.0.to_le_bytes());
+                put_list(out, &change.add, put_broker_epoch);
+                put_list(out, &change.remove, put_broker);
+            });
+        }
+        MetadataRecord::ElectLeaders { is_unclean, partitions } => {
+            out.extend_from_slice(&[ELECT_LEADERS, VERSION, u8::from(*is_unclean)]);
+            put_list(out, partitions, put_topic_partition);
+        }
+        MetadataRecord::Reassign { topic_id, partition, target } => {
+            out.extend_from_slice(&[REASSIGN, VERSION]);
+            put_topic_partition(out, &(*topic_id, *partition));
+            out.push(target.is_some().into());
+            if let Some(target) = target {
+                put_list(out, target, put_broker);
+            }
+        }
+        MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at } => {
+            out.extend_from_slice(&[RESET_REPLICA, VERSION]);
+            put_broker(out, broker_id);
+            put_topic_partition(out, &(*topic_id, *partition));
+            out.extend_from_slice(&assigned_at.to_le_bytes());
+        }
+        MetadataRecord::DefaultMinIsr(count) => {
+            out.extend_from_slice(&[DEFAULT_MIN_ISR, VERSION]);
+            out.extend_from_slice(&count.to_le_bytes());
         }
         MetadataRecord::RaiseLeaderEpochs { broker_id } => {
             out.extend_from_slice(&[RAISE_LEADER_EPOCHS, VERSION]);
-            out.extend_from_slice(&broker_id.0.to_le_bytes());
+            put_broker(out, broker_id);
         }
         MetadataRecord::FeatureLevel { name, level } => {
             out.extend_from_slice(&[FEATURE_LEVEL, VERSION]);
@@ -264,15 +374,45 @@ fn put_partition(out: &mut Vec<u8>, partition: &PartitionAssignment) -> Result<(
     if out.len() > limits::ENTRY_BYTES_MAX {
         return Err(EncodeError::TooLarge);
     }
-    let PartitionAssignment { index, replicas, leader, leader_epoch, partition_epoch } = partition;
-    for number in [index.0, leader.0, leader_epoch.0, partition_epoch.0] {
+    let PartitionAssignment { index, replicas, leader, leader_epoch, partition_epoch, .. } = partition;
+    for number in [index.0, leader.map_or(-1, |id| id.0), leader_epoch.0, partition_epoch.0] {
         out.extend_from_slice(&number.to_le_bytes());
     }
-    put_count(out, replicas.len());
-    for replica in replicas {
-        out.extend_from_slice(&replica.0.to_le_bytes());
-    }
+    put_list(out, replicas, put_broker);
     Ok(())
+}
+
+/// Returns the lowest version that can represent a registration.
+fn registration_version(
+    endpoints: &[BrokerEndpoint],
+    rack: Option<&str>,
+    shard_count: u32,
+    previous: PreviousShutdown,
+) -> u8 {
+    match (rack, shard_count, previous) {
+        (None, 0, PreviousShutdown::Clean) if BrokerEndpoint::only_default(endpoints).is_some() => VERSION,
+        (None, 0, PreviousShutdown::Clean) => ENDPOINTS_VERSION,
+        _ => CLUSTER_VERSION,
+    }
+}
+
+fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    put_count(out, items.len());
+    items.iter().for_each(|item| put(out, item));
+}
+
+fn put_broker(out: &mut Vec<u8>, id: &BrokerId) {
+    out.extend_from_slice(&id.0.to_le_bytes());
+}
+
+fn put_broker_epoch(out: &mut Vec<u8>, (id, epoch): &(BrokerId, BrokerEpoch)) {
+    put_broker(out, id);
+    out.extend_from_slice(&epoch.0.to_le_bytes());
+}
+
+fn put_topic_partition(out: &mut Vec<u8>, (id, index): &(TopicId, PartitionIndex)) {
+    out.extend_from_slice(&id.0);
+    out.extend_from_slice(&index.0.to_le_bytes());
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
@@ -306,12 +446,12 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=CLIENT_QUOTA).contains(&kind) {
+    if !(TOPIC..=DEFAULT_MIN_ISR).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
         (kind, version),
-        (_, VERSION) | (BROKER_CONFIG, PER_BROKER_VERSION) | (REGISTER_BROKER, ENDPOINTS_VERSION)
+        (_, VERSION) | (BROKER_CONFIG, PER_BROKER_VERSION) | (REGISTER_BROKER, ENDPOINTS_VERSION | CLUSTER_VERSION)
     ) {
         return Err(DecodeError::UnknownVersion { kind, version });
     }
@@ -338,12 +478,40 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             first_producer_id: ProducerId(i64::from_le_bytes(fields.array()?)),
             next_producer_id: ProducerId(i64::from_le_bytes(fields.array()?)),
         },
-        REGISTER_BROKER => MetadataRecord::RegisterBroker {
-            broker_id: fields.broker_id()?,
-            incarnation: Incarnation(u64::from_le_bytes(fields.array()?)),
-            endpoints: fields.endpoints(version)?,
+        REGISTER_BROKER => fields.registration(version)?,
+        FENCE_BROKERS => MetadataRecord::FenceBrokers { brokers: fields.broker_epochs()? },
+        UNFENCE_BROKER => {
+            MetadataRecord::UnfenceBroker { broker_id: fields.broker_id()?, epoch: BrokerEpoch(fields.u64()?) }
+        }
+        UNREGISTER_BROKER => MetadataRecord::UnregisterBroker { broker_id: fields.broker_id()? },
+        REGISTER_NODE => MetadataRecord::RegisterNode(NodeImage {
+            id: fields.broker_id()?,
             directory_id: DirectoryId(fields.array()?),
+            peer_host: fields.string()?,
+            peer_port: fields.u16()?,
+            is_controller: fields.flag()?,
+            is_voter_excluded: fields.flag()?,
+            peer_version: fields.u16()?,
+        }),
+        UNREGISTER_NODE => MetadataRecord::UnregisterNode { node_id: fields.broker_id()? },
+        ALTER_ISR => MetadataRecord::AlterIsr {
+            leader: fields.broker_id()?,
+            changes: fields.list(ISR_CHANGE_BYTES_MIN, Reader::isr_change)?,
         },
+        ELECT_LEADERS => MetadataRecord::ElectLeaders {
+            is_unclean: fields.flag()?,
+            partitions: fields.list(TOPIC_PARTITION_BYTES, Reader::topic_partition)?,
+        },
+        REASSIGN => {
+            let (topic_id, partition) = fields.topic_partition()?;
+            let target = fields.flag()?.then(|| fields.broker_ids()).transpose()?;
+            MetadataRecord::Reassign { topic_id, partition, target }
+        }
+        RESET_REPLICA => {
+            let (broker_id, (topic_id, partition)) = (fields.broker_id()?, fields.topic_partition()?);
+            MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at: fields.u64()? }
+        }
+        DEFAULT_MIN_ISR => MetadataRecord::DefaultMinIsr(fields.u32()?),
         RAISE_LEADER_EPOCHS => MetadataRecord::RaiseLeaderEpochs { broker_id: fields.broker_id()? },
         FEATURE_LEVEL => {
             MetadataRecord::FeatureLevel { name: fields.string()?, level: i16::from_le_bytes(fields.array()?) }
@@ -398,6 +566,21 @@ impl<'a> Reader<'a> {
         Ok(u8::from_le_bytes(self.array()?))
     }
 
+    fn flag(&mut self) -> Result<bool, DecodeError> {
+        match self.u8()? {
+            flag @ 0..=1 => Ok(flag == 1),
+            flag => Err(DecodeError::InvalidFlag(flag)),
+        }
+    }
+
+    fn u16(&mut self) -> Result<u16, DecodeError> {
+        Ok(u16::from_le_bytes(self.array()?))
+    }
+
+    fn u64(&mut self) -> Result<u64, DecodeError> {
+        Ok(u64::from_le_bytes(self.array()?))
+    }
+
     fn u32(&mut self) -> Result<u32, DecodeError> {
         Ok(u32::from_le_bytes(self.array()?))
     }
@@ -426,11 +609,7 @@ impl<'a> Reader<'a> {
     }
 
     fn optional(&mut self) -> Result<Option<String>, DecodeError> {
-        match self.u8()? {
-            0 => Ok(None),
-            1 => self.string().map(Some),
-            flag => Err(DecodeError::InvalidFlag(flag)),
-        }
+        self.flag()?.then(|| self.string()).transpose()
     }
 
     fn quota_name(&mut self) -> Result<Option<QuotaName>, DecodeError> {
@@ -442,35 +621,77 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn endpoints(&mut self, version: u8) -> Result<Vec<BrokerEndpoint>, DecodeError> {
-        if version == VERSION {
-            return Ok([BrokerEndpoint::plaintext(self.string()?, u16::from_le_bytes(self.array()?))].into());
-        }
-        let mut endpoints = Vec::new();
-        for _ in 0..self.count(ENDPOINT_BYTES_MIN)? {
-            let (listener, host) = (self.string()?, self.string()?);
-            endpoints.push(BrokerEndpoint { listener, host, port: u16::from_le_bytes(self.array()?) });
-        }
+    fn list<T>(
+        &mut self,
+        bytes_min: usize,
+        item: impl Fn(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        (0..self.count(bytes_min)?).map(|_| item(self)).collect()
+    }
+
+    fn broker_ids(&mut self) -> Result<Vec<BrokerId>, DecodeError> {
+        self.list(size_of::<i32>(), Self::broker_id)
+    }
+
+    fn broker_epochs(&mut self) -> Result<Vec<(BrokerId, BrokerEpoch)>, DecodeError> {
+        self.list(BROKER_EPOCH_BYTES, |it| Ok((it.broker_id()?, BrokerEpoch(it.u64()?))))
+    }
+
+    fn topic_partition(&mut self) -> Result<(TopicId, PartitionIndex), DecodeError> {
+        Ok((TopicId(self.array()?), PartitionIndex(self.i32()?)))
+    }
+
+    fn isr_change(&mut self) -> Result<IsrChange, DecodeError> {
+        let (topic_id, partition) = self.topic_partition()?;
+        let partition_epoch = PartitionEpoch(self.i32()?);
+        Ok(IsrChange { topic_id, partition, partition_epoch, add: self.broker_epochs()?, remove: self.broker_ids()? })
+    }
+
+    fn registration(&mut self, version: u8) -> Result<MetadataRecord, DecodeError> {
+        let (broker_id, incarnation) = (self.broker_id()?, Incarnation(self.u64()?));
+        let endpoints = match version {
+            VERSION => [BrokerEndpoint::plaintext(self.string()?, self.u16()?)].into(),
+            _ => self.list(ENDPOINT_BYTES_MIN, |it| {
+                Ok(BrokerEndpoint { listener: it.string()?, host: it.string()?, port: it.u16()? })
+            })?,
+        };
+        let directory_id = DirectoryId(self.array()?);
+        let (rack, shard_count, previous) = match version {
+            CLUSTER_VERSION => (self.optional()?, self.u32()?, self.u8()?),
+            _ => (None, 0, 0),
+        };
+        let previous = match previous {
+            0 => PreviousShutdown::Clean,
+            1 | 2 => PreviousShutdown::Crash { is_default_durable: previous == 2 },
+            3 => PreviousShutdown::DataLoss,
+            flag => return Err(DecodeError::InvalidFlag(flag)),
+        };
         // Every record has exactly one encoding.
-        match BrokerEndpoint::only_default(&endpoints) {
-            Some(_) => Err(DecodeError::UnknownVersion { kind: REGISTER_BROKER, version }),
-            None => Ok(endpoints),
+        if version != registration_version(&endpoints, rack.as_deref(), shard_count, previous) {
+            return Err(DecodeError::UnknownVersion { kind: REGISTER_BROKER, version });
         }
+        Ok(MetadataRecord::RegisterBroker {
+            broker_id,
+            incarnation,
+            endpoints,
+            directory_id,
+            rack,
+            shard_count,
+            previous,
+        })
     }
 
     fn partitions(&mut self) -> Result<Vec<PartitionAssignment>, DecodeError> {
-        let count = self.count(PARTITION_BYTES_MIN)?;
-        (0..count).map(|_| self.partition()).collect()
+        self.list(PARTITION_BYTES_MIN, Self::partition)
     }
 
     fn partition(&mut self) -> Result<PartitionAssignment, DecodeError> {
         let index = PartitionIndex(self.i32()?);
-        let leader = self.broker_id()?;
+        let leader = Some(self.broker_id()?).filter(|id| id.0 != -1);
         let leader_epoch = LeaderEpoch(self.i32()?);
         let partition_epoch = PartitionEpoch(self.i32()?);
-        let count = self.count(size_of::<i32>())?;
-        let replicas = (0..count).map(|_| self.broker_id()).collect::<Result<_, _>>()?;
-        Ok(PartitionAssignment { index, replicas, leader, leader_epoch, partition_epoch })
+        let partition = PartitionAssignment::new(index, &self.broker_ids()?);
+        Ok(PartitionAssignment { leader, leader_epoch, partition_epoch, ..partition })
     }
 
     fn finish(&self) -> Result<(), DecodeError> {

@@ -1,7 +1,7 @@
 //! The metadata image: cluster state built by replaying the log.
 //!
 //! Invariants:
-//! - The name and id indexes agree. Partition indexes are contiguous from 0, and each leader is a replica.
+//! - The name and id indexes agree. Partition indexes are contiguous from 0.
 //! - Entries apply atomically and deterministically. A rejected entry only advances the offset and term.
 //! - Epochs, producer ids and the offset never decrease.
 //!
@@ -12,33 +12,17 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::record::{BrokerEndpoint, PartitionAssignment};
+use super::broker::{BrokerImage, NodeImage};
+use super::partition::PartitionAssignment;
+use super::record::BrokerEndpoint;
 use super::replay::ApplyError;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
 use super::topic_name;
-use crate::ids::{BrokerId, DirectoryId, Incarnation, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 
-/// A broker registration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerImage {
-    /// The broker.
-    pub id: BrokerId,
-    /// The latest incarnation.
-    pub incarnation: Incarnation,
-    /// One endpoint per listener.
-    pub endpoints: Vec<BrokerEndpoint>,
-    /// The id of the data directory.
-    pub directory_id: DirectoryId,
-}
-
-impl BrokerImage {
-    /// Returns the endpoint of the listener with this name.
-    #[must_use]
-    pub fn endpoint(&self, listener: &str) -> Option<&BrokerEndpoint> {
-        self.endpoints.iter().find(|endpoint| endpoint.listener == listener)
-    }
-}
+/// The topic config and cluster-wide broker config that sets the minimum ISR size.
+pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +37,9 @@ pub struct MetadataImage {
     pub(super) broker_configs: BTreeMap<String, String>,
     pub(super) per_broker_configs: BTreeMap<(BrokerId, String), String>,
     pub(super) brokers: BTreeMap<BrokerId, BrokerImage>,
+    /// The directories of brokers that were unregistered while they had replicas. Detects a return with a new disk.
+    pub(super) unregistered: BTreeMap<BrokerId, DirectoryId>,
+    pub(super) nodes: BTreeMap<BrokerId, NodeImage>,
     pub(super) next_producer_id: ProducerId,
     pub(super) features: BTreeMap<String, i16>,
     /// Group and client metrics configs. Inner maps are never empty.
@@ -69,6 +56,8 @@ pub(super) struct SnapshotParts {
     pub(super) broker_configs: Vec<(String, String)>,
     pub(super) per_broker_configs: Vec<(BrokerId, String, String)>,
     pub(super) brokers: Vec<BrokerImage>,
+    pub(super) unregistered: BTreeMap<BrokerId, DirectoryId>,
+    pub(super) nodes: Vec<NodeImage>,
     pub(super) next_producer_id: ProducerId,
     pub(super) features: Vec<(String, i16)>,
     pub(super) resource_configs: Vec<(ConfigResource, String, String)>,
@@ -156,9 +145,42 @@ impl MetadataImage {
         &self.brokers
     }
 
-    /// Returns the brokers that have a listener with this name, each with its endpoint, in id order.
+    /// Returns whether a broker is registered and not fenced.
+    #[must_use]
+    pub fn is_unfenced(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
+    }
+
+    /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.
     pub fn endpoints<'a>(&'a self, listener: &'a str) -> impl Iterator<Item = (BrokerId, &'a BrokerEndpoint)> {
-        self.brokers.values().filter_map(|broker| Some((broker.id, broker.endpoint(listener)?)))
+        let unfenced = self.brokers.values().filter(|broker| !broker.is_fenced);
+        unfenced.filter_map(|broker| Some((broker.id, broker.endpoint(listener)?)))
+    }
+
+    /// The cluster members. Empty on a standalone broker.
+    #[must_use]
+    pub fn nodes(&self) -> &BTreeMap<BrokerId, NodeImage> {
+        &self.nodes
+    }
+
+    /// Returns a partition's effective `min.insync.replicas`, which is capped at its replication factor. Replicas that
+    /// a reassignment adds raise the cap only when it completes.
+    #[must_use]
+    pub fn min_isr(&self, topic: &TopicImage, partition: &PartitionAssignment) -> usize {
+        match partition.replication_factor() {
+            1 => 1,
+            factor => self.configured_min_isr(topic).min(factor),
+        }
+    }
+
+    /// The cluster-wide `min.insync.replicas`, if it is set.
+    #[must_use]
+    pub fn default_min_isr(&self) -> Option<usize> {
+        parse_min_isr(&self.broker_configs)
+    }
+
+    pub(super) fn configured_min_isr(&self, topic: &TopicImage) -> usize {
+        parse_min_isr(&topic.configs).or_else(|| self.default_min_isr()).unwrap_or(1)
     }
 
     /// The first unallocated producer id.
@@ -195,6 +217,7 @@ impl MetadataImage {
                 .map(|(broker, key, value)| ((broker, key), value))
                 .collect(),
             next_producer_id: parts.next_producer_id,
+            unregistered: parts.unregistered,
             features: parts.features.into_iter().collect(),
             ..Self::default()
         };
@@ -216,8 +239,12 @@ impl MetadataImage {
             image.quotas.entry(entity).or_default().insert(key, limit);
         }
         for broker in parts.brokers {
-            check_broker(&broker)?;
+            broker.check()?;
             image.brokers.insert(broker.id, broker);
+        }
+        for node in parts.nodes {
+            node.check()?;
+            image.nodes.insert(node.id, node);
         }
         if image.next_producer_id.0 < 0 || image.features.values().any(|level| *level <= 0) {
             return Err(ApplyError::Malformed("a producer id or feature level is out of range"));
@@ -269,13 +296,6 @@ pub(super) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Re
     Ok(())
 }
 
-pub(super) fn check_broker(broker: &BrokerImage) -> Result<(), ApplyError> {
-    if broker.id.0 < 0 {
-        return Err(ApplyError::Malformed("a broker id is negative"));
-    }
-    let names: BTreeSet<_> = broker.endpoints.iter().map(|endpoint| &endpoint.listener).collect();
-    if names.is_empty() || names.len() != broker.endpoints.len() {
-        return Err(ApplyError::Malformed("a broker has no listeners or duplicate listener names"));
-    }
-    broker.endpoints.iter().try_for_each(|endpoint| check_key(&endpoint.listener).and(check_key(&endpoint.host)))
+fn parse_min_isr(configs: &BTreeMap<String, String>) -> Option<usize> {
+    configs.get(MIN_INSYNC_REPLICAS)?.trim().parse().ok().filter(|count| *count > 0)
 }

@@ -5,24 +5,26 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::broker::{NodeImage, PreviousShutdown};
+use super::partition::PartitionAssignment;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::ids::{
-    BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 
-/// The replicas and leader of a partition.
+/// A leader's request to change the ISR of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartitionAssignment {
-    /// The partition index.
-    pub index: PartitionIndex,
-    /// Distinct broker ids, preferred leader first.
-    pub replicas: Vec<BrokerId>,
-    /// The leader, one of the replicas.
-    pub leader: BrokerId,
-    /// Bumped on each leader change and after an unclean shutdown of the leader.
-    pub leader_epoch: LeaderEpoch,
-    /// Bumped on every change to the partition.
+pub struct IsrChange {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch that the change is based on.
     pub partition_epoch: PartitionEpoch,
+    /// The replicas to add, each with the broker epoch in which it caught up (KIP-903).
+    pub add: Vec<(BrokerId, BrokerEpoch)>,
+    /// The followers to remove.
+    pub remove: Vec<BrokerId>,
 }
 
 /// The advertised address of one listener of a broker (KIP-103).
@@ -60,7 +62,8 @@ pub enum MetadataRecord {
         name: String,
         /// The non-zero topic id.
         topic_id: TopicId,
-        /// The partitions, with contiguous indexes from 0.
+        /// The partitions, with contiguous indexes from 0. Only index, replicas, leader and epochs are stored; the ISR
+        /// consists of the replicas that are unfenced when the record is applied.
         partitions: Vec<PartitionAssignment>,
     },
     /// Adds partitions to a topic.
@@ -110,17 +113,85 @@ pub enum MetadataRecord {
         /// The exclusive end of the block.
         next_producer_id: ProducerId,
     },
-    /// Registers a broker at startup.
+    /// Registers a broker at startup and unfences it. Repeating a registration only unfences the broker.
     RegisterBroker {
         /// The broker.
         broker_id: BrokerId,
-        /// Must not be lower than the registered incarnation.
+        /// Must not be lower than the registered incarnation of the same directory.
         incarnation: Incarnation,
         /// One endpoint per listener, with distinct listener names.
         endpoints: Vec<BrokerEndpoint>,
         /// The id of the data directory.
         directory_id: DirectoryId,
+        /// `broker.rack`.
+        rack: Option<String>,
+        /// The number of shards.
+        shard_count: u32,
+        /// Decides whether the broker's replicas stay eligible to lead. A new directory id implies data loss.
+        previous: PreviousShutdown,
     },
+    /// Fences brokers: removes them from all ISRs and elects new leaders.
+    FenceBrokers {
+        /// The brokers. Those with a stale epoch are skipped.
+        brokers: Vec<(BrokerId, BrokerEpoch)>,
+    },
+    /// Unfences a broker and elects it for the offline partitions that have it in their ELR.
+    UnfenceBroker {
+        /// The broker.
+        broker_id: BrokerId,
+        /// The record is skipped if this is stale.
+        epoch: BrokerEpoch,
+    },
+    /// Fences a broker and removes its registration. Its replicas remain assigned.
+    UnregisterBroker {
+        /// A registered broker.
+        broker_id: BrokerId,
+    },
+    /// Adds or updates a cluster member.
+    RegisterNode(NodeImage),
+    /// Removes a cluster member, if it exists.
+    UnregisterNode {
+        /// The node.
+        node_id: BrokerId,
+    },
+    /// Changes ISRs. A change is skipped unless `leader` leads the partition at the given partition epoch. Otherwise it
+    /// bumps that epoch, even if its additions are dropped.
+    AlterIsr {
+        /// The requesting broker.
+        leader: BrokerId,
+        /// The changes, which apply independently.
+        changes: Vec<IsrChange>,
+    },
+    /// Elects leaders (KIP-460). Partitions where that is not possible or not needed are skipped.
+    ElectLeaders {
+        /// Whether to elect any unfenced replica of an offline partition, instead of the preferred replica.
+        is_unclean: bool,
+        /// The partitions.
+        partitions: Vec<(TopicId, PartitionIndex)>,
+    },
+    /// Starts, replaces or cancels a reassignment (KIP-455).
+    Reassign {
+        /// The topic.
+        topic_id: TopicId,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The new replicas, or `None` to cancel.
+        target: Option<Vec<BrokerId>>,
+    },
+    /// Makes a corrupt replica start again from an empty log. Skipped unless the ISR has another member.
+    ResetReplica {
+        /// The replica's broker.
+        broker_id: BrokerId,
+        /// The topic.
+        topic_id: TopicId,
+        /// The partition.
+        partition: PartitionIndex,
+        /// The record is skipped unless this is the replica's [`PartitionAssignment::assigned_at`].
+        assigned_at: u64,
+    },
+    /// Sets the cluster-wide `min.insync.replicas` unless it is set. As in Kafka, static values then have no effect,
+    /// because all nodes must use the same minimum.
+    DefaultMinIsr(u32),
     /// Bumps the leader epoch of every partition the broker leads. After an unclean shutdown, this distinguishes new
     /// records from lost ones that had the same offsets.
     RaiseLeaderEpochs {

@@ -1,5 +1,7 @@
 //! Metadata replay: applies log entries to the image, rolls back invalid ones and computes deltas.
 
+mod replicas;
+
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -8,12 +10,14 @@ use alloc::vec::Vec;
 use core::borrow::Borrow;
 use core::num::TryFromIntError;
 
+use super::broker::{BrokerImage, NodeImage};
 use super::delta::{MetadataChange, MetadataDelta};
-use super::image::{BrokerImage, MetadataImage, check_broker, check_key, check_quota};
-use super::record::{MetadataRecord, PartitionAssignment};
+use super::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_key, check_quota};
+use super::partition::PartitionAssignment;
+use super::record::MetadataRecord;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
-use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 
 /// The reason an entry was rejected. The image is unchanged except for its offset and term.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +41,8 @@ pub enum ApplyError {
     ProducerIdConflict,
     #[error("Epoch overflow in partition {1} of topic ID {0}.")]
     EpochExhausted(TopicId, PartitionIndex),
+    #[error("Cannot change the assignment of partition {0}: {1}.")]
+    InvalidReassignment(PartitionIndex, &'static str),
     #[error("Malformed metadata: {0}")]
     Malformed(&'static str),
 }
@@ -52,18 +58,35 @@ impl From<TryFromIntError> for ApplyError {
 #[derive(Default)]
 struct UndoLog {
     topics: BTreeMap<TopicId, Option<Arc<TopicImage>>>,
+    /// Partitions changed in place, of topics that are not in `topics`. Saving the topic would force a copy of it.
+    partitions: BTreeMap<TopicId, BTreeMap<PartitionIndex, PartitionAssignment>>,
     broker_configs: BTreeMap<String, Option<String>>,
     per_broker_configs: BTreeMap<(BrokerId, String), Option<String>>,
     brokers: BTreeMap<BrokerId, Option<BrokerImage>>,
+    unregistered: BTreeMap<BrokerId, Option<DirectoryId>>,
+    nodes: BTreeMap<BrokerId, Option<NodeImage>>,
     features: BTreeMap<String, Option<i16>>,
     resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
     next_producer_id: Option<ProducerId>,
 }
 
+impl UndoLog {
+    /// Saves the state that `topic` had before the entry, unless it is saved already.
+    fn save_topic(&mut self, topic: &Arc<TopicImage>) {
+        self.topics.entry(topic.id).or_insert_with(|| {
+            let mut old = Arc::clone(topic);
+            for partition in self.partitions.remove(&topic.id).unwrap_or_default().into_values() {
+                Arc::make_mut(&mut old).replace_partition(partition);
+            }
+            Some(old)
+        });
+    }
+}
+
 impl MetadataImage {
-    /// Applies the entry at `offset`. The cost is proportional to the change, except for
-    /// [`MetadataRecord::RaiseLeaderEpochs`], which scans all partitions.
+    /// Applies the entry at `offset`. The cost is proportional to the change, except that records about a broker scan
+    /// all partitions. Drop a delta before applying the next entry, or the topics in it are copied when they change.
     ///
     /// # Errors
     /// An invalid record rejects the whole entry. The image still advances to `offset`, and replay can continue.
@@ -91,29 +114,52 @@ impl MetadataImage {
         Ok(MetadataDelta { offset, changes: self.changes_since(undo) })
     }
 
+    /// Returns the changes that turn `old`, an earlier image of the same log, into this one.
+    #[must_use]
+    pub fn delta_since(&self, old: &Self) -> MetadataDelta {
+        let undo = UndoLog {
+            topics: old_values(&old.topics, &self.topics).collect(),
+            partitions: BTreeMap::new(),
+            broker_configs: old_values(&old.broker_configs, &self.broker_configs).collect(),
+            per_broker_configs: old_values(&old.per_broker_configs, &self.per_broker_configs).collect(),
+            brokers: old_values(&old.brokers, &self.brokers).collect(),
+            unregistered: BTreeMap::new(),
+            nodes: old_values(&old.nodes, &self.nodes).collect(),
+            features: old_values(&old.features, &self.features).collect(),
+            resource_configs: (old_values(&old.resource_configs, &self.resource_configs))
+                .map(|(resource, configs)| (resource, configs.unwrap_or_default()))
+                .collect(),
+            quotas: (old_values(&old.quotas, &self.quotas))
+                .map(|(entity, limits)| (entity, limits.unwrap_or_default()))
+                .collect(),
+            next_producer_id: Some(old.next_producer_id).filter(|old| *old != self.next_producer_id),
+        };
+        MetadataDelta { offset: self.offset, changes: self.changes_since(undo) }
+    }
+
     fn apply_record(&mut self, record: &MetadataRecord, undo: &mut UndoLog) -> Result<(), ApplyError> {
         match record {
             MetadataRecord::Topic { name, topic_id, partitions } => {
                 self.create_topic(name, *topic_id, partitions, undo)
             }
             MetadataRecord::AddPartitions { topic_id, partitions } => {
-                self.topic_mut(*topic_id, undo)?.add_partitions(partitions)?;
+                let partitions = self.new_partitions(partitions, self.min_isr_of(*topic_id)?)?;
+                self.topic_mut(*topic_id, undo)?.add_partitions(&partitions)?;
                 self.add_to_partition_count(partitions.len());
                 Ok(())
             }
             MetadataRecord::RemoveTopic { topic_id } => self.delete_topic(*topic_id, undo),
             MetadataRecord::TopicConfig { topic_id, key, value } => {
                 check_key(key)?;
-                let topic = self.topic_mut(*topic_id, undo)?;
-                set_or_remove(&mut topic.configs, key.as_str(), value.clone());
-                Ok(())
+                let min_isr = self.min_isr_of(*topic_id)?;
+                set_or_remove(&mut self.topic_mut(*topic_id, undo)?.configs, key.as_str(), value.clone());
+                self.min_isr_changed(*topic_id, min_isr, undo)
             }
-            MetadataRecord::BrokerConfig { key, value } => {
-                check_key(key)?;
-                let old = set_or_remove(&mut self.broker_configs, key.as_str(), value.clone());
-                undo.broker_configs.entry(key.clone()).or_insert(old);
-                Ok(())
-            }
+            MetadataRecord::BrokerConfig { key, value } => self.set_broker_config(key, value.clone(), undo),
+            MetadataRecord::DefaultMinIsr(count) => match self.default_min_isr() {
+                Some(_) => Ok(()),
+                None => self.set_broker_config(MIN_INSYNC_REPLICAS, Some((*count).max(1).to_string()), undo),
+            },
             MetadataRecord::PerBrokerConfig { broker_id, key, value } => {
                 check_key(key)?;
                 let config_key = (*broker_id, key.clone());
@@ -124,16 +170,56 @@ impl MetadataImage {
             MetadataRecord::ProducerIdBlock { broker_id, first_producer_id, next_producer_id } => {
                 self.allocate_producer_ids(*broker_id, *first_producer_id, *next_producer_id, undo)
             }
-            MetadataRecord::RegisterBroker { broker_id, incarnation, endpoints, directory_id } => {
+            MetadataRecord::RegisterBroker {
+                broker_id,
+                incarnation,
+                endpoints,
+                directory_id,
+                rack,
+                shard_count,
+                previous,
+            } => {
                 let broker = BrokerImage {
                     id: *broker_id,
                     incarnation: *incarnation,
                     endpoints: endpoints.clone(),
                     directory_id: *directory_id,
+                    rack: rack.clone(),
+                    shard_count: *shard_count,
+                    epoch: BrokerEpoch(self.offset.0),
+                    is_fenced: false,
                 };
-                self.register_broker(broker, undo)
+                self.register_broker(broker, *previous, undo)
             }
-            MetadataRecord::RaiseLeaderEpochs { broker_id } => self.raise_leader_epochs(*broker_id, undo),
+            MetadataRecord::FenceBrokers { brokers } => self.set_fenced(brokers, true, undo),
+            MetadataRecord::UnfenceBroker { broker_id, epoch } => self.set_fenced(&[(*broker_id, *epoch)], false, undo),
+            MetadataRecord::UnregisterBroker { broker_id } => self.unregister_broker(*broker_id, undo),
+            MetadataRecord::RegisterNode(node) => {
+                node.check()?;
+                undo.nodes.entry(node.id).or_insert(self.nodes.insert(node.id, node.clone()));
+                Ok(())
+            }
+            MetadataRecord::UnregisterNode { node_id } => {
+                undo.nodes.entry(*node_id).or_insert(self.nodes.remove(node_id));
+                Ok(())
+            }
+            MetadataRecord::AlterIsr { leader, changes } => changes.iter().try_for_each(|change| {
+                self.update_partition(change.topic_id, change.partition, undo, |it| it.alter_isr(*leader, change))
+            }),
+            MetadataRecord::ElectLeaders { is_unclean, partitions } => partitions.iter().try_for_each(|(id, index)| {
+                self.update_partition(*id, *index, undo, |it| {
+                    if *is_unclean { it.elect_unclean() } else { it.elect_preferred() }
+                })
+            }),
+            MetadataRecord::Reassign { topic_id, partition, target } => {
+                self.reassign(*topic_id, *partition, target.as_deref(), undo)
+            }
+            MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at } => {
+                self.update_partition(*topic_id, *partition, undo, |it| it.reset_replica(*broker_id, *assigned_at))
+            }
+            MetadataRecord::RaiseLeaderEpochs { broker_id } => {
+                self.update_partitions(undo, |it| it.leader == Some(*broker_id), |_, it| it.bump_leader_epoch())
+            }
             MetadataRecord::FeatureLevel { name, level } => {
                 check_key(name)?;
                 if *level < 0 {
@@ -178,7 +264,8 @@ impl MetadataImage {
         if self.topics.contains_key(&id) || undo.topics.contains_key(&id) {
             return Err(ApplyError::TopicIdExists(id));
         }
-        let topic = TopicImage::new(name, id, partitions.to_vec(), BTreeMap::new())?;
+        let partitions = self.new_partitions(partitions, self.default_min_isr().unwrap_or(1))?;
+        let topic = TopicImage::new(name, id, partitions, BTreeMap::new())?;
         undo.topics.entry(id).or_insert(None);
         self.insert_topic(Arc::new(topic));
         Ok(())
@@ -186,7 +273,7 @@ impl MetadataImage {
 
     fn delete_topic(&mut self, id: TopicId, undo: &mut UndoLog) -> Result<(), ApplyError> {
         let topic = self.remove_topic(id).ok_or(ApplyError::UnknownTopicId(id))?;
-        undo.topics.entry(id).or_insert(Some(topic));
+        undo.save_topic(&topic);
         Ok(())
     }
 
@@ -208,44 +295,23 @@ impl MetadataImage {
         Ok(())
     }
 
-    fn register_broker(&mut self, broker: BrokerImage, undo: &mut UndoLog) -> Result<(), ApplyError> {
-        let id = broker.id;
-        check_broker(&broker)?;
-        let known = self.brokers.get(&id);
-        if known.is_some_and(|known| known.incarnation > broker.incarnation) {
-            return Err(ApplyError::StaleIncarnation(id));
-        }
-        let old = self.brokers.insert(id, broker);
-        undo.brokers.entry(id).or_insert(old);
-        Ok(())
+    fn set_broker_config(&mut self, key: &str, value: Option<String>, undo: &mut UndoLog) -> Result<(), ApplyError> {
+        check_key(key)?;
+        let affected = self.topics.values().filter(|_| key == MIN_INSYNC_REPLICAS);
+        let affected: Vec<_> = affected.map(|topic| (topic.id, self.configured_min_isr(topic))).collect();
+        let old = set_or_remove(&mut self.broker_configs, key, value);
+        undo.broker_configs.entry(key.to_string()).or_insert(old);
+        affected.into_iter().try_for_each(|(id, old)| self.min_isr_changed(id, old, undo))
     }
 
-    fn raise_leader_epochs(&mut self, leader: BrokerId, undo: &mut UndoLog) -> Result<(), ApplyError> {
-        let leads = |topic: &TopicImage| topic.partitions.iter().any(|partition| partition.leader == leader);
-        let led: Vec<TopicId> = self.topics.values().filter(|topic| leads(topic)).map(|topic| topic.id).collect();
-        for id in led {
-            let topic = self.topic_mut(id, undo)?;
-            for partition in Arc::make_mut(&mut topic.partitions) {
-                if partition.leader != leader {
-                    continue;
-                }
-                let exhausted = ApplyError::EpochExhausted(id, partition.index);
-                let (Some(leader_epoch), Some(partition_epoch)) =
-                    (partition.leader_epoch.next(), partition.partition_epoch.next())
-                else {
-                    return Err(exhausted);
-                };
-                partition.leader_epoch = leader_epoch;
-                partition.partition_epoch = partition_epoch;
-            }
-        }
-        Ok(())
+    fn min_isr_of(&self, id: TopicId) -> Result<usize, ApplyError> {
+        self.topics.get(&id).map(|topic| self.configured_min_isr(topic)).ok_or(ApplyError::UnknownTopicId(id))
     }
 
     /// Saves the topic in the undo log and returns it for modification.
     fn topic_mut(&mut self, id: TopicId, undo: &mut UndoLog) -> Result<&mut TopicImage, ApplyError> {
         let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopicId(id))?;
-        undo.topics.entry(id).or_insert_with(|| Some(Arc::clone(topic)));
+        undo.save_topic(topic);
         Ok(Arc::make_mut(topic))
     }
 
@@ -263,11 +329,20 @@ impl MetadataImage {
         for (config_key, old) in undo.per_broker_configs {
             set_or_remove(&mut self.per_broker_configs, &config_key, old);
         }
+        for (id, partitions) in undo.partitions {
+            let topic = Arc::make_mut(self.topics.get_mut(&id).expect("a removed topic is saved as a whole"));
+            for partition in partitions.into_values() {
+                topic.replace_partition(partition);
+            }
+        }
         for (id, old) in undo.brokers {
-            match old {
-                Some(broker) => self.brokers.insert(id, broker),
-                None => self.brokers.remove(&id),
-            };
+            set_or_remove(&mut self.brokers, &id, old);
+        }
+        for (id, old) in undo.unregistered {
+            set_or_remove(&mut self.unregistered, &id, old);
+        }
+        for (id, old) in undo.nodes {
+            set_or_remove(&mut self.nodes, &id, old);
         }
         for (name, old) in undo.features {
             set_or_remove(&mut self.features, name.as_str(), old);
@@ -294,6 +369,10 @@ impl MetadataImage {
                 (Some(old), Some(new)) => push_topic_changes(&old, new, &mut changes),
             }
         }
+        for (id, old) in undo.partitions {
+            let topic = Arc::clone(&self.topics[&id]);
+            changes.push(MetadataChange::PartitionsChanged { topic, partitions: old.into_keys().collect() });
+        }
         for (key, old) in undo.broker_configs {
             let value = self.broker_configs.get(&key).cloned();
             if value != old {
@@ -308,10 +387,14 @@ impl MetadataImage {
             }
         }
         for (id, old) in undo.brokers {
-            let new = self.brokers.get(&id).expect("broker is registered");
-            if old.as_ref() != Some(new) {
-                changes.push(MetadataChange::BrokerRegistered(new.clone()));
+            match self.brokers.get(&id) {
+                new if new == old.as_ref() => {}
+                Some(new) => changes.push(MetadataChange::BrokerRegistered(new.clone())),
+                None => changes.push(MetadataChange::BrokerUnregistered(id)),
             }
+        }
+        if undo.nodes.iter().any(|(id, old)| self.nodes.get(id) != old.as_ref()) {
+            changes.push(MetadataChange::NodesChanged);
         }
         for (name, old) in undo.features {
             let level = self.features.get(&name).copied();
@@ -339,6 +422,14 @@ impl MetadataImage {
     }
 }
 
+/// Returns the keys of both maps, each with its value in `old`.
+fn old_values<'a, K: Ord + Clone, V: Clone>(
+    old: &'a BTreeMap<K, V>,
+    new: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (K, Option<V>)> + 'a {
+    old.keys().chain(new.keys()).map(|key| (key.clone(), old.get(key).cloned()))
+}
+
 /// Appends the differences between two versions of a topic.
 fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mut Vec<MetadataChange>) {
     let keys: BTreeSet<&String> = old.configs.keys().chain(new.configs.keys()).collect();
@@ -354,11 +445,11 @@ fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mu
     if !Arc::ptr_eq(&old.partitions, &new.partitions) {
         let pairs = old.partitions.iter().zip(new.partitions.iter());
         let partitions: Vec<PartitionIndex> = pairs
-            .filter(|(old, new)| old.leader_epoch != new.leader_epoch)
+            .filter(|(old, new)| old.partition_epoch != new.partition_epoch)
             .map(|(_, partition)| partition.index)
             .collect();
         if !partitions.is_empty() {
-            changes.push(MetadataChange::LeaderEpochsRaised { topic: Arc::clone(new), partitions });
+            changes.push(MetadataChange::PartitionsChanged { topic: Arc::clone(new), partitions });
         }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A snapshot is a 16-byte header (little-endian u32 format version, then zeros) followed by an `rkyv` archive of
 //! `Snapshot`. The types in this module define the on-disk format, so changing them requires a new version.
-//! Format 4 pairs `Snapshot` with the brokers that have listeners other than `PLAINTEXT`, and is written only if there
-//! are any.
+//! Format 5 pairs `Snapshot` with `ClusterState`. Formats 3 and 4 are only read: 3 is `Snapshot` alone, and 4 pairs it
+//! with the brokers that have listeners other than `PLAINTEXT`.
 //!
 //! The enclosing file is checksummed. Loading still validates the archive structure and the image invariants, so no
 //! input can cause a panic or produce an invalid image.
@@ -16,26 +16,29 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::image::{BrokerImage, MetadataImage, SnapshotParts};
-use super::record::{BrokerEndpoint, PartitionAssignment};
+use super::broker::{BrokerImage, NodeImage};
+use super::image::{MetadataImage, SnapshotParts};
+use super::partition::{BrokerList, PartitionAssignment};
+use super::record::BrokerEndpoint;
 use super::replay::ApplyError;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use super::topic::TopicImage;
 use crate::ids::{
-    BrokerId, DirectoryId, Incarnation, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex, ProducerId,
-    TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex,
+    ProducerId, TopicId,
 };
 use crate::limits;
 
-const FORMAT: u32 = 3;
+const OLDEST_FORMAT: u32 = 3;
 const ENDPOINTS_FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 const HEADER_BYTES: usize = 16;
 
 /// An error loading a metadata snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SnapshotError {
-    #[error("unsupported metadata snapshot format {0} (expected {FORMAT} or {ENDPOINTS_FORMAT})")]
+    #[error("unsupported metadata snapshot format {0} (expected {OLDEST_FORMAT} to {FORMAT})")]
     UnknownFormat(u32),
     #[error("corrupt metadata snapshot")]
     Corrupt,
@@ -49,6 +52,7 @@ struct Snapshot {
     term: u64,
     topics: Vec<StoredTopic>,
     broker_configs: Vec<(String, String)>,
+    /// Empty since format 5.
     brokers: Vec<StoredBroker>,
     next_producer_id: i64,
     features: Vec<(String, i16)>,
@@ -80,6 +84,7 @@ struct StoredTopic {
 #[derive(Archive, Serialize, Deserialize)]
 struct StoredPartition {
     replicas: Vec<i32>,
+    /// -1 if there is none.
     leader: i32,
     leader_epoch: i32,
     partition_epoch: i32,
@@ -103,17 +108,55 @@ struct StoredBrokerWithEndpoints {
     directory_id: [u8; 16],
 }
 
+/// The state that format 5 added.
+#[derive(Default, Archive, Serialize, Deserialize)]
+struct ClusterState {
+    brokers: Vec<StoredRegistration>,
+    unregistered: Vec<(i32, [u8; 16])>,
+    nodes: Vec<StoredNode>,
+    /// By topic id and partition. Omits the partitions whose state is that of a new one.
+    replica_states: Vec<([u8; 16], i32, StoredReplicaState)>,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct StoredRegistration {
+    broker: StoredBrokerWithEndpoints,
+    rack: Option<String>,
+    shard_count: u32,
+    epoch: u64,
+    is_fenced: bool,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct StoredNode {
+    id: i32,
+    directory_id: [u8; 16],
+    peer_host: String,
+    peer_port: u16,
+    is_controller: bool,
+    is_voter_excluded: bool,
+    peer_version: u16,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct StoredReplicaState {
+    isr: Vec<i32>,
+    elr: Vec<i32>,
+    last_known_elr: Vec<i32>,
+    adding: Vec<i32>,
+    removing: Vec<i32>,
+    assigned: Vec<(i32, u64)>,
+}
+
+type ReplicaStates = BTreeMap<([u8; 16], i32), StoredReplicaState>;
+
 /// Serializes the image deterministically.
 #[must_use]
 pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
-    let brokers: Vec<_> = image.brokers().values().filter_map(StoredBrokerWithEndpoints::of).collect();
-    let (format, archive) = match brokers.is_empty() {
-        true => (FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&Snapshot::of(image))),
-        false => (ENDPOINTS_FORMAT, rkyv::to_bytes(&(Snapshot::of(image), brokers))),
-    };
+    let archive = rkyv::to_bytes::<rkyv::rancor::Error>(&(Snapshot::of(image), ClusterState::of(image)));
     let archive = archive.expect("image is smaller than 2 GiB");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + archive.len());
-    bytes.extend_from_slice(&format.to_le_bytes());
+    bytes.extend_from_slice(&FORMAT.to_le_bytes());
     bytes.resize(HEADER_BYTES, 0);
     bytes.extend_from_slice(&archive);
     bytes
@@ -124,7 +167,7 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SnapshotError::Corrupt)?;
     let (format, zeros) = header.split_first_chunk::<4>().ok_or(SnapshotError::Corrupt)?;
     let format = u32::from_le_bytes(*format);
-    if format != FORMAT && format != ENDPOINTS_FORMAT {
+    if !(OLDEST_FORMAT..=FORMAT).contains(&format) {
         return Err(SnapshotError::UnknownFormat(format));
     }
     if zeros.iter().any(|byte| *byte != 0) {
@@ -134,11 +177,36 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
     let parts = match format {
-        FORMAT => rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned).map(|snapshot| (snapshot, Vec::new())),
-        _ => rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), _>(&aligned),
+        OLDEST_FORMAT => {
+            rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned).map(|it| (it, ClusterState::default()))
+        }
+        ENDPOINTS_FORMAT => {
+            rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), _>(&aligned).map(|(it, brokers)| {
+                let upgrade =
+                    |broker| StoredRegistration { broker, rack: None, shard_count: 0, epoch: 0, is_fenced: false };
+                (it, ClusterState { brokers: brokers.into_iter().map(upgrade).collect(), ..ClusterState::default() })
+            })
+        }
+        _ => rkyv::from_bytes::<(Snapshot, ClusterState), _>(&aligned),
     };
-    let (snapshot, brokers) = parts.map_err(|_| SnapshotError::Corrupt)?;
-    snapshot.into_image(brokers).map_err(SnapshotError::Inconsistent)
+    let (snapshot, cluster) = parts.map_err(|_| SnapshotError::Corrupt)?;
+    snapshot.into_image(cluster).map_err(SnapshotError::Inconsistent)
+}
+
+impl ClusterState {
+    fn of(image: &MetadataImage) -> Self {
+        let mut replica_states = Vec::new();
+        for topic in image.topics() {
+            let state = |it: &PartitionAssignment| Some((topic.id().0, it.index.0, StoredReplicaState::of(it)?));
+            replica_states.extend(topic.partitions().iter().filter_map(state));
+        }
+        Self {
+            brokers: image.brokers().values().map(StoredRegistration::of).collect(),
+            unregistered: image.unregistered.iter().map(|(id, directory)| (id.0, directory.0)).collect(),
+            nodes: image.nodes().values().map(StoredNode::of).collect(),
+            replica_states,
+        }
+    }
 }
 
 impl Snapshot {
@@ -150,7 +218,7 @@ impl Snapshot {
             term: image.term(),
             topics: image.topics().map(|topic| StoredTopic::of(topic)).collect(),
             broker_configs: image.broker_configs().iter().map(own).collect(),
-            brokers: image.brokers().values().filter_map(StoredBroker::of).collect(),
+            brokers: Vec::new(),
             next_producer_id: image.next_producer_id().0,
             features: image.features().iter().map(|(name, level)| (name.clone(), *level)).collect(),
             per_broker_configs: per_broker.map(|((id, key), value)| (id.0, key.clone(), value.clone())).collect(),
@@ -172,7 +240,7 @@ impl Snapshot {
         snapshot
     }
 
-    fn into_image(self, brokers: Vec<StoredBrokerWithEndpoints>) -> Result<MetadataImage, ApplyError> {
+    fn into_image(self, cluster: ClusterState) -> Result<MetadataImage, ApplyError> {
         let Self { per_broker_configs, group_configs, client_metrics_configs, quotas, .. } = self;
         let groups = group_configs.into_iter().map(|(name, key, value)| (ConfigResource::Group(name), key, value));
         let metrics = client_metrics_configs.into_iter();
@@ -180,8 +248,9 @@ impl Snapshot {
         if self.offset > limits::LOG_NUMBER_MAX || self.term > limits::LOG_NUMBER_MAX {
             return Err(ApplyError::Malformed("the offset or term is out of range"));
         }
-        let topics = self.topics.into_iter().map(StoredTopic::into_image).collect::<Result<_, _>>()?;
-        let brokers = brokers.into_iter().map(StoredBrokerWithEndpoints::into_image);
+        let mut states = cluster.replica_states.into_iter().map(|(id, index, state)| ((id, index), state)).collect();
+        let topics = self.topics.into_iter().map(|topic| topic.into_image(&mut states)).collect::<Result<_, _>>()?;
+        let brokers = cluster.brokers.into_iter().map(StoredRegistration::into_image);
         MetadataImage::from_parts(SnapshotParts {
             offset: MetadataOffset(self.offset),
             term: self.term,
@@ -191,6 +260,8 @@ impl Snapshot {
                 .map(|(broker, key, value)| (BrokerId(broker), key, value))
                 .collect(),
             brokers: self.brokers.into_iter().map(StoredBroker::into_image).chain(brokers).collect(),
+            unregistered: cluster.unregistered.into_iter().map(|(id, it)| (BrokerId(id), DirectoryId(it))).collect(),
+            nodes: cluster.nodes.into_iter().map(StoredNode::into_image).collect(),
             next_producer_id: ProducerId(self.next_producer_id),
             features: self.features,
             resource_configs: groups.chain(metrics).collect(),
@@ -228,10 +299,11 @@ impl StoredTopic {
         }
     }
 
-    fn into_image(self) -> Result<Arc<TopicImage>, ApplyError> {
-        let partitions = self.partitions.into_iter().enumerate();
-        let partitions =
-            partitions.map(|(index, partition)| partition.into_assignment(index)).collect::<Result<_, _>>()?;
+    fn into_image(self, states: &mut ReplicaStates) -> Result<Arc<TopicImage>, ApplyError> {
+        let restore = |(index, partition): (i32, StoredPartition)| {
+            partition.into_assignment(index, states.remove(&(self.id, index)))
+        };
+        let partitions = (0..=i32::MAX).zip(self.partitions).map(restore).collect();
         let configs: BTreeMap<String, String> = self.configs.into_iter().collect();
         TopicImage::new(&self.name, TopicId(self.id), partitions, configs).map(Arc::new)
     }
@@ -240,62 +312,120 @@ impl StoredTopic {
 impl StoredPartition {
     fn of(partition: &PartitionAssignment) -> Self {
         Self {
-            replicas: partition.replicas.iter().map(|replica| replica.0).collect(),
-            leader: partition.leader.0,
+            replicas: store_ids(&partition.replicas),
+            leader: partition.leader.map_or(-1, |id| id.0),
             leader_epoch: partition.leader_epoch.0,
             partition_epoch: partition.partition_epoch.0,
         }
     }
 
-    fn into_assignment(self, index: usize) -> Result<PartitionAssignment, ApplyError> {
-        Ok(PartitionAssignment {
-            index: PartitionIndex(i32::try_from(index)?),
-            replicas: self.replicas.into_iter().map(BrokerId).collect(),
-            leader: BrokerId(self.leader),
+    fn into_assignment(self, index: i32, state: Option<StoredReplicaState>) -> PartitionAssignment {
+        let partition = PartitionAssignment {
+            leader: Some(BrokerId(self.leader)).filter(|id| id.0 != -1),
             leader_epoch: LeaderEpoch(self.leader_epoch),
             partition_epoch: PartitionEpoch(self.partition_epoch),
+            ..PartitionAssignment::new(PartitionIndex(index), &load_ids(self.replicas))
+        };
+        let Some(state) = state else { return partition };
+        PartitionAssignment {
+            isr: load_ids(state.isr),
+            elr: load_ids(state.elr),
+            last_known_elr: load_ids(state.last_known_elr),
+            adding: load_ids(state.adding),
+            removing: load_ids(state.removing),
+            assigned: state.assigned.into_iter().map(|(id, offset)| (BrokerId(id), offset)).collect(),
+            ..partition
+        }
+    }
+}
+
+impl StoredReplicaState {
+    fn of(partition: &PartitionAssignment) -> Option<Self> {
+        // With a full ISR there is a leader, so both kinds of ELR are empty.
+        let is_default =
+            partition.isr == partition.replicas && !partition.is_reassigning() && partition.assigned.is_empty();
+        (!is_default).then(|| Self {
+            isr: store_ids(&partition.isr),
+            elr: store_ids(&partition.elr),
+            last_known_elr: store_ids(&partition.last_known_elr),
+            adding: store_ids(&partition.adding),
+            removing: store_ids(&partition.removing),
+            assigned: partition.assigned.iter().map(|(id, offset)| (id.0, *offset)).collect(),
         })
     }
 }
 
-impl StoredBroker {
-    fn of(broker: &BrokerImage) -> Option<Self> {
-        BrokerEndpoint::only_default(&broker.endpoints).map(|endpoint| Self {
-            id: broker.id.0,
-            incarnation: broker.incarnation.0,
-            host: endpoint.host.clone(),
-            port: endpoint.port,
-            directory_id: broker.directory_id.0,
-        })
-    }
+fn store_ids(ids: &[BrokerId]) -> Vec<i32> {
+    ids.iter().map(|id| id.0).collect()
+}
 
+fn load_ids(ids: Vec<i32>) -> BrokerList {
+    ids.into_iter().map(BrokerId).collect()
+}
+
+impl StoredBroker {
     fn into_image(self) -> BrokerImage {
         BrokerImage {
             id: BrokerId(self.id),
             incarnation: Incarnation(self.incarnation),
             endpoints: [BrokerEndpoint::plaintext(self.host, self.port)].into(),
             directory_id: DirectoryId(self.directory_id),
+            ..BrokerImage::default()
         }
     }
 }
 
-impl StoredBrokerWithEndpoints {
-    fn of(broker: &BrokerImage) -> Option<Self> {
-        BrokerEndpoint::only_default(&broker.endpoints).is_none().then(|| Self {
-            id: broker.id.0,
-            incarnation: broker.incarnation.0,
-            endpoints: broker.endpoints.iter().map(|it| (it.listener.clone(), it.host.clone(), it.port)).collect(),
-            directory_id: broker.directory_id.0,
-        })
+impl StoredRegistration {
+    fn of(image: &BrokerImage) -> Self {
+        let broker = StoredBrokerWithEndpoints {
+            id: image.id.0,
+            incarnation: image.incarnation.0,
+            endpoints: image.endpoints.iter().map(|it| (it.listener.clone(), it.host.clone(), it.port)).collect(),
+            directory_id: image.directory_id.0,
+        };
+        Self {
+            broker,
+            rack: image.rack.clone(),
+            shard_count: image.shard_count,
+            epoch: image.epoch.0,
+            is_fenced: image.is_fenced,
+        }
     }
 
     fn into_image(self) -> BrokerImage {
+        let Self { broker, rack, shard_count, epoch, is_fenced } = self;
         let endpoint = |(listener, host, port)| BrokerEndpoint { listener, host, port };
         BrokerImage {
-            id: BrokerId(self.id),
-            incarnation: Incarnation(self.incarnation),
-            endpoints: self.endpoints.into_iter().map(endpoint).collect(),
-            directory_id: DirectoryId(self.directory_id),
+            id: BrokerId(broker.id),
+            incarnation: Incarnation(broker.incarnation),
+            endpoints: broker.endpoints.into_iter().map(endpoint).collect(),
+            directory_id: DirectoryId(broker.directory_id),
+            rack,
+            shard_count,
+            epoch: BrokerEpoch(epoch),
+            is_fenced,
         }
+    }
+}
+
+impl StoredNode {
+    fn of(node: &NodeImage) -> Self {
+        let NodeImage { id, directory_id, peer_host, peer_port, is_controller, is_voter_excluded, peer_version } =
+            node.clone();
+        Self {
+            id: id.0,
+            directory_id: directory_id.0,
+            peer_host,
+            peer_port,
+            is_controller,
+            is_voter_excluded,
+            peer_version,
+        }
+    }
+
+    fn into_image(self) -> NodeImage {
+        let Self { id, directory_id, peer_host, peer_port, is_controller, is_voter_excluded, peer_version } = self;
+        let (id, directory_id) = (BrokerId(id), DirectoryId(directory_id));
+        NodeImage { id, directory_id, peer_host, peer_port, is_controller, is_voter_excluded, peer_version }
     }
 }

@@ -13,8 +13,7 @@ use super::encoding::{self, DecodeError, EncodeError};
 use super::snapshot::{self, SnapshotError};
 use super::*;
 use crate::ids::{
-    BrokerId, DirectoryId, Incarnation, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex, ProducerId,
-    TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, MetadataOffset, PartitionIndex, ProducerId, TopicId,
 };
 use crate::limits;
 
@@ -41,24 +40,24 @@ struct ModelTopic {
 
 impl Model {
     /// Returns the model after the batch, or `None` if a record is rejected.
-    fn after(&self, records: &[MetadataRecord]) -> Option<Self> {
+    fn after(&self, records: &[MetadataRecord], offset: MetadataOffset) -> Option<Self> {
         let mut model = self.clone();
         let mut freed = Vec::new();
         for record in records {
-            model.apply(record, &mut freed)?;
+            model.apply(record, offset, &mut freed)?;
         }
         model.topics.sort_by(|a, b| a.name.cmp(&b.name));
         Some(model)
     }
 
-    fn apply(&mut self, record: &MetadataRecord, freed: &mut Vec<TopicId>) -> Option<()> {
+    fn apply(&mut self, record: &MetadataRecord, offset: MetadataOffset, freed: &mut Vec<TopicId>) -> Option<()> {
         match record.clone() {
             MetadataRecord::Topic { name, topic_id, partitions } => {
                 let collides = |other: &str| other.replace('.', "_") == name.replace('.', "_");
                 let free = !self.topics.iter().any(|topic| collides(&topic.name) || topic.id == topic_id);
                 let valid = !partitions.is_empty()
                     && (0..).zip(&partitions).all(|(index, partition)| {
-                        partition.index.0 == index && partition.replicas.contains(&partition.leader)
+                        partition.index.0 == index && partition.leader == Some(partition.replicas[0])
                     });
                 (free && valid && !freed.contains(&topic_id)).then_some(())?;
                 self.topics.push(ModelTopic { name, id: topic_id, partitions, configs: BTreeMap::new() });
@@ -68,7 +67,7 @@ impl Model {
                 let present = i32::try_from(topic.partitions.len()).expect("count is small");
                 let valid = !partitions.is_empty()
                     && (present..).zip(&partitions).all(|(index, partition)| {
-                        partition.index.0 == index && partition.replicas.contains(&partition.leader)
+                        partition.index.0 == index && partition.leader == Some(partition.replicas[0])
                     });
                 valid.then(|| topic.partitions.extend(partitions))?;
             }
@@ -90,15 +89,18 @@ impl Model {
                 (next && self.brokers.contains_key(&broker_id)).then_some(())?;
                 self.next_producer_id = next_producer_id.0;
             }
-            MetadataRecord::RegisterBroker { broker_id: id, incarnation, endpoints, directory_id } => {
-                if self.brokers.get(&id).is_some_and(|known| known.incarnation > incarnation) {
-                    return None;
+            MetadataRecord::RegisterBroker { broker_id, incarnation, endpoints, .. } => {
+                let known = self.brokers.get_mut(&broker_id).expect("all brokers are registered at the start");
+                (known.incarnation <= incarnation).then_some(())?;
+                known.endpoints = endpoints;
+                if known.incarnation < incarnation {
+                    (known.incarnation, known.epoch) = (incarnation, BrokerEpoch(offset.0));
+                    self.apply(&MetadataRecord::RaiseLeaderEpochs { broker_id }, offset, freed)?;
                 }
-                self.brokers.insert(id, BrokerImage { id, incarnation, endpoints, directory_id });
             }
             MetadataRecord::RaiseLeaderEpochs { broker_id } => {
                 for partition in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-                    if partition.leader == broker_id {
+                    if partition.leader == Some(broker_id) {
                         partition.leader_epoch.0 = partition.leader_epoch.0.checked_add(1)?;
                         partition.partition_epoch.0 = partition.partition_epoch.0.checked_add(1)?;
                     }
@@ -118,6 +120,7 @@ impl Model {
                 (ip.is_some() == alone && value.is_none_or(|limit| limit.value() > 0.0)).then_some(())?;
                 set(&mut self.quotas, (entity, key), value);
             }
+            other => panic!("not modelled: {other:?}"),
         }
         Some(())
     }
@@ -151,7 +154,7 @@ impl Model {
                     assert!(!added.is_empty());
                     known.partitions.extend_from_slice(added);
                 }
-                MetadataChange::LeaderEpochsRaised { topic, partitions } => {
+                MetadataChange::PartitionsChanged { topic, partitions } => {
                     let known = self.topic_mut(topic.id());
                     assert!(!partitions.is_empty());
                     for index in partitions {
@@ -168,6 +171,8 @@ impl Model {
                 MetadataChange::BrokerRegistered(broker) => {
                     self.brokers.insert(broker.id, broker);
                 }
+                MetadataChange::BrokerUnregistered(id) => assert!(self.brokers.remove(&id).is_some()),
+                MetadataChange::NodesChanged => {}
                 MetadataChange::NextProducerIdRaised(next) => {
                     assert!(next.0 > self.next_producer_id);
                     self.next_producer_id = next.0;
@@ -236,13 +241,7 @@ fn topic_id(number: u8) -> TopicId {
 }
 
 fn partition(index: i32, leader: i32) -> PartitionAssignment {
-    PartitionAssignment {
-        index: PartitionIndex(index),
-        replicas: vec![BrokerId(leader), BrokerId(leader + 1)],
-        leader: BrokerId(leader),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    }
+    PartitionAssignment::new(PartitionIndex(index), &[BrokerId(leader), BrokerId(leader + 1)])
 }
 
 fn topic(name: &str, number: u8, partitions: i32) -> MetadataRecord {
@@ -267,6 +266,9 @@ fn broker_with(id: i32, incarnation: u64, listeners: &[&str]) -> MetadataRecord 
         incarnation: Incarnation(incarnation),
         endpoints: listeners.iter().zip(9092..).map(endpoint).collect(),
         directory_id: DirectoryId([3; 16]),
+        rack: None,
+        shard_count: 0,
+        previous: PreviousShutdown::Clean,
     }
 }
 
@@ -286,7 +288,7 @@ fn any_record() -> impl Strategy<Value = MetadataRecord> {
             if let MetadataRecord::Topic { partitions, .. } = &mut record {
                 match flaw {
                     0 => partitions.clear(),
-                    1 => partitions[0].leader = BrokerId(9),
+                    1 => partitions[0].leader = Some(BrokerId(9)),
                     2 => partitions[0].index = PartitionIndex(1),
                     3 => partitions[0].leader_epoch = LeaderEpoch(i32::MAX),
                     _ => {}
@@ -300,7 +302,7 @@ fn any_record() -> impl Strategy<Value = MetadataRecord> {
                 && let Some(last) = partitions.last_mut()
             {
                 match flaw {
-                    0 => last.leader = BrokerId(9),
+                    0 => last.leader = Some(BrokerId(9)),
                     1 => last.index = PartitionIndex(0),
                     2 => last.leader_epoch = LeaderEpoch(i32::MAX),
                     _ => {}
@@ -351,11 +353,12 @@ proptest! {
     #[test]
     fn image_and_deltas_match_model(log in any_log()) {
         let mut image = MetadataImage::default();
-        let mut model = Model::default();
-        let mut follower = Model::default();
+        apply(&mut image, &[0, 1, 2, 3].map(|id| broker(id, 0))).expect("brokers register");
+        let mut model = Model::of(&image);
+        let mut follower = model.clone();
         for records in &log {
             let before = image.clone();
-            match (apply(&mut image, records), model.after(records)) {
+            match (apply(&mut image, records), model.after(records, image.offset())) {
                 (Ok(delta), Some(after)) => {
                     prop_assert_eq!(delta.offset, image.offset());
                     follower.apply_delta(&delta);
@@ -505,12 +508,18 @@ fn add_partitions_format_is_stable() {
     assert_eq!(encoding::encode(&[add_partitions(1, 2, 1)]), Ok(bytes));
 }
 
+/// Snapshot formats 3 and 4 have no broker epochs.
+fn without_broker_epochs(mut image: MetadataImage) -> MetadataImage {
+    image.brokers.values_mut().for_each(|broker| broker.epoch = BrokerEpoch(0));
+    image
+}
+
 #[test]
-fn snapshot_format_is_stable() {
+fn loads_topics_of_snapshot_format_3() {
     let mut image = MetadataImage::default();
-    apply(&mut image, &every_kind()).expect("every kind applies");
-    assert_eq!(snapshot::from_bytes(TOPICS_SNAPSHOT_FIXTURE), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), TOPICS_SNAPSHOT_FIXTURE);
+    apply(&mut image, &[vec![broker(0, 1), broker(2, 1)], every_kind()].concat()).expect("every kind applies");
+    image.brokers.retain(|id, _| id.0 == 1);
+    assert_eq!(snapshot::from_bytes(TOPICS_SNAPSHOT_FIXTURE), Ok(without_broker_epochs(image)));
 }
 
 #[test]
@@ -522,8 +531,7 @@ fn endpoints_format_is_stable() {
     assert_eq!(encoding::decode(fixture).as_deref(), Ok(&records[..]));
     assert_eq!(encoding::encode(&records).as_deref(), Ok(fixture));
     let fixture = include_bytes!("../../fixtures/snapshot-4");
-    assert_eq!(snapshot::to_bytes(&image), fixture);
-    assert_eq!(snapshot::from_bytes(fixture), Ok(image));
+    assert_eq!(snapshot::from_bytes(fixture), Ok(without_broker_epochs(image)));
 }
 
 #[test]
@@ -547,7 +555,6 @@ fn per_broker_config_format_is_stable() {
     let mut image = MetadataImage::default();
     apply(&mut image, &records).expect("records apply");
     assert_eq!(snapshot::from_bytes(PER_BROKER_SNAPSHOT_FIXTURE), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), PER_BROKER_SNAPSHOT_FIXTURE);
     assert_eq!(image.configs_of_broker(BrokerId(2)), BTreeMap::from([("k".to_string(), "w".to_string())]));
     apply(&mut image, &[config(1, None), config(2, None)]).expect("records apply");
     assert!(image.per_broker_configs().is_empty());
@@ -590,7 +597,6 @@ fn resource_and_quota_format_is_stable() {
     apply(&mut image, &records).expect("records apply");
     assert_eq!((image.resource_configs().len(), image.quotas().len()), (2, 2));
     assert_eq!(snapshot::from_bytes(SNAPSHOT_FIXTURE), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), SNAPSHOT_FIXTURE);
     let removed: Vec<_> = (records.into_iter())
         .map(|record| match record {
             MetadataRecord::ResourceConfig { resource, key, .. } => {
@@ -655,13 +661,9 @@ fn enforces_entry_limits() {
 #[test]
 fn largest_topic_fits_in_an_entry() {
     let replicas: Vec<BrokerId> = (0..).take(limits::REPLICAS_PER_PARTITION_MAX).map(BrokerId).collect();
-    let largest = (0..).take(limits::PARTITIONS_PER_REQUEST_MAX).map(|index| PartitionAssignment {
-        index: PartitionIndex(index),
-        replicas: replicas.clone(),
-        leader: BrokerId(0),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    });
+    let largest = (0..)
+        .take(limits::PARTITIONS_PER_REQUEST_MAX)
+        .map(|index| PartitionAssignment::new(PartitionIndex(index), &replicas));
     let name = "n".repeat(limits::TOPIC_NAME_BYTES_MAX);
     let record = MetadataRecord::Topic { name, topic_id: topic_id(1), partitions: largest.collect() };
     let bytes = encoding::encode(core::slice::from_ref(&record)).expect("the largest topic fits");

@@ -1,14 +1,13 @@
 //! Topic metadata.
 //!
-//! Invariants: partition indexes are contiguous from 0, and each partition has distinct replicas that include its
-//! leader.
+//! Invariant: partition indexes are contiguous from 0.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::record::PartitionAssignment;
+use super::partition::PartitionAssignment;
 use super::replay::ApplyError;
 use super::topic_name;
 use crate::ids::{PartitionIndex, TopicId};
@@ -73,6 +72,12 @@ impl TopicImage {
         Ok(Self { name: Arc::from(name), id, partitions: Arc::new(partitions), configs })
     }
 
+    /// Replaces an existing partition and returns its old state.
+    pub(super) fn replace_partition(&mut self, new: PartitionAssignment) -> PartitionAssignment {
+        let position = usize::try_from(new.index.0).expect("the partition exists");
+        core::mem::replace(&mut Arc::make_mut(&mut self.partitions)[position], new)
+    }
+
     pub(super) fn add_partitions(&mut self, partitions: &[PartitionAssignment]) -> Result<(), ApplyError> {
         let present = self.partitions.len();
         if partitions.first().is_some_and(|first| usize::try_from(first.index.0) != Ok(present)) {
@@ -96,20 +101,5 @@ fn check_partition(position: usize, partition: &PartitionAssignment) -> Result<(
     if usize::try_from(partition.index.0)? != position {
         return Err(ApplyError::Malformed("partition indexes are not contiguous from 0"));
     }
-    let replicas = &partition.replicas;
-    if replicas.is_empty() || replicas.len() > limits::REPLICAS_PER_PARTITION_MAX {
-        return Err(ApplyError::Malformed("invalid replica count"));
-    }
-    for (at, replica) in replicas.iter().enumerate() {
-        if replica.0 < 0 || replicas[..at].contains(replica) {
-            return Err(ApplyError::Malformed("negative or duplicate replica id"));
-        }
-    }
-    if !replicas.contains(&partition.leader) {
-        return Err(ApplyError::Malformed("a leader is not among the replicas"));
-    }
-    if partition.leader_epoch.0 < 0 || partition.partition_epoch.0 < 0 {
-        return Err(ApplyError::Malformed("an epoch is negative"));
-    }
-    Ok(())
+    partition.check()
 }

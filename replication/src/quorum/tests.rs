@@ -265,13 +265,7 @@ fn handles_ten_thousand_topics() {
     for number in 0..10_000_u32 {
         let mut id = [9; 16];
         id[..4].copy_from_slice(&number.to_be_bytes());
-        let partition = PartitionAssignment {
-            index: crate::ids::PartitionIndex(0),
-            replicas: vec![NODE],
-            leader: NODE,
-            leader_epoch: crate::ids::LeaderEpoch(0),
-            partition_epoch: crate::ids::PartitionEpoch(0),
-        };
+        let partition = PartitionAssignment::new(crate::ids::PartitionIndex(0), &[NODE]);
         let name = format!("topic-{number}");
         let topic = MetadataRecord::Topic { name, topic_id: TopicId(id), partitions: vec![partition] };
         quorum.propose(&[topic]).expect("proposal is accepted");

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use corelog_replication::ids::{BrokerId, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex, TopicId};
+use corelog_replication::ids::{BrokerId, MetadataOffset, PartitionIndex, TopicId};
 use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
 use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
 use corelog_shard::config::TopicConfig;
@@ -134,13 +134,7 @@ pub fn metadata_records(input: &[u8]) {
 
 fn image() -> MetadataImage {
     let broker_id = BrokerId(1);
-    let partition = |index| PartitionAssignment {
-        index: PartitionIndex(index),
-        replicas: vec![broker_id],
-        leader: broker_id,
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    };
+    let partition = |index| PartitionAssignment::new(PartitionIndex(index), &[broker_id]);
     let topic = |name: &str, id| MetadataRecord::Topic {
         name: name.to_owned(),
         topic_id: TopicId([id; 16]),
@@ -151,6 +145,9 @@ fn image() -> MetadataImage {
         incarnation: corelog_replication::ids::Incarnation(1),
         endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("b", 9092)].into(),
         directory_id: corelog_replication::ids::DirectoryId([1; 16]),
+        rack: None,
+        shard_count: 0,
+        previous: corelog_replication::metadata::PreviousShutdown::Clean,
     };
     let mut image = MetadataImage::default();
     let records = [broker, topic("a", 1), topic("b.c", 2)];

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::types::{ConnectionId, Instant, Now};
@@ -75,13 +75,7 @@ impl Broker {
 
     fn create(&mut self, (topic_id, name): (TopicId, &str), partitions: i32, configs: &[(&str, &str)]) {
         let broker = BrokerId(config().node_id);
-        let assignment = |index| PartitionAssignment {
-            index: PartitionIndex(index),
-            replicas: vec![broker],
-            leader: broker,
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: PartitionEpoch(0),
-        };
+        let assignment = |index| PartitionAssignment::new(PartitionIndex(index), &[broker]);
         let partitions = (0..partitions).map(assignment).collect();
         let mut records = vec![MetadataRecord::Topic { name: name.to_owned(), topic_id, partitions }];
         records.extend(configs.iter().map(|(key, value)| MetadataRecord::TopicConfig {

@@ -3,7 +3,7 @@
 //! Startup must keep failing until the operator accepts the loss. Partitions are then writable again, and orphaned data
 //! is moved aside rather than deleted.
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::io::{Disk, Step};
@@ -42,13 +42,7 @@ fn config() -> BrokerConfig {
 
 fn create_topic(node: &mut Node, name: &str, topic_id: TopicId) {
     let broker = BrokerId(config().node_id);
-    let partition = PartitionAssignment {
-        index: PartitionIndex(0),
-        replicas: vec![broker],
-        leader: broker,
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    };
+    let partition = PartitionAssignment::new(PartitionIndex(0), &[broker]);
     node.propose(&[MetadataRecord::Topic { name: name.to_owned(), topic_id, partitions: vec![partition] }]);
     node.run_until_idle();
 }

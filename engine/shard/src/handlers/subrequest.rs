@@ -30,7 +30,9 @@ pub(crate) fn locate_partition(cx: &Context<'_>, topic: &TopicImage, assignment:
     let index = assignment.index.0;
     match cx.logs.find(topic.id(), index) {
         Some(id) => Location::Local(id),
-        None if assignment.leader.0 != cx.config.node_id || cx.topology.owns(topic.id(), index) => Location::NotLeader,
+        None if assignment.leader.is_none_or(|id| id.0 != cx.config.node_id) || cx.topology.owns(topic.id(), index) => {
+            Location::NotLeader
+        }
         None => Location::Remote(cx.topology.owner(topic.id(), index)),
     }
 }

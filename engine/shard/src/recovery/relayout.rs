@@ -84,7 +84,7 @@ impl Recovery<'_> {
                 // Invalid configs are reported when the new shards start.
                 let topic_config = topic_config(config, topic, &mut Vec::new());
                 let is_owned = |index| shard.topology.owns(topic.id(), index);
-                for index in topic.partitions().iter().filter(|p| p.leader == node).map(|p| p.index.0) {
+                for index in topic.partitions().iter().filter(|p| p.leader == Some(node)).map(|p| p.index.0) {
                     if !is_owned(index) {
                         continue;
                     }

@@ -74,7 +74,7 @@ impl Shard {
                         }
                     }
                 }
-                MetadataChange::LeaderEpochsRaised { topic, partitions } => {
+                MetadataChange::PartitionsChanged { topic, partitions } => {
                     for index in partitions {
                         let epoch = topic.partition(*index).map(|p| p.leader_epoch);
                         if let (Some(id), Some(epoch)) = (self.logs.find(topic.id(), index.0), epoch) {
@@ -93,6 +93,8 @@ impl Shard {
                 }
                 // Nothing in a shard depends on these.
                 MetadataChange::BrokerRegistered(_)
+                | MetadataChange::BrokerUnregistered(_)
+                | MetadataChange::NodesChanged
                 | MetadataChange::NextProducerIdRaised(_)
                 | MetadataChange::FeatureLevelChanged { .. } => {}
                 MetadataChange::ResourceConfigChanged { resource, configs } => match resource {
@@ -215,7 +217,7 @@ pub(crate) fn create_partitions(
     config: &TopicConfig,
 ) {
     let is_local = |index: PartitionIndex| index >= first && topology.owns(topic.id(), index.0);
-    for partition in topic.partitions().iter().filter(|p| p.leader == node && is_local(p.index)) {
+    for partition in topic.partitions().iter().filter(|p| p.leader == Some(node) && is_local(p.index)) {
         logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch, config.clone());
     }
 }

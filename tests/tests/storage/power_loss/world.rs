@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::BrokerConfig;
 use corelog_shard::storage::journal::EntryKind;
@@ -95,13 +95,7 @@ impl World {
         self.next_topic += 1;
         let topic_id = TopicId([self.next_topic; 16]);
         let broker = BrokerId(self.model.config.node_id);
-        let assignment = |index| PartitionAssignment {
-            index: PartitionIndex(index),
-            replicas: vec![broker],
-            leader: broker,
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: PartitionEpoch(0),
-        };
+        let assignment = |index| PartitionAssignment::new(PartitionIndex(index), &[broker]);
         let level_name = ["fsync", "write", "memory"][level as usize];
         let mut configs = vec![("segment.bytes", segment.to_string()), ("corelog.durability", level_name.to_owned())];
         configs.extend(retention.map(|bytes| ("retention.bytes", bytes.to_string())));

@@ -24,7 +24,7 @@ pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
     let Ok(count) = i32::try_from(topic.partitions().len()) else { return unavailable };
     let index = partition_of(group, count);
     match topic.partition(PartitionIndex(index)) {
-        Some(assignment) if assignment.leader.0 == cx.config.node_id => {}
+        Some(assignment) if assignment.leader.is_some_and(|id| id.0 == cx.config.node_id) => {}
         _ => return unavailable,
     }
     match cx.topology.owner(topic.id(), index) {

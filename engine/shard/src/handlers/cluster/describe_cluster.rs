@@ -85,6 +85,9 @@ mod tests {
             incarnation: Incarnation(1),
             endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
             directory_id: DirectoryId([3; 16]),
+            rack: None,
+            shard_count: 0,
+            previous: corelog_replication::metadata::PreviousShutdown::Clean,
         }]);
         host.apply_metadata();
         let id = host.open(1);

@@ -257,7 +257,7 @@ fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
     let Some(assignment) = topic.partition(PartitionIndex(requested.partition)) else {
         return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
-    let leader = Some((assignment.leader.0, assignment.leader_epoch.0));
+    let leader = Some((assignment.leader.map_or(-1, |id| id.0), assignment.leader_epoch.0));
     let id = match locate_partition(cx, topic, assignment) {
         Location::Local(id) => id,
         Location::Remote(shard) => {

@@ -284,7 +284,7 @@ fn check_append<'r>(
         }
         Location::Remote(shard) => return Err(Box::new(PartitionResult { remote_shard: Some(shard), ..result })),
         Location::NotLeader => {
-            let leader = (assignment.leader.0, assignment.leader_epoch.0);
+            let leader = (assignment.leader.map_or(-1, |id| id.0), assignment.leader_epoch.0);
             return Err(Box::new(PartitionResult {
                 leader: Some(leader),
                 ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER)

@@ -101,7 +101,7 @@ fn validate_reassignment(
         let message = format!("The replication factor is changed from {} to {count}", partition.replicas.len());
         return Err(Rejection { code: ErrorCode::INVALID_REPLICATION_FACTOR, message });
     }
-    let mut current = partition.replicas.clone();
+    let mut current = partition.replicas.to_vec();
     current.sort_unstable();
     match current == replicas {
         true => Ok(()),
@@ -128,6 +128,9 @@ mod tests {
             incarnation: Incarnation(1),
             endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
             directory_id: DirectoryId([3; 16]),
+            rack: None,
+            shard_count: 0,
+            previous: corelog_replication::metadata::PreviousShutdown::Clean,
         }]);
         host.apply_metadata();
         let id = host.open(1);

@@ -79,7 +79,7 @@ pub(crate) fn handle(
 
 fn has_desired_leader(election_type: i8, partition: &PartitionAssignment) -> bool {
     // A partition always has a leader here.
-    election_type == UNCLEAN_ELECTION || partition.replicas.first() == Some(&partition.leader)
+    election_type == UNCLEAN_ELECTION || partition.replicas.first() == partition.leader.as_ref()
 }
 
 /// Error messages omit the topic name, which would inflate the response once per partition.

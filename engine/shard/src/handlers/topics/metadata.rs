@@ -380,11 +380,11 @@ impl PartitionInfo {
     pub(super) fn of(image: &MetadataImage, partition: &PartitionAssignment) -> Self {
         let replicas: Vec<i32> = partition.replicas.iter().map(|broker| broker.0).collect();
         let is_online = |id: &&i32| image.brokers().contains_key(&BrokerId(**id));
-        let has_leader = is_online(&&partition.leader.0);
+        let has_leader = partition.leader.is_some();
         Self {
             error: if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
             index: partition.index.0,
-            leader: if has_leader { partition.leader.0 } else { -1 },
+            leader: partition.leader.map_or(-1, |id| id.0),
             leader_epoch: partition.leader_epoch.0,
             in_sync: replicas.iter().filter(is_online).copied().collect(),
             offline: replicas.iter().filter(|id| !is_online(id)).copied().collect(),

@@ -2,9 +2,7 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{
-    BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId,
-};
+use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionIndex, TopicId};
 use corelog_replication::metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
@@ -78,11 +76,8 @@ fn leader_hints() {
         let (topic_id, other_port) = (TopicId([1; 16]), port + 100);
         let external = BrokerEndpoint { listener: "EXTERNAL".into(), host: "other".into(), port: 9193 };
         let partition = |index| PartitionAssignment {
-            index: PartitionIndex(index),
-            replicas: [BrokerId(index + 1)].into(),
-            leader: BrokerId(index + 1),
             leader_epoch: LeaderEpoch(5),
-            partition_epoch: PartitionEpoch(0),
+            ..PartitionAssignment::new(PartitionIndex(index), &[BrokerId(index + 1)])
         };
         host.propose(&[
             MetadataRecord::RegisterBroker {
@@ -90,6 +85,9 @@ fn leader_hints() {
                 incarnation: Incarnation(1),
                 endpoints: [external, BrokerEndpoint::plaintext("other", 9192)].into(),
                 directory_id: DirectoryId([3; 16]),
+                rack: None,
+                shard_count: 0,
+                previous: corelog_replication::metadata::PreviousShutdown::Clean,
             },
             MetadataRecord::Topic { name: "t".into(), topic_id, partitions: [0, 1].map(partition).into() },
         ]);

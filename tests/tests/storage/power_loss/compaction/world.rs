@@ -145,13 +145,7 @@ impl Broker {
 
     pub(super) fn create(&mut self, settings: Settings<'_>) {
         let broker = BrokerId(self.model.config.node_id);
-        let assignment = |index| PartitionAssignment {
-            index: PartitionIndex(index),
-            replicas: vec![broker],
-            leader: broker,
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: PartitionEpoch(0),
-        };
+        let assignment = |index| PartitionAssignment::new(PartitionIndex(index), &[broker]);
         let partitions = (0..PARTITIONS as i32).map(assignment).collect();
         let mut records = vec![MetadataRecord::Topic { name: "compacted".to_owned(), topic_id: TOPIC, partitions }];
         records.extend(settings.iter().map(|(key, value)| MetadataRecord::TopicConfig {

@@ -4,7 +4,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch};
+use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -652,13 +652,7 @@ fn min_isr_is_capped_at_replication_factor() {
     let mut host = TestBroker::new();
     host.create_topic("one", 1, &[("min.insync.replicas", "2")]);
     let topic_id = TopicId([5; 16]);
-    let assignment = PartitionAssignment {
-        index: PartitionIndex(0),
-        replicas: vec![BrokerId(NODE_ID), BrokerId(NODE_ID + 1)],
-        leader: BrokerId(NODE_ID),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(0),
-    };
+    let assignment = PartitionAssignment::new(PartitionIndex(0), &[BrokerId(NODE_ID), BrokerId(NODE_ID + 1)]);
     let (key, value) = ("min.insync.replicas".to_string(), Some("2".to_string()));
     host.propose(&[
         MetadataRecord::Topic { name: "two".to_string(), topic_id, partitions: vec![assignment] },

@@ -1,0 +1,75 @@
+//! The active controller's periodic tasks. Each returns the records of one log entry, or none if there is nothing to do.
+
+use alloc::vec::Vec;
+
+use crate::ids::{BrokerId, PartitionIndex, TopicId};
+use crate::limits;
+use crate::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+
+/// The topics whose replication factor grows with the cluster.
+const INTERNAL_TOPICS: [&str; 1] = ["__consumer_offsets"];
+
+const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
+
+/// Makes `configured`, the active controller's static `min.insync.replicas`, the cluster default if there is none.
+#[must_use]
+pub fn default_min_isr(image: &MetadataImage, configured: u32) -> Vec<MetadataRecord> {
+    image.default_min_isr().is_none().then_some(MetadataRecord::DefaultMinIsr(configured)).into_iter().collect()
+}
+
+/// Moves leadership to preferred replicas that are in sync (`auto.leader.rebalance.enable`).
+#[must_use]
+pub fn balance_leaders(image: &MetadataImage) -> Vec<MetadataRecord> {
+    let is_needed = |partition: &PartitionAssignment| {
+        let preferred = partition.replicas[0];
+        partition.leader != Some(preferred) && partition.isr.contains(&preferred) && !partition.is_reassigning()
+    };
+    elect(false, image.topics().flat_map(|topic| select(topic, is_needed)))
+}
+
+/// Elects out-of-sync replicas for offline partitions of topics with `unclean.leader.election.enable`.
+///
+/// `enabled_by_default` applies if neither the topic nor the cluster-wide configs have a value.
+#[must_use]
+pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) -> Vec<MetadataRecord> {
+    let is_enabled = |topic: &TopicImage| {
+        let value = topic.configs().get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
+        value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
+    };
+    let is_needed =
+        |it: &PartitionAssignment| it.leader.is_none() && it.replicas.iter().any(|id| image.is_unfenced(*id));
+    elect(true, image.topics().filter(|topic| is_enabled(topic)).flat_map(|topic| select(topic, is_needed)))
+}
+
+/// Adds replicas to partitions of internal topics that have fewer than `factor`, as far as brokers are available.
+#[must_use]
+pub fn grow_internal_topics(image: &MetadataImage, factor: usize) -> Vec<MetadataRecord> {
+    let factor = factor.min(limits::REPLICAS_PER_PARTITION_MAX);
+    let brokers: Vec<BrokerId> = image.brokers().keys().copied().filter(|id| image.is_unfenced(*id)).collect();
+    let mut records = Vec::new();
+    for topic in INTERNAL_TOPICS.iter().filter_map(|name| image.topic_by_name(name)) {
+        for partition in topic.partitions().iter().filter(|it| !it.is_reassigning() && it.leader.is_some()) {
+            let mut target = partition.replicas.to_vec();
+            let missing = factor.saturating_sub(target.len());
+            target.extend(brokers.iter().filter(|id| !partition.replicas.contains(id)).take(missing));
+            if target.len() > partition.replicas.len() && target.iter().all(|id| image.brokers().contains_key(id)) {
+                let (topic_id, partition) = (topic.id(), partition.index);
+                records.push(MetadataRecord::Reassign { topic_id, partition, target: Some(target) });
+            }
+        }
+    }
+    records.truncate(limits::PARTITIONS_PER_TASK_MAX);
+    records
+}
+
+fn select(
+    topic: &TopicImage,
+    is_selected: impl Fn(&PartitionAssignment) -> bool,
+) -> impl Iterator<Item = (TopicId, PartitionIndex)> {
+    topic.partitions().iter().filter(move |it| is_selected(it)).map(|partition| (topic.id(), partition.index))
+}
+
+fn elect(is_unclean: bool, partitions: impl Iterator<Item = (TopicId, PartitionIndex)>) -> Vec<MetadataRecord> {
+    let partitions: Vec<_> = partitions.take(limits::PARTITIONS_PER_TASK_MAX).collect();
+    (!partitions.is_empty()).then_some(MetadataRecord::ElectLeaders { is_unclean, partitions }).into_iter().collect()
+}
