@@ -34,7 +34,7 @@ pub use resource::{
     ClientMetricsConfig, MatchField, check_group, client_metrics_list_default, describe_client_metrics, describe_group,
     group_list_default, is_ignored_for_groups,
 };
-pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
+pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TopicBounds, TopicConfig};
 
 #[cfg(test)]
 mod tests;

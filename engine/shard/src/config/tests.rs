@@ -310,10 +310,17 @@ fn gzip_level_and_throttled_replicas_are_validated() {
         for good in ["", "*", "0:1", "0:1, 12:3"] {
             assert!(set(key, good).is_ok(), "{good}");
         }
-        for bad in ["x", "0", "0:", ":1", "0:1,x", "-1:1", "0:1:2"] {
+        for bad in ["x", "0", "0:", ":1", "0:1,x", "-1:1", "0:1:2", "0:2147483648"] {
             assert!(set(key, bad).unwrap_err().to_string().contains("neither PARTITION:BROKER nor *"), "{bad}");
         }
     }
+    let both =
+        [("leader.replication.throttled.replicas", "12:3, 0:1"), ("follower.replication.throttled.replicas", "*")];
+    let config = defaults.with_overrides(&overrides(&both)).unwrap();
+    let found = [(0, 1), (12, 3), (1, 0), (0, 3)]
+        .map(|(partition, broker)| config.leader_throttled.contains(partition, broker));
+    assert_eq!(found, [true, true, false, false]);
+    assert!(config.follower_throttled.contains(7, 7) && !defaults.follower_throttled.contains(7, 7));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::types::Durability;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
@@ -61,6 +62,48 @@ impl Ratio {
     #[must_use]
     pub fn fraction(self) -> f64 {
         f64::from(self.0) / f64::from(RATIO_PARTS)
+    }
+}
+
+/// The replicas of a topic whose replication is throttled (KIP-73).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ThrottledReplicas {
+    /// The empty list.
+    #[default]
+    None,
+    /// `*`.
+    All,
+    /// Sorted pairs of partition and broker.
+    Listed(Arc<[(i32, i32)]>),
+}
+
+impl ThrottledReplicas {
+    /// Parses `*` or a list of `PARTITION:BROKER` pairs.
+    fn parse(items: &[String]) -> Result<Self, ConfigErrorKind> {
+        let number = |text: &str| text.parse::<i32>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        let pair = |item: &String| {
+            let pair = item.split_once(':').and_then(|(partition, broker)| number(partition).zip(number(broker)));
+            pair.ok_or_else(|| format!("\"{item}\" is neither PARTITION:BROKER nor *"))
+        };
+        match items {
+            [] => Ok(Self::None),
+            [first, ..] if first == "*" => Ok(Self::All),
+            items => {
+                let mut pairs = items.iter().map(pair).collect::<Result<Vec<_>, _>>()?;
+                pairs.sort_unstable();
+                Ok(Self::Listed(pairs.into()))
+            }
+        }
+    }
+
+    /// Returns whether the replica of `partition` on `broker` is throttled.
+    #[must_use]
+    pub fn contains(&self, partition: i32, broker: i32) -> bool {
+        match self {
+            Self::None => false,
+            Self::All => true,
+            Self::Listed(pairs) => pairs.binary_search(&(partition, broker)).is_ok(),
+        }
     }
 }
 
@@ -144,6 +187,10 @@ pub struct TopicConfig {
     pub flush_ms: u64,
     /// `min.insync.replicas`.
     pub min_insync_replicas: i32,
+    /// `leader.replication.throttled.replicas`.
+    pub leader_throttled: ThrottledReplicas,
+    /// `follower.replication.throttled.replicas`.
+    pub follower_throttled: ThrottledReplicas,
     /// `corelog.durability`.
     pub durability: Durability,
     /// Broker-imposed limits.
@@ -183,6 +230,8 @@ impl TopicConfig {
             flush_messages: 0,
             flush_ms: 0,
             min_insync_replicas: 0,
+            leader_throttled: ThrottledReplicas::None,
+            follower_throttled: ThrottledReplicas::None,
             durability: Durability::Fsync,
             bounds,
         };

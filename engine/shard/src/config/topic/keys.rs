@@ -1,10 +1,7 @@
 //! Table of topic configuration keys.
 
-use super::{CleanupPolicy, Durability, Ratio, TopicConfig};
-use crate::config::ConfigErrorKind;
+use super::{CleanupPolicy, Durability, Ratio, ThrottledReplicas, TopicConfig};
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym};
-use alloc::format;
-use alloc::string::String;
 use corelog_wire::compression::Compression;
 
 const fn same(name: &'static str) -> Synonym {
@@ -13,19 +10,6 @@ const fn same(name: &'static str) -> Synonym {
 
 const fn times(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
-}
-
-/// Accepts `*` or a list of `PARTITION:BROKER` pairs.
-fn check_throttled_replicas(replicas: &[String]) -> Result<(), ConfigErrorKind> {
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let is_pair = |text: &String| text.split_once(':').is_some_and(|(a, b)| is_number(a) && is_number(b));
-    match replicas {
-        [first, ..] if first == "*" => Ok(()),
-        replicas => match replicas.iter().find(|replica| !is_pair(replica)) {
-            Some(other) => Err(format!("\"{other}\" is neither PARTITION:BROKER nor *").into()),
-            None => Ok(()),
-        },
-    }
 }
 
 const MINUTE_MS: i64 = 60_000;
@@ -150,8 +134,11 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "Replicas subject to follower-side throttling. Replication is not implemented yet.",
-        effect: Effect::Field(|_, value| check_throttled_replicas(value.list())),
+        doc: "Replicas subject to `follower.replication.throttled.rate`: `*` or a list of PARTITION:BROKER.",
+        effect: Effect::Field(|config, value| {
+            config.follower_throttled = ThrottledReplicas::parse(value.list())?;
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "index.interval.bytes",
@@ -169,8 +156,11 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "Replicas subject to leader-side throttling. Replication is not implemented yet.",
-        effect: Effect::Field(|_, value| check_throttled_replicas(value.list())),
+        doc: "Replicas subject to `leader.replication.throttled.rate`: `*` or a list of PARTITION:BROKER.",
+        effect: Effect::Field(|config, value| {
+            config.leader_throttled = ThrottledReplicas::parse(value.list())?;
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "local.retention.bytes",
