@@ -14,6 +14,7 @@ mod metadata_log;
 mod partition_dirs;
 mod recovery_point;
 mod relayout;
+mod repair;
 mod replay;
 mod shard_files;
 #[cfg(test)]
@@ -25,7 +26,7 @@ use crate::ids::Ids;
 use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata};
 use crate::node::Machine;
-use crate::shard::apply_metadata::{create_partitions, set_dynamic, topic_config};
+use crate::shard::apply_metadata::{set_dynamic, topic_config};
 use crate::shard::{Shard, StartError, StartErrorKind};
 use crate::storage::compaction::replacement;
 use crate::storage::journal::{Files, Journal, JournalKind, OpenError};
@@ -40,13 +41,14 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
 use layout::Layout;
 use partition_dirs::UnclaimedDirs;
+use repair::RepairPolicy;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
 
@@ -176,6 +178,7 @@ pub fn recover(
         incarnation: 0,
         is_metadata_lost: false,
         has_stale_shard: false,
+        repair: RepairPolicy::new(&config),
     };
     let superblock = recovery.open_superblock(&config)?;
     let contents = *superblock.contents();
@@ -209,6 +212,7 @@ pub fn recover(
     let was_clean = superblock.begin_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     recovery.report.was_clean = was_clean || recovery.report.is_new;
     recovery.incarnation = superblock.contents().incarnation;
+    recovery.read_repair_marker()?;
     if recovery.remove_other_layouts(layout)? {
         recovery.report.events.insert(RecoveryEvent::OrphanedLayout);
     }
@@ -227,7 +231,7 @@ pub fn recover(
             files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
         }
     }
-    let shards = recovery.read_shards(files, layout, &superblock, &image)?;
+    let shards = recovery.read_shards(files, layout, &superblock, &image, &config, &mut ids)?;
     if recovery.has_stale_shard {
         superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     }
@@ -237,7 +241,7 @@ pub fn recover(
         logs.push(recovery.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
     }
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
-    unclaimed.finish(&mut recovery)?;
+    unclaimed.finish(&mut recovery, &image)?;
     recovery.register(&mut metadata, &config, &superblock)?;
     apply_leader_epochs(metadata.image(), &mut logs);
     recovery.raise_epochs(&mut metadata, &mut logs, node)?;
@@ -268,35 +272,13 @@ struct Recovery<'a> {
     is_metadata_lost: bool,
     /// A shard directory restored from an older backup was accepted.
     has_stale_shard: bool,
+    repair: RepairPolicy,
 }
 
 impl Recovery<'_> {
-    /// Fails with `message`, or logs it if the operator accepts data loss.
-    ///
-    /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
-    fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
-        if !self.options.accept_loss {
-            return Err(data_loss(message));
-        }
-        self.report.was_clean = false;
-        self.report.warn(message);
-        Ok(())
-    }
-
     /// Returns the quarantine directory. It is on the topics' file system and is not a valid partition name.
     fn stray_dir(&self) -> String {
         format!("{TOPICS}/stray.{}", self.incarnation)
-    }
-
-    /// Reads and validates all shards before any of them is modified.
-    fn read_shards(
-        &mut self,
-        files: Vec<ShardFiles>,
-        layout: Layout,
-        superblock: &Superblock,
-        image: &MetadataImage,
-    ) -> Result<Vec<RecoveredShard>, StartError> {
-        files.into_iter().map(|files| files.read(self, layout, superblock, image)).collect()
     }
 
     fn open_superblock(&mut self, config: &BrokerConfig) -> Result<Superblock, StartError> {
@@ -352,14 +334,9 @@ impl Recovery<'_> {
             let mut ignored = Vec::new();
             let sink = if shard.topology.is_metadata_shard() { &mut actions } else { &mut ignored };
             let topic_config = topic_config(config, topic, sink);
-            create_partitions(
-                &mut logs,
-                shard.topology,
-                topic,
-                PartitionIndex(0),
-                BrokerId(config.node_id),
-                &topic_config,
-            );
+            for p in shard.replay.local_partitions(topic, shard.topology, BrokerId(config.node_id)) {
+                logs.create(topic.id(), topic.name(), p.index.0, p.leader_epoch, topic_config.clone());
+            }
         }
         for action in actions {
             if let Action::Log { level, message } = action {
@@ -376,6 +353,10 @@ impl Recovery<'_> {
                 logs.write_log_start(id);
             }
             logs.account_recovered(id);
+        }
+        if self.report.needs_repair {
+            // Release the corrupt journal files, so that the next start does not report the same loss.
+            logs.request_checkpoint();
         }
         if config.touch_memory {
             logs.prefault_memory();

@@ -1,9 +1,11 @@
 //! Reconciles partition directories with the recovered partitions.
 //!
 //! A directory recorded in a checkpoint is always kept. Any other is adopted only if its `partition.metadata` has the
-//! right topic id. After metadata loss, deleted topics cannot be told from lost ones, so unknown directories are
-//! quarantined instead of removed.
+//! right topic id. Records are removed only if their topic was deleted; a dropped replica has removed its segments
+//! before its directory. Other directories are quarantined, as are all unknown ones after data loss, when deleted topics
+//! cannot be told from lost ones.
 
+use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ids::Ids;
 use crate::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
@@ -18,6 +20,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
 /// Partition directories not yet matched to a partition.
@@ -90,10 +93,16 @@ impl UnclaimedDirs {
     }
 
     /// Discards unclaimed directories and makes all changes durable. Call after claiming every partition of the node.
-    pub(super) fn finish(mut self, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+    pub(super) fn finish(mut self, recovery: &mut Recovery<'_>, image: &MetadataImage) -> Result<(), StartError> {
         for path in core::mem::take(&mut self.paths) {
-            let deletion_path = path.clone();
-            self.discard(recovery, path, deletion_path)?;
+            let is_live = !path.ends_with(DELETED_SUFFIX)
+                && read_topic_id(recovery.disk, &path, &mut recovery.ids)?
+                    .is_some_and(|id| image.topic_by_id(id).is_some());
+            if is_live && has_records(recovery.disk, &path)? {
+                self.quarantine(recovery, path)?;
+            } else {
+                self.discard(recovery, path.clone(), path)?;
+            }
         }
         if self.strays > 0 {
             recovery.report.warn(format!(
@@ -108,15 +117,17 @@ impl UnclaimedDirs {
         Ok(())
     }
 
-    /// Renames a directory to its deletion path and removes it, or quarantines it if metadata was lost.
+    /// Renames a directory to its deletion path and removes it, or quarantines it after data loss.
     fn discard(&mut self, recovery: &mut Recovery<'_>, path: String, deletion_path: String) -> Result<(), StartError> {
-        if recovery.is_metadata_lost && !path.ends_with(DELETED_SUFFIX) {
+        if (recovery.is_metadata_lost || recovery.report.needs_repair) && !path.ends_with(DELETED_SUFFIX) {
             return self.quarantine(recovery, path);
         }
         self.needs_sync = true;
         recovery.report.events.insert(RecoveryEvent::DeletedDir);
         let mut steps = Vec::new();
         if path != deletion_path {
+            // An earlier replica of this partition may still occupy the name.
+            steps.extend(self.paths.take(&deletion_path).map(|path| Step::RemoveDir { path }));
             steps.push(Step::Rename { from: path, to: deletion_path.clone() });
         }
         steps.push(Step::RemoveDir { path: deletion_path });
@@ -178,9 +189,10 @@ fn skip_lost_segments(
         0 | 1 => String::new(),
         _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
     };
-    recovery.accept_loss(format!("{line}{hint}"))?;
+    recovery.accept_replica_loss(Scope::Log(p), format!("{line}{hint}"))?;
     recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
     p.advance_log_start(lost_end, recovery.options.now.wall_ms, &mut ChunkPool::default());
+    p.high_watermark_hint = p.high_watermark_hint.max(p.log_start);
     Ok(true)
 }
 

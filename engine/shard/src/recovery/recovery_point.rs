@@ -1,8 +1,10 @@
 //! Selects the checkpoint or snapshot to recover from and validates it against the journal.
 
+use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, start_error};
-use crate::storage::ab_file::{Kind, Slot, SlotError};
+use crate::storage::ab_file::{Kind, ReadError, Slot, SlotError};
 use crate::storage::journal::RecoveredJournal;
+use crate::types::ShardTopology;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -30,11 +32,24 @@ pub(super) struct RecoveryPoint {
 impl RecoveryPoint {
     /// Reads both slots. The journal must already be locked against other processes.
     pub(super) fn read(recovery: &mut Recovery<'_>, kind: &'static Kind, dir: &str) -> Result<Self, StartError> {
-        let read = kind.read(recovery.disk, dir, &mut recovery.ids);
-        let (slot, slot_errors) = read.map_err(|error| start_error(format!("{error}; {RESTORE_ADVICE}")))?;
+        Self::try_read(recovery, kind, dir)?
+    }
+
+    /// Like [`Self::read`], but returns an inner error if both slots are corrupt.
+    pub(super) fn try_read(
+        recovery: &mut Recovery<'_>,
+        kind: &'static Kind,
+        dir: &str,
+    ) -> Result<Result<Self, StartError>, StartError> {
+        let unusable = |error| start_error(format!("{error}; {RESTORE_ADVICE}"));
+        let (slot, slot_errors) = match kind.read(recovery.disk, dir, &mut recovery.ids) {
+            Ok(read) => read,
+            Err(error @ ReadError::NoValidSlot(..)) => return Ok(Err(unusable(error))),
+            Err(error @ ReadError::Io(_)) => return Err(unusable(error)),
+        };
         let (generation, first_ordinal) = slot.as_ref().map_or((0, 1), |c| (c.generation, c.first_ordinal.max(1)));
         let incarnation = slot.as_ref().map_or(0, |c| c.incarnation);
-        Ok(Self { kind, dir: String::from(dir), slot, generation, first_ordinal, incarnation, slot_errors })
+        Ok(Ok(Self { kind, dir: String::from(dir), slot, generation, first_ordinal, incarnation, slot_errors }))
     }
 
     /// Fails if there is no valid slot. For callers that know that the journal alone is insufficient.
@@ -71,7 +86,12 @@ impl RecoveryPoint {
 
     /// Detects a shard directory restored from an older backup. A clean shutdown checkpoints every shard, so no
     /// checkpoint can predate it.
-    pub(super) fn check_age(&self, clean_incarnation: u64, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
+    pub(super) fn check_age(
+        &self,
+        topology: ShardTopology,
+        clean_incarnation: u64,
+        recovery: &mut Recovery<'_>,
+    ) -> Result<(), StartError> {
         if self.incarnation >= clean_incarnation || self.slot.is_none() || !self.slot_errors.is_empty() {
             return Ok(());
         }
@@ -80,7 +100,7 @@ impl RecoveryPoint {
              {clean_incarnation} shut down cleanly",
             self.dir, self.incarnation
         );
-        recovery.accept_loss(line)?;
+        recovery.accept_replica_loss(Scope::Shard(topology), line)?;
         recovery.has_stale_shard = true;
         Ok(())
     }

@@ -76,18 +76,14 @@ impl Recovery<'_> {
         let (node, block) = (BrokerId(config.node_id), contents.block as usize);
         let new_topology = ShardTopology { shard_id: crate::types::METADATA_SHARD, shard_count: new.shards };
         let mut moved = vec![Vec::new(); new.shards as usize];
-        let shards = self.read_shards(files, old, superblock, image)?;
+        let shards = self.read_shards(files, old, superblock, image, config, &mut [])?;
         let mut unclaimed = UnclaimedDirs::list(self.disk)?;
         for mut shard in shards {
             shard.journal.make_durable(self.disk, contents.incarnation)?;
             for topic in image.topics() {
                 // Invalid configs are reported when the new shards start.
                 let topic_config = topic_config(config, topic, &mut Vec::new());
-                let is_owned = |index| shard.topology.owns(topic.id(), index);
-                for index in topic.partitions().iter().filter(|p| p.leader == Some(node)).map(|p| p.index.0) {
-                    if !is_owned(index) {
-                        continue;
-                    }
+                for index in shard.replay.local_partitions(topic, shard.topology, node).iter().map(|p| p.index.0) {
                     let name = String::from(topic.name());
                     let mut p = PartitionLog::new(PartitionId(0), topic.id(), name, index, block, topic_config.clone());
                     shard.replay.restore(&mut p, self)?;
@@ -101,12 +97,12 @@ impl Recovery<'_> {
         }
         // Do this while the old checkpoints still reveal metadata loss. It also syncs the flushed segments.
         unclaimed.needs_sync = true;
-        unclaimed.finish(self)?;
+        unclaimed.finish(self, image)?;
         Ok(moved)
     }
 
     /// Creates a shard directory with both checkpoint slots and a preallocated first journal file.
-    fn prepare_shard(
+    pub(super) fn prepare_shard(
         &mut self,
         topology: ShardTopology,
         layout: Layout,

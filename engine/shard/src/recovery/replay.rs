@@ -4,6 +4,7 @@
 //! An offset gap is data loss unless it lies below the log start offset or precedes a sparse entry. A truncate, reset,
 //! create or drop entry supersedes all earlier entries of its partition.
 
+use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::storage::compaction::Replacement;
@@ -12,10 +13,13 @@ use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLo
 use crate::storage::log::segment::can_span;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::truncation;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{LeaderEpoch, Offset, ShardTopology};
 use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
+use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::{PartitionAssignment, TopicImage};
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
@@ -101,6 +105,23 @@ impl Replay {
         }
     }
 
+    /// Returns the partitions of `topic` that need a log: this node's replicas, and any other that still has state. Only
+    /// the running shard may drop one of those, by a journal entry, or a later replica could inherit its records.
+    pub(super) fn local_partitions<'a>(
+        &self,
+        topic: &'a TopicImage,
+        topology: ShardTopology,
+        node: BrokerId,
+    ) -> Vec<&'a PartitionAssignment> {
+        let has_state = |key| {
+            self.checkpointed.contains_key(&key) || self.records.contains_key(&key) || self.truncated.contains_key(&key)
+        };
+        let is_local = |p: &&PartitionAssignment| {
+            topology.owns(topic.id(), p.index.0) && (p.replicas.contains(&node) || has_state((topic.id(), p.index.0)))
+        };
+        topic.partitions().iter().filter(is_local).collect()
+    }
+
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
     pub(super) fn has_unclaimed_records(&self) -> bool {
         !self.records.is_empty()
@@ -150,12 +171,16 @@ impl Replay {
                 }
                 partition.restart_at(base_offset, wall_ms);
             }
-            replay_batch(partition, &entry, wall_ms).map_err(|error| {
-                start_error(format!(
-                    "{}-{} offset {base_offset}: invalid batch in the journal: {error}",
-                    partition.topic, partition.index
-                ))
-            })?;
+            if let Err(error) = replay_batch(partition, &entry, wall_ms) {
+                let (topic, index) = (&partition.topic, partition.index);
+                let message = format!("{topic}-{index} offset {base_offset}: invalid batch in the journal: {error}");
+                // A lost truncate entry leaves the batches that it discarded.
+                if !recovery.repair.is_replicated(Scope::Log(partition)) {
+                    return Err(start_error(message));
+                }
+                recovery.accept_replica_loss(Scope::Log(partition), message)?;
+                break;
+            }
             recovery.report.replayed_bytes += entry.payload.len() as u64;
             recovery.report.events.insert(match entry.header.kind {
                 EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
@@ -165,7 +190,7 @@ impl Replay {
         partition.truncate_lost_batch();
         partition.durable_end = partition.log_end;
         partition.log_start = log_start.min(partition.log_end);
-        partition.high_watermark_hint = partition.high_watermark_hint.min(partition.log_end);
+        partition.high_watermark_hint = partition.high_watermark_hint.clamp(partition.log_start, partition.log_end);
         partition.epochs.drop_before(partition.log_start);
         Ok(())
     }
@@ -190,13 +215,16 @@ fn replay_replacement(
 ) -> Result<(), StartError> {
     let replaced = Replacement::decode(payload).and_then(|replacement| partition.replace_segments(&replacement));
     let Err(error) = replaced else { return Ok(()) };
-    recovery.accept_loss(format!("{}-{}: {error}", partition.topic, partition.index))
+    recovery.accept_replica_loss(Scope::Log(partition), format!("{}-{}: {error}", partition.topic, partition.index))
 }
 
 /// Handles missing acknowledged records before `base_offset`.
 fn handle_gap(partition: &PartitionLog, base_offset: Offset, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
     let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
-    recovery.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
+    recovery.accept_replica_loss(
+        Scope::Log(partition),
+        format!("acknowledged records are lost (missing from the journal): {lost}"),
+    )
 }
 
 fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {

@@ -2,6 +2,7 @@
 
 use super::layout::Layout;
 use super::recovery_point::RecoveryPoint;
+use super::repair::Scope;
 use super::replay::Replay;
 use super::{Recovery, RecoveryEvent, StartError, start_error};
 use crate::config::BrokerConfig;
@@ -16,6 +17,7 @@ use crate::storage::superblock::Superblock;
 use crate::types::{ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use core::cmp::Ordering;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
@@ -84,25 +86,33 @@ impl ShardFiles {
     ) -> Result<Self, StartError> {
         let dir = layout.dir(topology.shard_id);
         let geometry = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
-        Ok(Self { topology, files: Files::open(disk, geometry, ids)?, dir })
+        let mut files = Files::open(disk, geometry, ids)?;
+        files.set_expected_count(superblock.contents().journal_files);
+        Ok(Self { topology, files, dir })
     }
 
-    /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted.
+    /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted. The inner error
+    /// means that no checkpoint is usable, in which case the files are closed.
     pub(super) fn read(
-        mut self,
+        self,
         recovery: &mut Recovery<'_>,
         layout: Layout,
         superblock: &Superblock,
         image: &MetadataImage,
-    ) -> Result<RecoveredShard, StartError> {
-        self.files.set_expected_count(superblock.contents().journal_files);
-        let recovery_point = RecoveryPoint::read(recovery, &checkpoint::KIND, &self.dir)?;
-        if layout.generation > 0 {
-            recovery_point.require()?;
-        }
-        let checkpoint = match &recovery_point.slot {
-            Some(slot) => Checkpoint::from_slot(slot).map_err(start_error)?,
-            None => Checkpoint::default(),
+    ) -> Result<Result<RecoveredShard, StartError>, StartError> {
+        let read = RecoveryPoint::try_read(recovery, &checkpoint::KIND, &self.dir)?.and_then(|point| {
+            if layout.generation > 0 {
+                point.require()?;
+            }
+            let checkpoint = point.slot.as_ref().map(Checkpoint::from_slot).transpose().map_err(start_error)?;
+            Ok((point, checkpoint.unwrap_or_default()))
+        });
+        let (recovery_point, checkpoint) = match read {
+            Ok(read) => read,
+            Err(error) => {
+                self.files.close(recovery.disk);
+                return Ok(Err(error));
+            }
         };
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint);
@@ -110,11 +120,13 @@ impl ShardFiles {
             replay.add_entry(found.header, found.payload, found.ordinal);
         })?;
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
-        if superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1) {
-            recovery_point.require()?;
+        let is_required = superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1);
+        let found = if is_required { recovery_point.require() } else { Ok(()) };
+        if let Err(error) = found.and_then(|()| recovery_point.check(&journal, recovery)) {
+            journal.close(recovery.disk);
+            return Ok(Err(error));
         }
-        recovery_point.check(&journal, recovery)?;
-        recovery_point.check_age(superblock.contents().clean_incarnation, recovery)?;
+        recovery_point.check_age(self.topology, superblock.contents().clean_incarnation, recovery)?;
         if journal.is_torn {
             recovery.report.events.insert(RecoveryEvent::TornJournal);
         }
@@ -125,15 +137,15 @@ impl ShardFiles {
             Ordering::Greater => checkpoint_offset,
         };
         check_metadata_offset(&self.dir, applied, image, recovery)?;
-        check_corruption(&journal.corruption, &replay, &recovery_point, image, recovery)?;
+        check_corruption(self.topology, &journal.corruption, &replay, &recovery_point, image, recovery)?;
         recovery.report.entries += replay.entries;
-        Ok(RecoveredShard {
+        Ok(Ok(RecoveredShard {
             topology: self.topology,
             dir: self.dir,
             journal,
             generation: recovery_point.generation,
             replay,
-        })
+        }))
     }
 }
 
@@ -158,6 +170,7 @@ fn check_metadata_offset(
 
 /// Treats journal corruption as data loss unless the affected entries are checkpointed or their topic is deleted.
 fn check_corruption(
+    topology: ShardTopology,
     corruption: &[Corruption],
     replay: &Replay,
     recovery_point: &RecoveryPoint,
@@ -180,10 +193,13 @@ fn check_corruption(
             continue;
         }
         // The real cause may be an unreadable newer checkpoint that had released these files.
-        recovery.accept_loss(format!(
-            "{}journal is corrupt and acknowledged records are lost: {d}",
-            recovery_point.error_prefix()
-        ))?;
+        let lost = d.lost.iter().filter(|entry| !is_redundant(entry));
+        let lost: Vec<_> = lost.map(|entry| (TopicId(entry.topic_id), entry.partition)).collect();
+        let scope = if d.complete { Scope::Partitions(&lost) } else { Scope::Shard(topology) };
+        recovery.accept_replica_loss(
+            scope,
+            format!("{}journal is corrupt and acknowledged records are lost: {d}", recovery_point.error_prefix()),
+        )?;
     }
     Ok(())
 }

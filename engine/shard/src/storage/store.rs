@@ -889,6 +889,11 @@ impl LogStore {
         self.journal.append(log_start_entry(partition, partition.log_start), &[]);
     }
 
+    /// Starts a write-back pass, which ends in a checkpoint.
+    pub(crate) fn request_checkpoint(&mut self) {
+        self.write_back.request_checkpoint();
+    }
+
     /// Resumes segment deletions that the previous process did not finish.
     pub(crate) fn resume_deletions(&mut self) {
         self.retention.resume_trims(&mut self.partitions, &mut self.tails);

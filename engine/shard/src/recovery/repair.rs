@@ -1,0 +1,145 @@
+//! Accepting data loss at startup, by the operator's choice or because other replicas have the data.
+//!
+//! In a cluster, a loss is recorded in the [`repair_marker`] before anything is discarded. The controller then empties
+//! this broker's replicas, and they fetch their logs again. Lost metadata is never accepted automatically.
+
+use super::layout::Layout;
+use super::shard_files::{RecoveredShard, ShardFiles};
+use super::{Recovery, StartError, data_loss, start_error};
+use crate::config::BrokerConfig;
+use crate::ids::Ids;
+use crate::io::Step;
+use crate::storage::checkpoint::Checkpoint;
+use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::repair_marker;
+use crate::storage::superblock::Superblock;
+use crate::types::ShardTopology;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::MetadataImage;
+use corelog_wire::ids::TopicId;
+
+/// The partitions that a loss may affect.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    Partitions(&'a [(TopicId, i32)]),
+    Log(&'a PartitionLog),
+    /// Any partition of a shard.
+    Shard(ShardTopology),
+}
+
+/// Decides which losses other replicas can repair.
+#[derive(Default)]
+pub(super) struct RepairPolicy {
+    is_cluster: bool,
+    /// The partitions that exist only on this node. `None` until the metadata is recovered, and when standalone.
+    sole_replicas: Option<BTreeSet<(TopicId, i32)>>,
+}
+
+impl RepairPolicy {
+    pub(super) fn new(config: &BrokerConfig) -> Self {
+        Self { is_cluster: config.cluster.is_some(), sole_replicas: None }
+    }
+
+    pub(super) fn set_image(&mut self, image: &MetadataImage, node: BrokerId) {
+        let sole = image.topics().flat_map(|topic| {
+            let partitions = topic.partitions().iter().filter(move |p| p.replicas[..] == [node]);
+            partitions.map(|p| (topic.id(), p.index.0))
+        });
+        self.sole_replicas = self.is_cluster.then(|| sole.collect());
+    }
+
+    /// Returns whether every partition in `scope` has other replicas.
+    pub(super) fn is_replicated(&self, scope: Scope<'_>) -> bool {
+        self.sole_replicas.as_ref().is_some_and(|sole| match scope {
+            Scope::Partitions(partitions) => !partitions.iter().any(|key| sole.contains(key)),
+            Scope::Log(log) => !sole.contains(&(log.topic_id, log.index)),
+            Scope::Shard(topology) => !sole.iter().any(|(topic, index)| topology.owns(*topic, *index)),
+        })
+    }
+}
+
+impl Recovery<'_> {
+    /// Reports a loss that an earlier start accepted and no registration has made known.
+    pub(super) fn read_repair_marker(&mut self) -> Result<(), StartError> {
+        if self.repair.is_cluster && repair_marker::exists(self.disk).map_err(start_error)? {
+            // The process that created it may have died before syncing it.
+            self.record_loss()?;
+        }
+        Ok(())
+    }
+
+    /// Fails with `message`, or logs it if the operator accepts data loss.
+    pub(super) fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
+        if !self.options.accept_loss {
+            return Err(data_loss(message));
+        }
+        self.report.warn(message);
+        self.record_loss()
+    }
+
+    /// Like [`Self::accept_loss`], but needs no consent if every partition in `scope` has other replicas.
+    pub(super) fn accept_replica_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
+        if !self.repair.is_replicated(scope) {
+            return self.accept_loss(message);
+        }
+        self.report.warn(format!("{message}; repairing from other replicas"));
+        self.record_loss()
+    }
+
+    /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
+    fn record_loss(&mut self) -> Result<(), StartError> {
+        self.report.was_clean = false;
+        if self.repair.is_cluster && !self.report.needs_repair {
+            repair_marker::write(self.disk, &mut self.ids).map_err(start_error)?;
+            self.report.needs_repair = true;
+        }
+        Ok(())
+    }
+
+    /// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
+    /// if the files are closed before recovery ends.
+    ///
+    /// A shard without a usable checkpoint is replaced by an empty one if all of its partitions have other replicas. Its
+    /// partition directories are then unexplained, and get quarantined.
+    pub(super) fn read_shards(
+        &mut self,
+        files: Vec<ShardFiles>,
+        layout: Layout,
+        superblock: &Superblock,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        ids: &mut [Ids],
+    ) -> Result<Vec<RecoveredShard>, StartError> {
+        self.repair.set_image(image, BrokerId(config.node_id));
+        let mut read = Vec::new();
+        for files in files {
+            let topology = files.topology;
+            match files.read(self, layout, superblock, image)? {
+                Err(error) if !self.repair.is_replicated(Scope::Shard(topology)) => return Err(error),
+                result => read.push((topology, result)),
+            }
+        }
+        let replace = |(topology, result): (ShardTopology, Result<RecoveredShard, StartError>)| {
+            let Err(error) = result else { return result };
+            let dir = layout.dir(topology.shard_id);
+            let cause = error.message.split("; restore").next().unwrap_or_default();
+            self.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
+            // Without the sync, files of the old shard could reappear beside the new checkpoint.
+            for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
+                self.disk.run(step).map_err(start_error)?;
+            }
+            let journal_end = (self.incarnation, 0);
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
+            self.prepare_shard(topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
+            let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut self.ids);
+            let mut files = ShardFiles::open(self.disk, superblock, layout, topology, config, ids)?;
+            files.files.set_expected_count(0);
+            files.read(self, layout, superblock, image)?
+        };
+        read.into_iter().map(replace).collect()
+    }
+}
