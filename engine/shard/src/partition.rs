@@ -1,5 +1,11 @@
-//! Replica state above storage: high watermark, delayed operations and fetch sessions.
+//! Replica state above storage: roles, the high watermark, replication, delayed operations and fetch sessions.
 
 pub(crate) mod fetch_session;
+mod fetcher;
+mod follower_sessions;
+mod leader;
+mod protocol;
 pub(crate) mod purgatory;
 pub(crate) mod replica;
+pub(crate) mod replica_manager;
+mod throttle;

@@ -1,17 +1,199 @@
-//! The high watermark, and the consumer's view of a log below it.
+//! Local replicas: their roles, the high watermark, and the consumer's view of a log below it.
 //!
-//! Storage only reports how far a log is durable. This module decides which records are committed.
+//! Storage only reports how far a log is durable. This layer decides which records are committed.
 
-use crate::io::Action;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
-use crate::types::Offset;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_replication::ids::{BrokerEpoch, BrokerId};
+use corelog_replication::metadata::MetadataImage;
+use corelog_wire::ids::TopicId;
+
+use super::leader::Leader;
+use super::protocol::StreamId;
+use crate::config::BrokerConfig;
+use crate::io::{Action, LogLevel};
+use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use crate::types::{LeaderEpoch, Now, Offset, ShardId, ShardTopology};
+
+/// The shard state that replication borrows for the duration of one event.
+pub(crate) struct ReplicaContext<'a> {
+    pub(crate) now: Now,
+    pub(crate) topology: ShardTopology,
+    pub(crate) logs: &'a mut LogStore,
+    pub(crate) image: &'a MetadataImage,
+    /// The epoch of this process's registration. Until it has one, no replica leads or follows.
+    pub(crate) broker_epoch: Option<BrokerEpoch>,
+    pub(crate) config: &'a BrokerConfig,
+    pub(crate) actions: &'a mut Vec<Action>,
+}
+
+impl ReplicaContext<'_> {
+    pub(super) fn log(&mut self, level: LogLevel, message: String) {
+        self.actions.push(Action::Log { level, message });
+    }
+
+    /// Returns this shard's share of a node-wide rate.
+    pub(super) fn per_shard(&self, rate: u64) -> u64 {
+        rate / u64::from(self.topology.shard_count)
+    }
+}
+
+/// The position that the high watermark must reach for a write to be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommitPoint {
+    pub(crate) partition: PartitionId,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) end: Offset,
+}
+
+impl CommitPoint {
+    /// Returns the point at which everything now in the log is committed.
+    pub(crate) fn log_end(logs: &LogStore, partition: PartitionId) -> Self {
+        let log = logs.partition(partition);
+        Self { partition, epoch: log.leader_epoch, end: log.log_end }
+    }
+}
+
+/// The state of a [`CommitPoint`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Commit {
+    Pending,
+    Committed,
+    /// Leadership was lost, so the write may or may not survive.
+    Lost,
+}
+
+#[derive(Debug)]
+pub(super) enum Role {
+    /// The broker is not registered, or the log is being truncated, emptied or dropped.
+    Offline,
+    /// The partition has no leader.
+    Leaderless,
+    Leader(Leader),
+    Follower(Following),
+}
+
+/// The shard that serves a partition in one registration of its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaderShard {
+    pub(super) broker: BrokerId,
+    pub(super) broker_epoch: BrokerEpoch,
+    pub(super) shard: ShardId,
+}
+
+/// The state of a follower within one leader epoch.
+#[derive(Debug)]
+pub(super) struct Following {
+    pub(super) leader: LeaderShard,
+    /// The last subscription, or `None` during a back-off.
+    pub(super) stream: Option<StreamId>,
+    /// The durable end and log start offsets last reported.
+    pub(super) acknowledged: (Offset, Offset),
+    pub(super) leader_log_start: Offset,
+    /// Consecutive failed subscriptions.
+    pub(super) failures: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) topic_id: TopicId,
+    pub(super) index: i32,
+    pub(super) role: Role,
+    /// The fetch offset of an empty log that was reset to the start of the batch containing it.
+    pub(super) resume_at: Option<Offset>,
+}
+
+/// The replicas of a shard, by partition id.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaTable {
+    replicas: Vec<Option<Replica>>,
+    /// Partitions whose role changed, each with whether it gained or lost leadership.
+    pub(super) role_changes: Vec<(PartitionId, bool)>,
+    /// Leaders with an ISR proposal that was not submitted yet.
+    pub(super) unsent_proposals: BTreeSet<PartitionId>,
+}
+
+impl ReplicaTable {
+    /// Returns all ids assigned so far, including those of removed replicas.
+    pub(super) fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        (0..self.replicas.len() as u32).map(PartitionId)
+    }
+
+    #[inline]
+    pub(super) fn get(&self, id: PartitionId) -> Option<&Replica> {
+        self.replicas.get(id.0 as usize)?.as_ref()
+    }
+
+    fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
+        self.replicas.get_mut(id.0 as usize)?.as_mut()
+    }
+
+    /// Adds an offline replica for a log, unless it has one.
+    pub(super) fn insert(&mut self, log: &PartitionLog) {
+        let (at, topic_id, index) = (log.id.0 as usize, log.topic_id, log.index);
+        self.replicas.resize_with(self.replicas.len().max(at + 1), || None);
+        self.replicas[at].get_or_insert(Replica { topic_id, index, role: Role::Offline, resume_at: None });
+    }
+
+    pub(super) fn remove(&mut self, id: PartitionId) -> Option<Replica> {
+        self.replicas.get_mut(id.0 as usize)?.take()
+    }
+
+    #[inline]
+    pub(super) fn leader(&self, id: PartitionId) -> Option<&Leader> {
+        if let Role::Leader(leader) = &self.get(id)?.role { Some(leader) } else { None }
+    }
+
+    pub(super) fn leader_mut(&mut self, id: PartitionId) -> Option<&mut Leader> {
+        if let Role::Leader(leader) = &mut self.get_mut(id)?.role { Some(leader) } else { None }
+    }
+
+    pub(super) fn following_mut(&mut self, id: PartitionId) -> Option<&mut Following> {
+        if let Role::Follower(following) = &mut self.get_mut(id)?.role { Some(following) } else { None }
+    }
+
+    pub(super) fn resume_offset(&self, id: PartitionId) -> Option<Offset> {
+        self.get(id)?.resume_at
+    }
+
+    pub(super) fn set_resume_offset(&mut self, id: PartitionId, offset: Option<Offset>) {
+        self.get_mut(id).expect("the replica exists").resume_at = offset;
+    }
+
+    /// Changes a replica's role. Its high watermark stays where it is until the new role advances it.
+    pub(super) fn set_role(&mut self, logs: &mut LogStore, id: PartitionId, role: Role) {
+        let replica = self.get_mut(id).expect("the replica exists");
+        let previous = core::mem::replace(&mut replica.role, role);
+        let is_leadership_change = matches!(previous, Role::Leader(_)) || matches!(replica.role, Role::Leader(_));
+        if is_leadership_change || !matches!(previous, Role::Offline) {
+            self.role_changes.push((id, is_leadership_change));
+        }
+        let log = logs.partition(id);
+        logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+    }
+
+    pub(super) fn take_offline(&mut self, logs: &mut LogStore, id: PartitionId) {
+        self.set_role(logs, id, Role::Offline);
+    }
+
+    /// Recomputes a leader's high watermark and expands its ISR, after a follower or the metadata changed.
+    pub(super) fn advance(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
+        let Some(leader) = self.leader_mut(id) else { return };
+        leader.update_joining(cx.logs.partition(id), cx.image);
+        cx.logs.set_replicated_end(id, leader.replicated_end(cx.logs.partition(id)));
+        if leader.propose_expansion(cx.logs.partition(id), cx.image) {
+            self.unsent_proposals.insert(id);
+        }
+    }
+}
+
 /// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
-/// The local replica is currently the only one.
+#[inline]
 pub(crate) fn high_watermark(log: &PartitionLog) -> Offset {
-    log.durable_end
+    log.durable_end.min(log.replicated_end)
 }
 
 /// Reads batches below the high watermark. See [`ReadRequest`] for the parameters.

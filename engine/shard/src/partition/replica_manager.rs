@@ -1,0 +1,432 @@
+//! The replica manager: makes a shard's logs and their roles match the metadata, and runs replication.
+//!
+//! Invariants:
+//! - A replica neither leads nor follows before this process is registered, so a restarted broker never leads in its
+//!   previous epoch.
+//! - A replica is offline while its log is truncated, emptied or dropped.
+//! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_wire::ids::TopicId;
+
+use super::fetcher::Fetchers;
+use super::follower_sessions::FollowerSessions;
+use super::leader::Leader;
+use super::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
+use crate::io::{ConnectError, ConnectId, LogLevel};
+use crate::metrics::ReplicationStats;
+use crate::storage::{LogEvents, LogStore, PartitionId, TruncateError};
+use crate::types::{ConnectionId, Instant, Micros, Offset, ShardTopology};
+
+/// Minimum time between submissions of ISR changes, which batches them.
+const PROPOSAL_INTERVAL: Micros = Micros::from_millis(20);
+/// Time after which unresolved proposals are submitted again.
+const PROPOSAL_RETRY: Micros = Micros::from_secs(1);
+const ISR_CHANGES_PER_RECORD_MAX: usize = 2_048;
+const RESETS_PER_SUBMISSION_MAX: usize = 256;
+/// Lag checks per `replica.lag.time.max.ms`.
+const CHECKS_PER_LAG_TIME: u64 = 8;
+
+/// The replicas of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Replicas {
+    table: ReplicaTable,
+    sessions: FollowerSessions,
+    fetchers: Fetchers,
+    /// Corrupt replicas, each with its identity once the reset was requested.
+    corrupt: BTreeMap<PartitionId, Option<u64>>,
+    /// The next check of all partitions for lag. `None` in a standalone broker.
+    check_at: Option<Instant>,
+    /// The earliest time for the next submission.
+    submit_at: Instant,
+    /// Set while proposals may be unresolved.
+    resubmit_at: Option<Instant>,
+    isr_shrinks: u64,
+    isr_expands: u64,
+}
+
+impl Replicas {
+    /// Creates the replicas of recovered logs. In a cluster, each high watermark resumes from its checkpointed hint.
+    pub(crate) fn new(cx: &mut ReplicaContext<'_>) -> Self {
+        let mut replicas = Self { check_at: cx.config.cluster.is_some().then_some(Instant::ZERO), ..Self::default() };
+        for id in cx.logs.iter().map(|log| log.id).collect::<Vec<_>>() {
+            replicas.insert(cx.logs, id);
+        }
+        replicas.reconcile_all(cx);
+        replicas.table.role_changes.clear();
+        replicas
+    }
+
+    /// Returns whether partitions may have other replicas, now or later.
+    #[inline]
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.check_at.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn is_leader(&self, id: PartitionId) -> bool {
+        self.table.leader(id).is_some()
+    }
+
+    /// Returns whether this replica leads and its ISR satisfies `min.insync.replicas`.
+    #[inline]
+    pub(crate) fn has_min_isr(&self, id: PartitionId) -> bool {
+        self.table.leader(id).is_some_and(|leader| leader.has_min_isr)
+    }
+
+    /// Returns whether consumers may read this replica's committed records.
+    pub(crate) fn is_online(&self, id: PartitionId) -> bool {
+        self.table.get(id).is_some_and(|replica| !matches!(replica.role, Role::Offline))
+    }
+
+    /// Returns whether a new leader's high watermark may still be below that of its predecessor (KIP-207).
+    pub(crate) fn is_high_watermark_stale(&self, logs: &LogStore, id: PartitionId) -> bool {
+        self.table.leader(id).is_none_or(|leader| high_watermark(logs.partition(id)) < leader.start_offset)
+    }
+
+    /// Returns whether a write of this leader is committed.
+    pub(crate) fn commit_status(&self, logs: &LogStore, point: CommitPoint) -> Commit {
+        match self.table.leader(point.partition) {
+            Some(leader) if leader.since <= point.epoch => match high_watermark(logs.partition(point.partition)) {
+                committed if committed >= point.end => Commit::Committed,
+                _ => Commit::Pending,
+            },
+            _ => Commit::Lost,
+        }
+    }
+
+    /// Returns the lowest log start offset of the in-sync replicas, or `None` unless this replica leads.
+    pub(crate) fn low_watermark(&self, logs: &LogStore, id: PartitionId) -> Option<Offset> {
+        let followers = self.table.leader(id)?.awaited().map(|follower| follower.log_start);
+        followers.chain([logs.log_start_offset(id)]).min()
+    }
+
+    /// Returns the most up-to-date in-sync follower in `rack` that has `offset`, unless the leader is there (KIP-392).
+    pub(crate) fn preferred_read_replica(
+        &self,
+        image: &MetadataImage,
+        node: BrokerId,
+        id: PartitionId,
+        rack: &str,
+        offset: Offset,
+    ) -> Option<BrokerId> {
+        let is_in_rack = |id| image.brokers().get(&id).is_some_and(|broker| broker.rack.as_deref() == Some(rack));
+        let candidates = self.table.leader(id).filter(|_| !is_in_rack(node))?.in_sync().filter(|follower| {
+            is_in_rack(follower.broker) && (follower.log_start..=follower.durable_end).contains(&offset)
+        });
+        candidates.max_by_key(|follower| follower.durable_end).map(|follower| follower.broker)
+    }
+
+    /// Asks the controller to empty a replica and have it fetched again. That waits for another in-sync replica.
+    pub(crate) fn report_corruption(&mut self, id: PartitionId) {
+        if self.is_clustered() && !self.corrupt.contains_key(&id) {
+            self.corrupt.insert(id, None);
+            self.resubmit_at = Some(Instant::ZERO);
+        }
+    }
+
+    pub(crate) fn stats(&self, logs: &LogStore) -> ReplicationStats {
+        let mut stats = ReplicationStats {
+            isr_shrinks: self.isr_shrinks,
+            isr_expands: self.isr_expands,
+            bytes_in: self.fetchers.bytes_in(),
+            bytes_out: self.sessions.bytes_out,
+            ..ReplicationStats::default()
+        };
+        for (id, leader) in self.table.ids().filter_map(|id| Some((id, self.table.leader(id)?))) {
+            stats.leaders += 1;
+            stats.under_replicated += u64::from(leader.in_sync().count() < leader.replication_factor - 1);
+            stats.under_min_isr += u64::from(!leader.has_min_isr);
+            for follower in leader.followers.iter().filter(|follower| follower.durable_end != Offset::NONE) {
+                let lag = logs.log_end_offset(id) - follower.durable_end;
+                stats.follower_lag_max = stats.follower_lag_max.max(u64::try_from(lag).unwrap_or(0));
+            }
+        }
+        stats
+    }
+
+    /// Returns the partitions whose role changed since the last call, each with whether it gained or lost leadership.
+    pub(crate) fn take_role_changes(&mut self) -> Vec<(PartitionId, bool)> {
+        core::mem::take(&mut self.table.role_changes)
+    }
+
+    /// Reconciles every existing replica, after a change that concerns no particular partition.
+    pub(crate) fn reconcile_all(&mut self, cx: &mut ReplicaContext<'_>) {
+        for id in self.table.ids() {
+            if let Some(replica) = self.table.get(id) {
+                self.reconcile_key(cx, replica.topic_id, replica.index);
+            }
+        }
+    }
+
+    /// Removes the log of a deleted partition.
+    pub(crate) fn remove(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
+        self.table.remove(id);
+        cx.logs.remove(id, cx.actions);
+    }
+
+    /// Creates, empties or drops a partition's log as its assignment requires, and gives it its role.
+    pub(crate) fn reconcile(&mut self, cx: &mut ReplicaContext<'_>, topic: &TopicImage, partition: &PartitionAssignment) {
+        let (node, index) = (BrokerId(cx.config.node_id), partition.index.0);
+        if !cx.topology.owns(topic.id(), index) {
+            return;
+        }
+        let is_assigned = partition.replicas.contains(&node);
+        let id = match cx.logs.find(topic.id(), index) {
+            Some(id) => id,
+            None if is_assigned => {
+                let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+                let id = cx.logs.create(topic.id(), topic.name(), index, partition.leader_epoch, config);
+                self.insert(cx.logs, id);
+                id
+            }
+            None => return,
+        };
+        let log = cx.logs.partition(id);
+        let (previous_epoch, assigned_at) = (log.leader_epoch, partition.assigned_at(node));
+        let is_obsolete = !is_assigned || assigned_at > log.assigned_at;
+        if is_obsolete && !log.is_truncating && !cx.logs.is_stopping() {
+            self.table.set_resume_offset(id, None);
+            let started = match is_assigned {
+                true => cx.logs.assign_replica(id, assigned_at, cx.actions),
+                false => cx.logs.drop_replica(id, cx.actions),
+            };
+            started.expect("no other change is in progress, and the assignment is newer");
+        }
+        cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
+        if is_obsolete || cx.logs.partition(id).is_truncating || cx.broker_epoch.is_none() {
+            return self.table.take_offline(cx.logs, id);
+        }
+        match partition.leader.and_then(|leader| cx.image.brokers().get(&leader)) {
+            _ if partition.leader == Some(node) => self.lead(cx, id, topic, partition),
+            None => self.table.set_role(cx.logs, id, Role::Leaderless),
+            Some(broker) => {
+                let shard = ShardTopology { shard_count: broker.shard_count, ..cx.topology }.owner(topic.id(), index);
+                let leader = LeaderShard { broker: broker.id, broker_epoch: broker.epoch, shard };
+                let is_following = self.table.following_mut(id).is_some_and(|following| following.leader == leader);
+                if !is_following || previous_epoch != partition.leader_epoch {
+                    self.follow(cx, id, leader);
+                }
+            }
+        }
+    }
+
+    /// Handles a peer connection: from a follower, or to a leader if `attempt` is set.
+    pub(crate) fn handle_connected(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        connection: ConnectionId,
+        attempt: Option<ConnectId>,
+        peer: BrokerId,
+    ) {
+        match attempt {
+            Some(attempt) => self.fetchers.handle_connect(cx, attempt, Ok::<_, ConnectError>(connection)),
+            None => self.sessions.open(cx.now.monotonic, connection, peer),
+        }
+    }
+
+    pub(crate) fn handle_connect_failed(&mut self, cx: &mut ReplicaContext<'_>, attempt: ConnectId, error: &ConnectError) {
+        self.fetchers.handle_connect(cx, attempt, Err(error));
+    }
+
+    pub(crate) fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
+        match self.sessions.contains(connection) {
+            _ if cx.logs.is_stopping() => {}
+            true => self.sessions.handle_frame(cx, &mut self.table, connection, frame),
+            false => self.fetchers.handle_frame(cx, connection, frame),
+        }
+    }
+
+    pub(crate) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {
+        self.sessions.handle_closed(cx, &mut self.table, connection);
+        self.fetchers.handle_closed(cx, connection);
+    }
+
+    /// Reacts to appends, syncs, finished reads and finished truncations.
+    pub(crate) fn handle_log_events(&mut self, cx: &mut ReplicaContext<'_>, events: &LogEvents) {
+        for id in &events.removed {
+            // The replica may have been assigned again while it was being dropped.
+            if let Some(replica) = self.table.remove(*id) {
+                self.reconcile_key(cx, replica.topic_id, replica.index);
+            }
+        }
+        if cx.logs.is_stopping() {
+            return;
+        }
+        for (id, result) in &events.truncated {
+            self.handle_truncated(cx, *id, *result);
+        }
+        for id in events.appended.iter().chain(&events.advanced) {
+            self.sessions.handle_change(cx, &mut self.table, *id);
+        }
+        for id in &events.advanced {
+            self.fetchers.handle_change(cx, &mut self.table, *id);
+        }
+        for (read, result) in &events.reads {
+            self.sessions.handle_read(cx, &mut self.table, *read, result);
+        }
+    }
+
+    /// Appends the records received from leaders. Call this before admitting producers, which compete for log capacity.
+    pub(crate) fn poll_appends(&mut self, cx: &mut ReplicaContext<'_>) {
+        if !cx.logs.is_stopping() {
+            self.fetchers.poll_appends(cx, &mut self.table);
+        }
+    }
+
+    /// Sends to leaders and followers. Returns records to submit to the controller, if any.
+    pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>) -> Option<Vec<MetadataRecord>> {
+        if cx.logs.is_stopping() {
+            return None;
+        }
+        if self.check_at.is_some_and(|at| at <= cx.now.monotonic) {
+            self.check_lag(cx);
+        }
+        self.sessions.poll(cx, &mut self.table);
+        if let Some(epoch) = cx.broker_epoch {
+            self.fetchers.poll_requests(cx, &mut self.table, epoch);
+        }
+        self.poll_proposals(cx)
+    }
+
+    /// Returns the time by which [`Self::poll`] must be called.
+    #[inline]
+    pub(crate) fn next_deadline(&self, logs: &LogStore) -> Option<Instant> {
+        let check_at = self.check_at.filter(|_| !logs.is_stopping())?;
+        let submit_at = (!self.table.unsent_proposals.is_empty()).then_some(self.submit_at);
+        let deadlines = [self.sessions.next_deadline(), self.fetchers.next_deadline(), submit_at, self.resubmit_at];
+        deadlines.into_iter().flatten().chain([check_at]).min()
+    }
+
+    fn insert(&mut self, logs: &mut LogStore, id: PartitionId) {
+        self.table.insert(logs.partition(id));
+        if self.is_clustered() {
+            logs.begin_replication(id);
+        }
+    }
+
+    fn reconcile_key(&mut self, cx: &mut ReplicaContext<'_>, topic_id: TopicId, index: i32) {
+        if let Some(topic) = cx.image.topic_by_id(topic_id)
+            && let Some(partition) = topic.partition(PartitionIndex(index))
+        {
+            self.reconcile(cx, topic, partition);
+        }
+    }
+
+    fn lead(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, topic: &TopicImage, partition: &PartitionAssignment) {
+        if !self.is_leader(id) {
+            let leader = Leader::new(cx.logs.partition(id));
+            self.table.set_role(cx.logs, id, Role::Leader(leader));
+        }
+        let (leader, log) = (self.table.leader_mut(id).expect("set above"), cx.logs.partition(id));
+        let change = leader.update(cx.now.monotonic, log, partition, cx.image.min_isr(topic, partition));
+        self.isr_expands += u64::from(change > 0);
+        self.isr_shrinks += u64::from(change < 0);
+        if change != 0 {
+            // The low watermark may have changed.
+            cx.logs.notify_advanced(id);
+        }
+        self.table.advance(cx, id);
+    }
+
+    fn follow(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, leader: LeaderShard) {
+        let acknowledged = (Offset::NONE, Offset::NONE);
+        let following = Following { leader, stream: None, acknowledged, leader_log_start: Offset::NONE, failures: 0 };
+        self.table.set_role(cx.logs, id, Role::Follower(following));
+        self.fetchers.add(cx.now.monotonic, leader, id);
+    }
+
+    fn handle_truncated(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, result: Result<Offset, TruncateError>) {
+        let Some(replica) = self.table.get(id).filter(|_| cx.logs.exists(id)) else { return };
+        let (topic_id, index, log) = (replica.topic_id, replica.index, cx.logs.partition(id));
+        match result {
+            Ok(_) => {
+                cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+                self.reconcile_key(cx, topic_id, index);
+            }
+            // It stays offline until the controller resets it or the next lag check.
+            Err(error) => {
+                cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic));
+                self.report_corruption(id);
+            }
+        }
+    }
+
+    /// Removes lagging followers from ISRs, and retries work that had to be postponed.
+    fn check_lag(&mut self, cx: &mut ReplicaContext<'_>) {
+        let (now, lag_max) = (cx.now.monotonic, Micros::from_millis(cx.config.replication.replica_lag_time_max_ms));
+        self.check_at = Some(now.saturating_add(Micros(lag_max.0 / CHECKS_PER_LAG_TIME).max(PROPOSAL_INTERVAL)));
+        for id in self.table.ids() {
+            if !cx.logs.exists(id) {
+                continue;
+            }
+            let log = cx.logs.partition(id);
+            if let Some(leader) = self.table.leader_mut(id) {
+                if leader.propose_shrink(now, log, lag_max) {
+                    let lagging = leader.proposal.iter().flat_map(|change| &change.remove).map(|broker| broker.0);
+                    let (lagging, topic) = (lagging.collect::<Vec<_>>(), &log.topic);
+                    cx.log(LogLevel::Info, format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index));
+                    self.table.unsent_proposals.insert(id);
+                }
+                self.table.advance(cx, id);
+            } else if !self.is_online(id) {
+                self.reconcile_key(cx, log.topic_id, log.index);
+            } else if self.table.following_mut(id).is_some_and(|it| it.leader_log_start > log.log_start) {
+                self.fetchers.handle_change(cx, &mut self.table, id);
+            }
+        }
+    }
+
+    fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Option<Vec<MetadataRecord>> {
+        let (now, node, mut records) = (cx.now.monotonic, BrokerId(cx.config.node_id), vec![]);
+        if self.resubmit_at.take_if(|at| *at <= now).is_some() {
+            let is_pending = |id: &PartitionId| self.table.leader(*id).is_some_and(|leader| leader.proposal.is_some());
+            let pending: Vec<_> = self.table.ids().filter(is_pending).collect();
+            self.table.unsent_proposals.extend(pending);
+            self.request_resets(cx, &mut records);
+        }
+        if self.submit_at <= now && !self.table.unsent_proposals.is_empty() {
+            self.submit_at = now + PROPOSAL_INTERVAL;
+            let mut changes = Vec::new();
+            while changes.len() < ISR_CHANGES_PER_RECORD_MAX
+                && let Some(id) = self.table.unsent_proposals.pop_first()
+            {
+                changes.extend(self.table.leader(id).and_then(|leader| leader.proposal.clone()));
+            }
+            records.extend((!changes.is_empty()).then_some(MetadataRecord::AlterIsr { leader: node, changes }));
+        }
+        if !records.is_empty() || !self.corrupt.is_empty() {
+            self.resubmit_at.get_or_insert(now + PROPOSAL_RETRY);
+        }
+        (!records.is_empty()).then_some(records)
+    }
+
+    /// Requests the reset of each corrupt replica that has another in-sync copy.
+    fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
+        let broker_id = BrokerId(cx.config.node_id);
+        self.corrupt.retain(|id, identity| {
+            let Some(log) = cx.logs.exists(*id).then(|| cx.logs.partition(*id)) else { return false };
+            let (topic_id, partition, is_new) = (log.topic_id, PartitionIndex(log.index), identity.is_none());
+            let assigned_at = *identity.get_or_insert(log.assigned_at);
+            let Some(state) = cx.image.partition(topic_id, partition) else { return false };
+            if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
+                return false;
+            }
+            if is_new {
+                let message = format!("{}-{partition} is corrupt: repairing it from another replica", log.topic);
+                cx.log(LogLevel::Warn, message);
+            }
+            if state.isr.iter().any(|other| *other != broker_id) && records.len() < RESETS_PER_SUBMISSION_MAX {
+                records.push(MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at });
+            }
+            true
+        });
+    }
+}
