@@ -8,6 +8,8 @@ use corelog_wire::frame::FrameBuffer;
 use crate::config::BrokerConfig;
 use crate::io::{Action, LogLevel};
 use crate::metadata::Metadata;
+use crate::partition::replica::ReplicaContext;
+use crate::partition::replica_manager::Replicas;
 use crate::quota::Quotas;
 use crate::storage::LogStore;
 use crate::types::{Now, ShardTopology};
@@ -17,6 +19,7 @@ pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     pub(crate) topology: ShardTopology,
     pub(crate) logs: &'a mut LogStore,
+    pub(crate) replicas: &'a mut Replicas,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
     pub(crate) config: &'a BrokerConfig,
@@ -27,6 +30,12 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Borrows the replicas together with the state that they operate on.
+    pub(crate) fn replication(&mut self) -> (&mut Replicas, ReplicaContext<'_>) {
+        let Self { now, topology, logs, replicas, metadata, config, actions, .. } = self;
+        (replicas, ReplicaContext::new(*now, *topology, logs, metadata, config, actions))
+    }
+
     /// Emits a line to the broker's log.
     pub(crate) fn log(&mut self, level: LogLevel, message: String) {
         self.actions.push(Action::Log { level, message });

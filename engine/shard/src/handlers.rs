@@ -257,7 +257,7 @@ delayed_operations! {
     OffsetDelete(groups::offset_delete::DelayedOffsetDelete): [Expired, GroupWritten];
     OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] gathers Vec<(usize, groups::offset_fetch::GroupOffsets)>;
     SyncGroup(groups::sync_group::DelayedSyncGroup): [GroupSynced];
-    DeleteRecords(records::delete_records::DelayedDeleteRecords): [Acknowledged, Expired]
+    DeleteRecords(records::delete_records::DelayedDeleteRecords): [Expired, Interrupted, NewRecords]
         gathers Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
     DescribeProducers(records::describe_producers::DelayedDescribeProducers): []
         gathers Vec<(usize, records::describe_producers::PartitionProducers)>;
@@ -269,7 +269,7 @@ delayed_operations! {
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
     OffsetForLeaderEpoch(records::offset_for_leader_epoch::DelayedOffsetForLeaderEpoch): []
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
-    Produce(records::produce::DelayedProduce): [Acknowledged, Expired]
+    Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];

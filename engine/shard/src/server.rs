@@ -40,7 +40,7 @@ use crate::limits;
 use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
 use crate::quota::Kind;
-use crate::storage::{Fetched, LogEvents};
+use crate::storage::{Fetched, LogEvents, PartitionId};
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, RequestId, Session, ShardId};
 use connection::Connection;
 use connections::Connections;
@@ -131,9 +131,7 @@ impl KafkaServer {
             }
         }
         for partition in &events.removed {
-            for (id, _) in self.purgatory.watchers(*partition).collect::<Vec<_>>() {
-                self.trigger(env, id, Trigger::Interrupted(Interrupted));
-            }
+            self.interrupt_watchers(env, *partition);
         }
         for (read, result) in &events.reads {
             let Some(ReadWaiter { id, index, bytes }) = self.purgatory.take_read_waiter(*read) else { continue };
@@ -150,6 +148,13 @@ impl KafkaServer {
             self.trigger(env, id, Trigger::LookupDone(LookupDone(index, *result)));
         }
         self.poll_delayed(env);
+    }
+
+    /// Wakes the operations that wait for a partition that was removed or changed its role.
+    pub(crate) fn interrupt_watchers(&mut self, env: &mut Env<'_>, partition: PartitionId) {
+        for (id, _) in self.purgatory.watchers(partition).collect::<Vec<_>>() {
+            self.trigger(env, id, Trigger::Interrupted(Interrupted));
+        }
     }
 
     /// Delivers the result of a metadata proposal that all shards have applied or rejected.
@@ -202,6 +207,7 @@ impl KafkaServer {
                     self.reject(env, id.connection, &error);
                 }
             }
+            ShardResponse::Appended => self.forwarded.release(from, id),
             ShardResponse::Available(bytes) => self.trigger(env, id, Trigger::RemoteBytes(RemoteBytes { from, bytes })),
             ShardResponse::Reading => self.trigger(env, id, Trigger::RemoteReading(RemoteReading(from))),
         }
@@ -408,6 +414,9 @@ impl KafkaServer {
                     for shard in &registrations.shards {
                         self.forwarded.forward(env, *shard, original());
                     }
+                } else if matches!(operation, Delayed::Produce(_)) && !registrations.partitions.is_empty() {
+                    // A slow follower must not use up the origin's forwarding budget.
+                    env.send_response(id, ShardResponse::Appended);
                 }
                 self.purgatory.insert(id, operation, registrations.deadline);
                 self.register(id, registrations);

@@ -16,7 +16,8 @@ use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
 use crate::io::{Action, IoError, OpId, OpOwner};
 use crate::metadata::{Applied, Metadata};
-use crate::partition::replica;
+use crate::partition::replica::{self, ReplicaContext};
+use crate::partition::replica_manager::Replicas;
 use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
@@ -52,6 +53,7 @@ pub struct Shard {
     config: BrokerConfig,
     node: BrokerId,
     logs: LogStore,
+    replicas: Replicas,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
@@ -70,7 +72,7 @@ impl Shard {
     pub(crate) fn new(
         topology: ShardTopology,
         config: BrokerConfig,
-        logs: LogStore,
+        mut logs: LogStore,
         metadata: Metadata,
         mut services: Services,
         superblock: Option<Superblock>,
@@ -84,11 +86,15 @@ impl Shard {
                 services.telemetry.set(name, configs);
             }
         }
+        // No replica has a follower or a read in flight yet, so this needs no time and causes no action.
+        let (now, actions) = (Now { monotonic: Instant::ZERO, wall_ms: 0 }, &mut Vec::new());
+        let replicas = Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
         Self {
             topology,
             config,
             node,
             logs,
+            replicas,
             metadata,
             server: KafkaServer::default(),
             services,
@@ -155,8 +161,23 @@ impl Shard {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
             }
-            Event::PeerConnected { connection, .. } => actions.push(Action::Close(connection)),
-            Event::ConnectFailed { .. } | Event::PeerFrame { .. } | Event::PeerClosed { .. } | Event::Tick => {}
+            Event::PeerConnected { connection, attempt, peer } => {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_connected(&mut cx, connection, attempt, peer.node);
+            }
+            Event::ConnectFailed { attempt, error } => {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_connect_failed(&mut cx, attempt, &error);
+            }
+            Event::PeerFrame { connection, frame } => {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_frame(&mut cx, connection, &frame);
+            }
+            Event::PeerClosed { connection } => {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_closed(&mut cx, connection);
+            }
+            Event::Tick => {}
         }
     }
 
@@ -220,6 +241,7 @@ impl Shard {
             self.server.next_deadline(),
             self.quotas.next_deadline(),
             self.logs.next_deadline(),
+            self.replicas.next_deadline(&self.logs),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
             self.shutdown.next_deadline(),
@@ -234,8 +256,18 @@ impl Shard {
         now: Now,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut KafkaServer, &'a mut Shutdown, Env<'a>) {
-        let Self { server, shutdown, services, logs, metadata, quotas, config, response_memory, .. } = self;
-        let cx = Context { now, topology: self.topology, logs, metadata, quotas, config, response_memory, actions };
+        let Self { server, shutdown, services, logs, replicas, metadata, quotas, config, response_memory, .. } = self;
+        let cx = Context {
+            now,
+            topology: self.topology,
+            logs,
+            replicas,
+            metadata,
+            quotas,
+            config,
+            response_memory,
+            actions,
+        };
         (server, shutdown, Env { services, cx })
     }
 
@@ -250,9 +282,15 @@ impl Shard {
     /// Advances the server and the coordinator.
     fn poll_server(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (server, _, mut env) = self.split(now, actions);
+        let is_clustered = env.cx.replicas.is_clustered();
         server.handle_timeouts(&mut env);
         if env.cx.logs.has_events() {
             let events = env.cx.logs.take_events();
+            if is_clustered {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_log_events(&mut cx, &events);
+                announce_role_changes(server, &mut env);
+            }
             if events.acks {
                 // Apply durable coordinator writes before any client is told about them.
                 env.services.coordinator.apply_committed(&mut env.cx);
@@ -263,11 +301,22 @@ impl Shard {
             server.handle_log_events(&mut env, &events);
             env.cx.logs.recycle_events(events);
         }
+        if is_clustered {
+            let (replicas, mut cx) = env.cx.replication();
+            replicas.poll_appends(&mut cx);
+        }
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
         server.poll_requests(&mut env);
         env.services.coordinator.poll(&mut env.cx);
         server.poll_delayed(&mut env);
+        if is_clustered {
+            let (replicas, mut cx) = env.cx.replication();
+            if let Some(records) = replicas.poll(&mut cx) {
+                env.services.outbox.send(env.cx.topology.control_id(), Body::Submit(records), env.cx.actions);
+            }
+            announce_role_changes(server, &mut env);
+        }
     }
 
     fn handle_message(&mut self, now: Now, from: ShardId, message: Message, actions: &mut Vec<Action>) {
@@ -283,7 +332,7 @@ impl Shard {
             Body::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
                 // The metadata shard computes the same result and reports it to the proposer.
-                let _ = self.apply_metadata(delta, actions);
+                let _ = self.apply_metadata(now, delta, actions);
                 self.services.outbox.send(METADATA_SHARD, Body::MetadataApplied(entry.offset.0), actions);
                 for origin in self.topology.others() {
                     self.dispatch_deferred(now, origin, actions);
@@ -309,7 +358,7 @@ impl Shard {
 
     /// On the metadata shard, applies a committed entry and sends it to the other shards.
     fn apply(&mut self, now: Now, Applied { delta, entry }: Applied, actions: &mut Vec<Action>) {
-        let (offset, result) = (entry.offset.0, self.apply_metadata(delta, actions));
+        let (offset, result) = (entry.offset.0, self.apply_metadata(now, delta, actions));
         if let Some(proposal) = entry.proposal {
             self.sync.track_proposal(offset, proposal, result);
         }
@@ -349,6 +398,16 @@ impl Shard {
             },
             OpOwner::Superblock => self.shutdown.handle_completion(op, result.err(), actions),
         }
+    }
+}
+
+/// Tells the coordinator and the delayed operations about replicas whose role changed.
+fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
+    for (id, is_leadership_change) in env.cx.replicas.take_role_changes() {
+        if is_leadership_change {
+            env.services.coordinator.handle_leadership_change(&mut env.cx, id);
+        }
+        server.interrupt_watchers(env, id);
     }
 }
 

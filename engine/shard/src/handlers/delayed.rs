@@ -136,9 +136,9 @@ pub(crate) struct GroupJoined(pub(crate) JoinResponse);
 pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
-/// The high watermark advanced for the entry with this index.
+/// The high watermark or log start offset may have advanced for the entry with this index.
 pub(crate) struct NewRecords(pub(crate) usize);
-/// A long poll must end early: a partition was removed, the origin shard stopped waiting, or shutdown began.
+/// A partition was removed or changed its role, the origin shard stopped waiting, or shutdown began.
 pub(crate) struct Interrupted;
 /// A shard started reading from disk for its sub-fetch.
 pub(crate) struct RemoteReading(pub(crate) ShardId);

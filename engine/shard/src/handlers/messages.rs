@@ -37,7 +37,6 @@ pub(crate) enum Body {
     /// To the metadata shard: entries up to this offset are applied.
     MetadataApplied(u64),
     /// To the control plane: records to propose. There is no response, so the sender retries.
-    #[allow(dead_code, reason = "sent by the data plane")]
     Submit(Vec<MetadataRecord>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
@@ -67,6 +66,8 @@ pub(crate) enum ShardResponse {
     Complete(SubResponse),
     /// The request failed, and the origin must close the connection.
     Failed(RequestError),
+    /// A Produce request was appended and waits for replication. Its frame is no longer held.
+    Appended,
     /// A waiting sub-fetch has this many bytes available.
     Available(u64),
     /// A sub-fetch has started reading from disk.

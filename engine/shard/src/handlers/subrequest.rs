@@ -1,13 +1,13 @@
 //! Helpers for handlers whose requests name partitions on several shards.
 //!
 //! The same handler runs on every shard involved and processes the local partitions. On the origin shard it then waits
-//! for the owners of the others. In a sub-request it returns the local results with their indices in the request; the
-//! origin reports all other errors.
+//! for the owners of the others. In a sub-request it returns its results with their indices in the request.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{PartitionAssignment, TopicImage};
 
 use crate::context::Context;
@@ -21,20 +21,47 @@ pub(crate) enum Location {
     Local(PartitionId),
     /// On another shard of this node.
     Remote(ShardId),
-    /// Led by another broker.
+    /// Not served by this broker.
     NotLeader,
 }
 
-/// Locates a partition.
+/// Locates a partition's leader.
+#[inline]
 pub(crate) fn locate_partition(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
+    let is_leader = assignment.leader == Some(BrokerId(cx.config.node_id));
+    locate(cx, topic, assignment, is_leader, |id| cx.replicas.is_leader(id))
+}
+
+/// Locates a replica that has every committed record: the leader, or a member of the ISR or ELR (KIP-392).
+#[inline]
+pub(crate) fn locate_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
+    let node = BrokerId(cx.config.node_id);
+    let is_complete = assignment.isr.contains(&node) || assignment.elr.contains(&node);
+    locate(cx, topic, assignment, is_complete, |id| cx.replicas.is_online(id))
+}
+
+#[inline]
+fn locate(
+    cx: &Context<'_>,
+    topic: &TopicImage,
+    assignment: &PartitionAssignment,
+    is_on_this_node: bool,
+    is_usable: impl Fn(PartitionId) -> bool,
+) -> Location {
     let index = assignment.index.0;
     match cx.logs.find(topic.id(), index) {
-        Some(id) => Location::Local(id),
-        None if assignment.leader.is_none_or(|id| id.0 != cx.config.node_id) || cx.topology.owns(topic.id(), index) => {
-            Location::NotLeader
-        }
-        None => Location::Remote(cx.topology.owner(topic.id(), index)),
+        _ if !is_on_this_node => Location::NotLeader,
+        Some(id) if is_usable(id) => Location::Local(id),
+        _ if cx.topology.owns(topic.id(), index) => Location::NotLeader,
+        _ => Location::Remote(cx.topology.owner(topic.id(), index)),
     }
+}
+
+/// Returns the leader's id and epoch for a client that asked the wrong broker (KIP-951). The id is -1 if there is no
+/// leader, or if this broker is named but cannot lead yet.
+pub(crate) fn leader_hint(cx: &Context<'_>, assignment: &PartitionAssignment) -> (i32, i32) {
+    let leader = assignment.leader.filter(|leader| leader.0 != cx.config.node_id);
+    (leader.map_or(-1, |leader| leader.0), assignment.leader_epoch.0)
 }
 
 /// Per-partition results in request order, gathered from several shards.
@@ -106,7 +133,9 @@ impl<R> PerPartition<R> {
             .filter(|(location, _)| **location == Some(Location::Remote(from)));
         remote.for_each(|(_, result)| mark_missing(result));
         for (entry, result) in results {
-            self.results[entry] = result;
+            if self.locations[entry] == Some(Location::Remote(from)) {
+                self.results[entry] = result;
+            }
         }
     }
 
@@ -117,7 +146,7 @@ impl<R> PerPartition<R> {
         }
         let all = self.results.into_iter().enumerate().zip(self.locations);
         Err(all
-            .filter(|(_, location)| matches!(location, Some(Location::Local(_))))
+            .filter(|(_, location)| !matches!(location, Some(Location::Remote(_))))
             .map(|(result, _)| result)
             .collect())
     }

@@ -15,6 +15,8 @@ pub struct MetricsSnapshot {
     pub requests: RequestStats,
     /// Connections and requests.
     pub server: ServerStats,
+    /// Replication gauges and counters.
+    pub replication: ReplicationStats,
     /// Logs and journal.
     pub logs: LogStats,
     /// Commits of the journal.
@@ -37,6 +39,27 @@ pub struct MetricsSnapshot {
     pub groups: Vec<GroupSnapshot>,
     /// Log compaction.
     pub cleaner: CleanerStats,
+}
+
+/// Replication gauges and counters of one shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationStats {
+    /// Partitions that this shard leads.
+    pub leaders: u64,
+    /// Of those, partitions whose ISR is smaller than their replication factor.
+    pub under_replicated: u64,
+    /// Of those, partitions whose ISR is below `min.insync.replicas`.
+    pub under_min_isr: u64,
+    /// ISR changes that removed a follower.
+    pub isr_shrinks: u64,
+    /// ISR changes that added a follower.
+    pub isr_expands: u64,
+    /// The largest number of offsets by which a follower trails this shard's log end.
+    pub follower_lag_max: u64,
+    /// Record bytes appended as a follower.
+    pub bytes_in: u64,
+    /// Record bytes sent to followers.
+    pub bytes_out: u64,
 }
 
 /// Connection and request gauges.

@@ -56,8 +56,8 @@ pub(crate) struct PartitionResponseState {
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
     pub(crate) has_records: bool,
-    /// Whether the response has a diverging epoch.
-    pub(crate) diverges: bool,
+    /// Whether the response has a diverging epoch or a preferred read replica.
+    pub(crate) is_redirected: bool,
 }
 
 /// The session mode of one fetch.
@@ -317,7 +317,7 @@ impl FetchSession {
                         high_watermark: Offset::NONE,
                         log_start_offset: Offset::NONE,
                         has_records: false,
-                        diverges: false,
+                        is_redirected: false,
                     };
                     self.add(requested.clone(), initial);
                 }
@@ -350,7 +350,7 @@ impl FetchSession {
         let cached = self.order.get_mut(&position).expect("positions index the fetch order");
         let is_error = !state.error.is_none();
         let changed = state.has_records
-            || state.diverges
+            || state.is_redirected
             || is_error
             || cached.high_watermark != state.high_watermark
             || cached.log_start_offset != state.log_start_offset;

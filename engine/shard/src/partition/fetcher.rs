@@ -181,7 +181,8 @@ impl Fetchers {
             while let Some((update, mut records)) = session.received.pop_front() {
                 let bytes = records.len();
                 let is_done = session.apply(cx, table, &mut self.shared, update, &mut records);
-                session.outstanding -= if is_done { UPDATE_BYTES + bytes as i64 } else { (bytes - records.len()) as i64 };
+                session.outstanding -=
+                    if is_done { UPDATE_BYTES + bytes as i64 } else { (bytes - records.len()) as i64 };
                 if !is_done {
                     session.received.push_front((update, records));
                     break;
@@ -302,7 +303,8 @@ impl Session {
         window: i64,
     ) -> Option<Request> {
         let (credit, is_ping) = ((window - self.outstanding).max(0), self.ping_at <= cx.now.monotonic);
-        let has_entries = !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
+        let has_entries =
+            !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
         if !has_entries && !is_ping && credit < window / 4 && self.throttle == template.throttle {
             return None;
         }
@@ -393,7 +395,11 @@ impl Session {
                 cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
                 // An epoch whose records were all deleted can be removed only by starting over.
                 let can_truncate = end < cx.logs.log_end_offset(id);
-                match if can_truncate { cx.logs.truncate(id, end, cx.actions) } else { Err(TruncateError::BelowLogStart) } {
+                match if can_truncate {
+                    cx.logs.truncate(id, end, cx.actions)
+                } else {
+                    Err(TruncateError::BelowLogStart)
+                } {
                     Err(TruncateError::BelowLogStart) => cx.logs.reset(id, Offset(0), cx.actions).is_ok(),
                     result => result.is_ok(),
                 }
@@ -428,9 +434,15 @@ enum Rejected {
 }
 
 /// Appends batches from the front of `records`. Returns whether all of them fitted.
-fn append(cx: &mut ReplicaContext<'_>, shared: &mut Shared, id: PartitionId, records: &mut Bytes) -> Result<bool, Rejected> {
+fn append(
+    cx: &mut ReplicaContext<'_>,
+    shared: &mut Shared,
+    id: PartitionId,
+    records: &mut Bytes,
+) -> Result<bool, Rejected> {
     while !records.is_empty() {
-        let (batch, _) = RecordBatch::split_from(records).map_err(|_| Rejected::Invalid(FollowerAppendError::Checksum))?;
+        let (batch, _) =
+            RecordBatch::split_from(records).map_err(|_| Rejected::Invalid(FollowerAppendError::Checksum))?;
         let (log, size, base) = (cx.logs.partition(id), batch.size(), Offset(batch.base_offset()));
         if base < log.log_end && log.epochs.latest().is_none() {
             return Err(Rejected::StartsEarlier(base));

@@ -167,7 +167,9 @@ impl FollowerSessions {
         for session in self.sessions.values_mut() {
             session.release_deferred(now, table);
             while let Some(id) = session.ready.pop_front_if(|_| session.credit > 0) {
-                let Some((transfer, read)) = session.begin_transfer(cx, table, &mut self.throttle, id) else { continue };
+                let Some((transfer, read)) = session.begin_transfer(cx, table, &mut self.throttle, id) else {
+                    continue;
+                };
                 let records = match read {
                     Read::Records { segments, .. } => Some(segments),
                     Read::OutOfRange | Read::Failed(_) => None,
@@ -192,7 +194,8 @@ impl FollowerSessions {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = |session: &Session| [Some(session.expires_at), session.throttled.due, session.offset_updates.due];
+        let deadlines =
+            |session: &Session| [Some(session.expires_at), session.throttled.due, session.offset_updates.due];
         self.sessions.values().flat_map(deadlines).flatten().min()
     }
 }
@@ -228,13 +231,18 @@ impl Session {
         broker_epoch: BrokerEpoch,
         subscription: &Subscription,
     ) -> Result<StreamId, UpdateKind> {
-        let partition = cx.logs.find(TopicId(subscription.topic_id), subscription.partition).ok_or(UpdateKind::Retry)?;
+        let partition =
+            cx.logs.find(TopicId(subscription.topic_id), subscription.partition).ok_or(UpdateKind::Retry)?;
         let log = cx.logs.partition(partition);
         let leader = table.leader_mut(partition).filter(|_| log.leader_epoch.0 == subscription.leader_epoch);
         let follower = leader.and_then(|leader| leader.follower(self.follower)).ok_or(UpdateKind::Retry)?;
         let id = StreamId { leader_partition: partition.0, ..subscription.position.stream };
         // A request may be delayed on a connection that the follower has since replaced.
-        if follower.stream.as_ref().is_some_and(|newer| (newer.broker_epoch, newer.id.number) > (broker_epoch, id.number)) {
+        if follower
+            .stream
+            .as_ref()
+            .is_some_and(|newer| (newer.broker_epoch, newer.id.number) > (broker_epoch, id.number))
+        {
             return Err(UpdateKind::Retry);
         }
         follower.end_stream();
@@ -251,7 +259,12 @@ impl Session {
         Ok(id)
     }
 
-    fn handle_ack(&self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, ack: &Ack) -> Result<(), ProtocolError> {
+    fn handle_ack(
+        &self,
+        cx: &mut ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        ack: &Ack,
+    ) -> Result<(), ProtocolError> {
         let Some(follower) = self.find(table, ack.stream) else { return Ok(()) };
         if follower.stream.as_ref().is_some_and(|stream| ack.durable_end > stream.next) {
             return Err(ProtocolError::AckOutOfRange);
@@ -305,13 +318,15 @@ impl Session {
         id: StreamId,
     ) -> Option<(Transfer, Read)> {
         let follower = self.find(table, id)?;
-        let (partition, now, from) = (PartitionId(id.leader_partition), cx.now.monotonic, follower.stream.as_ref()?.next);
+        let (partition, now, from) =
+            (PartitionId(id.leader_partition), cx.now.monotonic, follower.stream.as_ref()?.next);
         let log = cx.logs.partition(partition);
         let may_throttle = follower.state == SyncState::OutOfSync && from < log.log_end;
         let leader_rate = (cx.config.replication.leader_throttle.map(|rate| cx.per_shard(rate)))
             .filter(|_| may_throttle && log.config.leader_throttled.contains(log.index, cx.config.node_id));
-        let follower_rate =
-            self.throttle_rate.filter(|_| may_throttle && log.config.follower_throttled.contains(log.index, self.follower.0));
+        let follower_rate = self
+            .throttle_rate
+            .filter(|_| may_throttle && log.config.follower_throttled.contains(log.index, self.follower.0));
         let max_bytes = (READ_BYTES.min(self.credit as usize))
             .min(leader_rate.map_or(usize::MAX, |rate| leader_throttle.available(now, rate)))
             .min(follower_rate.map_or(usize::MAX, |rate| self.throttle.available(now, rate)));

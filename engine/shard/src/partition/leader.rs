@@ -98,7 +98,7 @@ impl Leader {
         min_isr: usize,
     ) -> isize {
         self.has_min_isr = assignment.isr.len() >= min_isr;
-        self.replication_factor = assignment.replicas.len().saturating_sub(assignment.adding.len()).max(1);
+        self.replication_factor = assignment.replication_factor();
         if self.partition_epoch == assignment.partition_epoch && self.epoch == assignment.leader_epoch {
             return 0;
         }

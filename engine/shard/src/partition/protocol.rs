@@ -158,7 +158,8 @@ impl Response {
     pub(super) fn decode(frame: &Bytes) -> Result<Vec<(Update, Bytes)>, ProtocolError> {
         let (updates, mut rest): (Vec<Update>, _) = split_header(frame)?;
         let len = |update: &Update| if let UpdateKind::Records { bytes, .. } = update.kind { bytes } else { 0 };
-        if updates.len() > ENTRIES_MAX || updates.iter().map(|it| u64::from(len(it))).sum::<u64>() != rest.len() as u64 {
+        if updates.len() > ENTRIES_MAX || updates.iter().map(|it| u64::from(len(it))).sum::<u64>() != rest.len() as u64
+        {
             return Err(ProtocolError::Malformed);
         }
         Ok(updates.into_iter().map(|update| (update, rest.split_to(len(&update) as usize))).collect())
@@ -228,7 +229,8 @@ mod tests {
     }
 
     fn sample_response() -> (Bytes, Update) {
-        let kind = UpdateKind::Records { bytes: 3, high_watermark: Offset(7), log_start: Offset(1), is_throttled: true };
+        let kind =
+            UpdateKind::Records { bytes: 3, high_watermark: Offset(7), log_start: Offset(1), is_throttled: true };
         let (mut response, update) = (Response::default(), Update { stream: STREAM, kind });
         response.push(update, [Bytes::from_static(b"a"), Bytes::from_static(b"bc")].into_iter().collect());
         (frame(response.take()), update)

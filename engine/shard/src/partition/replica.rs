@@ -14,6 +14,7 @@ use super::leader::Leader;
 use super::protocol::StreamId;
 use crate::config::BrokerConfig;
 use crate::io::{Action, LogLevel};
+use crate::metadata::Metadata;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
 use crate::types::{LeaderEpoch, Now, Offset, ShardId, ShardTopology};
@@ -30,7 +31,18 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) actions: &'a mut Vec<Action>,
 }
 
-impl ReplicaContext<'_> {
+impl<'a> ReplicaContext<'a> {
+    pub(crate) fn new(
+        now: Now,
+        topology: ShardTopology,
+        logs: &'a mut LogStore,
+        metadata: &'a Metadata,
+        config: &'a BrokerConfig,
+        actions: &'a mut Vec<Action>,
+    ) -> Self {
+        Self { now, topology, logs, image: metadata.image(), broker_epoch: metadata.broker_epoch(), config, actions }
+    }
+
     pub(super) fn log(&mut self, level: LogLevel, message: String) {
         self.actions.push(Action::Log { level, message });
     }

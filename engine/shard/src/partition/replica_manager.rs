@@ -125,7 +125,7 @@ impl Replicas {
     }
 
     /// Asks the controller to empty a replica and have it fetched again. That waits for another in-sync replica.
-    pub(crate) fn report_corruption(&mut self, id: PartitionId) {
+    fn report_corruption(&mut self, id: PartitionId) {
         if self.is_clustered() && !self.corrupt.contains_key(&id) {
             self.corrupt.insert(id, None);
             self.resubmit_at = Some(Instant::ZERO);
@@ -173,7 +173,12 @@ impl Replicas {
     }
 
     /// Creates, empties or drops a partition's log as its assignment requires, and gives it its role.
-    pub(crate) fn reconcile(&mut self, cx: &mut ReplicaContext<'_>, topic: &TopicImage, partition: &PartitionAssignment) {
+    pub(crate) fn reconcile(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        topic: &TopicImage,
+        partition: &PartitionAssignment,
+    ) {
         let (node, index) = (BrokerId(cx.config.node_id), partition.index.0);
         if !cx.topology.owns(topic.id(), index) {
             return;
@@ -232,7 +237,12 @@ impl Replicas {
         }
     }
 
-    pub(crate) fn handle_connect_failed(&mut self, cx: &mut ReplicaContext<'_>, attempt: ConnectId, error: &ConnectError) {
+    pub(crate) fn handle_connect_failed(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        attempt: ConnectId,
+        error: &ConnectError,
+    ) {
         self.fetchers.handle_connect(cx, attempt, Err(error));
     }
 
@@ -260,6 +270,7 @@ impl Replicas {
         if cx.logs.is_stopping() {
             return;
         }
+        events.corrupt.iter().for_each(|id| self.report_corruption(*id));
         for (id, result) in &events.truncated {
             self.handle_truncated(cx, *id, *result);
         }
@@ -320,7 +331,13 @@ impl Replicas {
         }
     }
 
-    fn lead(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, topic: &TopicImage, partition: &PartitionAssignment) {
+    fn lead(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        topic: &TopicImage,
+        partition: &PartitionAssignment,
+    ) {
         if !self.is_leader(id) {
             let leader = Leader::new(cx.logs.partition(id));
             self.table.set_role(cx.logs, id, Role::Leader(leader));
@@ -343,7 +360,12 @@ impl Replicas {
         self.fetchers.add(cx.now.monotonic, leader, id);
     }
 
-    fn handle_truncated(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, result: Result<Offset, TruncateError>) {
+    fn handle_truncated(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        result: Result<Offset, TruncateError>,
+    ) {
         let Some(replica) = self.table.get(id).filter(|_| cx.logs.exists(id)) else { return };
         let (topic_id, index, log) = (replica.topic_id, replica.index, cx.logs.partition(id));
         match result {

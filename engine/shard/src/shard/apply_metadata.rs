@@ -7,16 +7,18 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use corelog_replication::controller::{CONNECTION_CREATION_RATE, Rejection};
-use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{
-    ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, QuotaName, TopicImage,
+    ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
+    TopicImage,
 };
 
 use super::Shard;
 use crate::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
 use crate::io::{Action, LogLevel};
-use crate::storage::LogStore;
-use crate::types::ShardTopology;
+use crate::partition::replica::ReplicaContext;
+use crate::partition::replica_manager::Replicas;
+use crate::types::Now;
 
 /// Stored as set, even if it exceeds the limit that the broker enforces.
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
@@ -24,28 +26,48 @@ const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 impl Shard {
     pub(super) fn apply_metadata(
         &mut self,
+        now: Now,
         delta: Result<MetadataDelta, ApplyError>,
         actions: &mut Vec<Action>,
     ) -> Result<(), Rejection> {
         let outcome = match &delta {
             Ok(delta) => {
-                self.apply_delta(delta, actions);
+                self.apply_delta(now, delta, actions);
                 Ok(())
             }
             Err(error) => Err(Rejection::from(error)),
         };
         self.logs.set_metadata_offset(self.metadata.image().offset().0);
+        let (server, _, mut env) = self.split(now, actions);
+        super::announce_role_changes(server, &mut env);
         outcome
     }
 
-    fn apply_delta(&mut self, delta: &MetadataDelta, actions: &mut Vec<Action>) {
-        let mut broker_changed = false;
+    fn replication<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Replicas, ReplicaContext<'a>) {
+        let Self { topology, logs, replicas, metadata, config, .. } = self;
+        (replicas, ReplicaContext::new(now, *topology, logs, metadata, config, actions))
+    }
+
+    fn reconcile<'p>(
+        &mut self,
+        now: Now,
+        topic: &TopicImage,
+        partitions: impl IntoIterator<Item = &'p PartitionAssignment>,
+        actions: &mut Vec<Action>,
+    ) {
+        let (replicas, mut cx) = self.replication(now, actions);
+        partitions.into_iter().for_each(|partition| replicas.reconcile(&mut cx, topic, partition));
+    }
+
+    fn apply_delta(&mut self, now: Now, delta: &MetadataDelta, actions: &mut Vec<Action>) {
+        let (mut broker_changed, mut affects_all_replicas) = (false, false);
         for change in &delta.changes {
             match change {
                 MetadataChange::TopicDeleted(topic) => {
                     for partition in topic.partitions() {
                         if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
-                            self.logs.remove(id, actions);
+                            let (replicas, mut cx) = self.replication(now, actions);
+                            replicas.remove(&mut cx, id);
                         }
                     }
                     self.services.coordinator.topic_deleted(topic);
@@ -53,11 +75,10 @@ impl Shard {
                 MetadataChange::TopicCreated(topic) => {
                     let config = topic_config(&self.config, topic, actions);
                     warn_if_message_bytes_capped(topic, &config, self.topology.is_metadata_shard(), actions);
-                    create_partitions(&mut self.logs, self.topology, topic, PartitionIndex(0), self.node, &config);
+                    self.reconcile(now, topic, topic.partitions(), actions);
                 }
                 MetadataChange::PartitionsAdded { topic, first } => {
-                    let config = topic_config(&self.config, topic, actions);
-                    create_partitions(&mut self.logs, self.topology, topic, *first, self.node, &config);
+                    self.reconcile(now, topic, topic.partitions().iter().filter(|it| it.index >= *first), actions);
                 }
                 MetadataChange::TopicConfigChanged { topic, keys } => {
                     let config = topic_config(&self.config, topic, actions);
@@ -73,14 +94,10 @@ impl Shard {
                             self.logs.reconfigure(id, config.clone());
                         }
                     }
+                    self.reconcile(now, topic, topic.partitions(), actions);
                 }
                 MetadataChange::PartitionsChanged { topic, partitions } => {
-                    for index in partitions {
-                        let epoch = topic.partition(*index).map(|p| p.leader_epoch);
-                        if let (Some(id), Some(epoch)) = (self.logs.find(topic.id(), index.0), epoch) {
-                            self.logs.set_leader_epoch(id, epoch);
-                        }
-                    }
+                    self.reconcile(now, topic, partitions.iter().filter_map(|index| topic.partition(*index)), actions);
                 }
                 MetadataChange::BrokerConfigChanged { key, value } => {
                     broker_changed = true;
@@ -91,10 +108,11 @@ impl Shard {
                     broker_changed |= is_local;
                     warn_if_ignored(key, value.is_some() && is_local && self.topology.is_metadata_shard(), actions);
                 }
+                MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
+                    affects_all_replicas = true
+                }
                 // Nothing in a shard depends on these.
-                MetadataChange::BrokerRegistered(_)
-                | MetadataChange::BrokerUnregistered(_)
-                | MetadataChange::NodesChanged
+                MetadataChange::NodesChanged
                 | MetadataChange::NextProducerIdRaised(_)
                 | MetadataChange::FeatureLevelChanged { .. } => {}
                 MetadataChange::ResourceConfigChanged { resource, configs } => match resource {
@@ -111,6 +129,10 @@ impl Shard {
         }
         if broker_changed {
             self.reconfigure(actions);
+        }
+        if broker_changed || affects_all_replicas {
+            let (replicas, mut cx) = self.replication(now, actions);
+            replicas.reconcile_all(&mut cx);
         }
     }
 
@@ -205,19 +227,4 @@ pub(crate) fn topic_config(config: &BrokerConfig, topic: &TopicImage, actions: &
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
     effective
-}
-
-/// Creates logs for the partitions from `first` on that this node leads and this shard owns.
-pub(crate) fn create_partitions(
-    logs: &mut LogStore,
-    topology: ShardTopology,
-    topic: &TopicImage,
-    first: PartitionIndex,
-    node: BrokerId,
-    config: &TopicConfig,
-) {
-    let is_local = |index: PartitionIndex| index >= first && topology.owns(topic.id(), index.0);
-    for partition in topic.partitions().iter().filter(|p| p.leader == Some(node) && is_local(p.index)) {
-        logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch, config.clone());
-    }
 }

@@ -24,6 +24,7 @@ impl Shard {
         let mut metrics = MetricsSnapshot {
             requests: self.server.requests().clone(),
             server: self.server_stats(),
+            replication: self.replicas.stats(&self.logs),
             logs: self.logs().stats(),
             commits: self.logs().commits().clone(),
             total: self.logs().counts().removed,

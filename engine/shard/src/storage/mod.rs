@@ -205,7 +205,9 @@ pub struct FoundOffset {
 pub struct LogEvents {
     /// The journal advanced, so more [`AckPoint`]s may be reached.
     pub acks: bool,
-    /// Partitions whose durable end offset advanced. May contain duplicates.
+    /// Replicated partitions that the leader appended to. May contain duplicates.
+    pub appended: Vec<PartitionId>,
+    /// Partitions whose durable end, high watermark or log start offset may have advanced. May contain duplicates.
     pub advanced: Vec<PartitionId>,
     /// Completed reads.
     pub reads: Vec<(ReadId, Result<Fetched, ErrorCode>)>,
@@ -225,14 +227,15 @@ impl LogEvents {
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
         let nothing_changed = self.removed.is_empty() && self.truncated.is_empty() && self.corrupt.is_empty();
-        !self.acks && self.advanced.is_empty() && nothing_read && nothing_changed
+        !self.acks && self.appended.is_empty() && self.advanced.is_empty() && nothing_read && nothing_changed
     }
 
-    /// Clears the events, keeping the allocation of `advanced`.
+    /// Clears the events, keeping the allocations of `appended` and `advanced`.
     fn cleared(self) -> Self {
-        let mut advanced = self.advanced;
+        let Self { mut appended, mut advanced, .. } = self;
+        appended.clear();
         advanced.clear();
-        Self { advanced, ..Self::default() }
+        Self { appended, advanced, ..Self::default() }
     }
 }
 

@@ -90,13 +90,20 @@ impl Retention {
         ack
     }
 
-    /// Applies the log start offsets of commits up to sequence `durable`.
+    /// Applies the log start offsets of commits up to sequence `durable`, and adds their partitions to `advanced`.
     #[inline]
-    pub(super) fn handle_durable(&mut self, now: Now, durable: u64, cx: &mut RetentionContext<'_>) {
+    pub(super) fn handle_durable(
+        &mut self,
+        now: Now,
+        durable: u64,
+        advanced: &mut Vec<PartitionId>,
+        cx: &mut RetentionContext<'_>,
+    ) {
         while let Some((_, id, offset)) = self.pending.pop_front_if(|(sequence, ..)| *sequence <= durable) {
             let Some(log) = cx.partitions.get_mut(id) else { continue };
             log.log_start = log.log_start.max(offset);
             log.log_start_pending.take_if(|(pending, _)| *pending == offset);
+            advanced.push(id);
             self.trim(now, id, cx);
         }
     }

@@ -421,6 +421,9 @@ impl LogStore {
             producer,
         };
         partition.counts.produce_requests += 1;
+        if partition.is_replicated {
+            self.events.appended.push(id);
+        }
         let records = validated.record_count.unsigned_abs().into();
         self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None })
     }
@@ -541,6 +544,9 @@ impl LogStore {
         let reached = self.reached;
         let Some(partition) = self.partitions.get_mut(id) else { return };
         if partition.advance_durable_end(reached) {
+            if partition.is_replicated {
+                partition.high_watermark_hint = partition.durable_end.min(partition.replicated_end);
+            }
             self.events.advanced.push(id);
         }
     }
@@ -576,6 +582,19 @@ impl LogStore {
         }
         self.counts.tail_misses += 1;
         self.reads.fetch(partition, request, context!(Read, self, actions))
+    }
+
+    /// Like [`Self::read`], but not counted as a client's fetch.
+    pub(crate) fn read_for_follower(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        actions: &mut Vec<Action>,
+    ) -> Read {
+        let counts = self.partitions[id].counts;
+        let read = self.read(id, request, actions);
+        self.partitions[id].counts = counts;
+        read
     }
 
     /// Closes the file of a zero-copy read result that will not be sent.
@@ -632,6 +651,29 @@ impl LogStore {
     /// The epoch in which this node leads the partition.
     pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
         self.partition(id).leader_epoch
+    }
+
+    /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
+    pub(crate) fn begin_replication(&mut self, id: PartitionId) {
+        let log = &mut self.partitions[id];
+        (log.is_replicated, log.replicated_end) = (true, log.high_watermark_hint.max(log.log_start));
+    }
+
+    /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
+    pub(crate) fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
+        let log = &mut self.partitions[id];
+        let previous = core::mem::replace(&mut log.replicated_end, offset);
+        if previous < offset.min(log.durable_end) {
+            self.events.advanced.push(id);
+        }
+        if log.is_replicated {
+            self.set_high_watermark_hint(id, offset);
+        }
+    }
+
+    /// Reports a partition in [`LogEvents::advanced`].
+    pub(crate) fn notify_advanced(&mut self, id: PartitionId) {
+        self.events.advanced.push(id);
     }
 
     /// Records the high watermark for the next checkpoint, limited to the durable end offset.
@@ -726,6 +768,7 @@ impl LogStore {
         self.tails.dirty_bytes -= partition.dirty_bytes();
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
+        self.events.appended.retain(|appended| *appended != id);
         self.events.corrupt.retain(|corrupt| *corrupt != id);
         self.events.removed.push(id);
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
@@ -835,7 +878,12 @@ impl LogStore {
         while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
             self.advance(id);
         }
-        self.retention.handle_durable(now, reached.durable, context!(Retention, self, actions));
+        self.retention.handle_durable(
+            now,
+            reached.durable,
+            &mut self.events.advanced,
+            context!(Retention, self, actions),
+        );
     }
 
     /// Starts shutdown: write back, checkpoint, finalize the active segments and close the journal.
@@ -843,6 +891,11 @@ impl LogStore {
         self.slots.is_stopping = true;
         self.retention.stop();
         self.write_back.begin_stop();
+    }
+
+    /// Returns whether [`Self::begin_stop`] was called. Logs must no longer be changed.
+    pub fn is_stopping(&self) -> bool {
+        self.slots.is_stopping
     }
 
     /// Returns whether shutdown is complete.

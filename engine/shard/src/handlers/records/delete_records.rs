@@ -1,6 +1,6 @@
 //! DeleteRecords handler (KIP-107): advances log start offsets.
 //!
-//! Responds once the new offsets are durable and visible to fetches. Partitions succeed or fail independently.
+//! Responds once the new offsets are durable on every in-sync replica. Partitions succeed or fail independently.
 
 use crate::types::Offset;
 use alloc::vec::Vec;
@@ -13,28 +13,30 @@ use corelog_wire::api::delete_records::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
+use crate::handlers::delayed::{
+    DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
+};
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
 use crate::partition::replica;
-use crate::storage::{AckPoint, PartitionId};
+use crate::storage::PartitionId;
 
 /// A request waiting for durability or for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedDeleteRecords {
     to: ReplyTo,
     partitions: PerPartition<Deletion>,
-    /// Whether all local log start offsets are durable.
-    is_acknowledged: bool,
+    /// The partitions before this index no longer wait.
+    first_pending: usize,
 }
 
 /// Per-partition deletion state.
 #[derive(Debug)]
 enum Deletion {
     /// The new log start offset was appended to the local journal.
-    Pending { index: i32, id: PartitionId, ack: AckPoint },
+    Pending { index: i32, id: PartitionId, offset: Offset },
     /// The final result, or a placeholder for a remote partition.
     Done(DeleteRecordsPartitionResult),
 }
@@ -48,7 +50,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
-    let mut last = AckPoint::NOW;
+    let mut watched = Vec::new();
     for topic in request.topics {
         for requested in topic.partitions {
             let index = requested.partition_index;
@@ -60,9 +62,9 @@ pub(crate) fn handle(
                     Deletion::done(index, Err(ErrorCode::REQUEST_TIMED_OUT))
                 }
                 Ok(Location::Local(id)) => match delete(cx, id, Offset(requested.offset)) {
-                    Ok(ack) => {
-                        last = last.and(ack);
-                        Deletion::Pending { index, id, ack }
+                    Ok(offset) => {
+                        watched.push((id, partitions.len()));
+                        Deletion::Pending { index, id, offset }
                     }
                     Err(error) => Deletion::done(index, Err(error)),
                 },
@@ -71,14 +73,14 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.name);
     }
-    let pending = DelayedDeleteRecords { to: request_cx.to, partitions, is_acknowledged: cx.logs.reached(last) };
-    if pending.is_complete() {
+    let mut pending = DelayedDeleteRecords { to: request_cx.to, partitions, first_pending: 0 };
+    if pending.poll(cx) == Status::Complete {
         return Ok(pending.on_complete(services, cx));
     }
     let wait_ms = i64::from(request.timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64);
     let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, wait_ms)))
-        .ack((!pending.is_acknowledged).then_some(last))
+        .partitions(watched)
         .shards(pending.partitions.pending_shards().to_vec());
     Ok(wait.delay(pending))
 }
@@ -95,23 +97,32 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     }
 }
 
-fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<AckPoint, ErrorCode> {
+/// Returns the offset that the log start must reach.
+fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<Offset, ErrorCode> {
     let partition = cx.logs.partition(id);
     let policy = partition.config.cleanup_policy;
     if policy.compact && !policy.delete {
         return Err(ErrorCode::POLICY_VIOLATION);
+    }
+    if cx.replicas.is_high_watermark_stale(cx.logs, id)
+        && !(Offset(0)..=replica::high_watermark(partition)).contains(&offset)
+    {
+        // Retriable: the offset may turn out to be committed.
+        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     let offset = if offset == Offset(HIGH_WATERMARK) { replica::high_watermark(partition) } else { offset };
     if offset < Offset(0) || offset > replica::high_watermark(partition) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
     // If the journal is full, return a retriable error; write-back will free space.
-    cx.logs.try_begin_log_start(id, offset).ok_or(ErrorCode::REQUEST_TIMED_OUT)
+    cx.logs.try_begin_log_start(id, offset).map(|_| offset).ok_or(ErrorCode::REQUEST_TIMED_OUT)
 }
 
 impl DelayedDeleteRecords {
-    fn is_complete(&self) -> bool {
-        self.is_acknowledged && self.partitions.pending_shards().is_empty()
+    fn poll(&mut self, cx: &Context<'_>) -> Status {
+        let remaining = &self.partitions.results_mut()[self.first_pending..];
+        self.first_pending += remaining.iter().take_while(|deletion| deletion.result(cx).is_some()).count();
+        Status::complete_if(self.first_pending == self.partitions.len() && self.partitions.pending_shards().is_empty())
     }
 }
 
@@ -120,13 +131,13 @@ impl DelayedOperation for DelayedDeleteRecords {
         let results = match self.partitions.finish() {
             Ok(results) => results,
             Err(local) => {
-                let local = local.into_iter().map(|(entry, deletion)| (entry, deletion.result(cx))).collect();
+                let local = local.into_iter().map(|(entry, deletion)| (entry, deletion.final_result(cx))).collect();
                 return HandlerResult::SubResponse(SubResponse::DeleteRecords(local));
             }
         };
         let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> = results
             .iter()
-            .map(|(name, deletions)| (name, deletions.iter().map(|deletion| deletion.result(cx)).collect()))
+            .map(|(name, deletions)| (name, deletions.iter().map(|deletion| deletion.final_result(cx)).collect()))
             .collect();
         let topics: Vec<_> =
             rows.iter().map(|(name, results)| DeleteRecordsTopicResult { name, partitions: results.into() }).collect();
@@ -134,22 +145,27 @@ impl DelayedOperation for DelayedDeleteRecords {
     }
 }
 
-impl TryComplete<Acknowledged> for DelayedDeleteRecords {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Acknowledged) -> Status {
-        self.is_acknowledged = true;
-        Status::complete_if(self.is_complete())
+impl TryComplete<NewRecords> for DelayedDeleteRecords {
+    fn try_complete(&mut self, env: &mut Env<'_>, _: NewRecords) -> Status {
+        self.poll(&env.cx)
+    }
+}
+
+impl TryComplete<Interrupted> for DelayedDeleteRecords {
+    fn try_complete(&mut self, env: &mut Env<'_>, _: Interrupted) -> Status {
+        self.poll(&env.cx)
     }
 }
 
 impl TryComplete<Gathered<Self>> for DelayedDeleteRecords {
-    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+    fn try_complete(&mut self, env: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Done(result))).collect();
         self.partitions.merge(from, results, |missing| {
             if let Deletion::Done(result) = missing {
                 result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             }
         });
-        Status::complete_if(self.is_complete())
+        self.poll(&env.cx)
     }
 }
 
@@ -164,16 +180,24 @@ impl Deletion {
         Self::Done(result(partition_index, outcome))
     }
 
-    fn result(&self, cx: &Context<'_>) -> DeleteRecordsPartitionResult {
-        let (index, outcome) = match self {
-            Self::Done(result) => return *result,
-            Self::Pending { index, id, .. } if !cx.logs.exists(*id) => {
-                (*index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
+    /// Returns `None` while an in-sync replica has yet to reach the offset.
+    fn result(&self, cx: &Context<'_>) -> Option<DeleteRecordsPartitionResult> {
+        match *self {
+            Self::Done(result) => Some(result),
+            Self::Pending { index, id, .. } if !cx.logs.exists(id) => {
+                Some(result(index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)))
             }
-            Self::Pending { index, ack, .. } if !cx.logs.reached(*ack) => (*index, Err(ErrorCode::REQUEST_TIMED_OUT)),
-            Self::Pending { index, id, .. } => (*index, Ok(cx.logs.log_start_offset(*id))),
-        };
-        result(index, outcome)
+            Self::Pending { index, id, offset } => match cx.replicas.low_watermark(cx.logs, id) {
+                Some(low_watermark) => (low_watermark >= offset).then(|| result(index, Ok(low_watermark))),
+                None => Some(result(index, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))),
+            },
+        }
+    }
+
+    fn final_result(&self, cx: &Context<'_>) -> DeleteRecordsPartitionResult {
+        let (Self::Pending { index, .. } | Self::Done(DeleteRecordsPartitionResult { partition_index: index, .. })) =
+            self;
+        self.result(cx).unwrap_or(result(*index, Err(ErrorCode::REQUEST_TIMED_OUT)))
     }
 }
 

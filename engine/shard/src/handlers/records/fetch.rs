@@ -1,4 +1,4 @@
-//! Fetch handler for consumers. Follower fetches are rejected.
+//! Fetch handler for consumers. Replicas use the peer listener, so their fetches are rejected here.
 //!
 //! A fetch is *waiting* until `min_bytes` are available, it times out or a partition fails. It is then *ready*, and
 //! starts *reading* once its response is next on the connection. Partitions on other shards are read through
@@ -12,7 +12,7 @@ pub(crate) mod sub_fetch;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_replication::metadata::{MetadataImage, TopicImage};
 use corelog_wire::api::fetch::{
@@ -31,7 +31,7 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
-use crate::handlers::subrequest::{Location, locate_partition};
+use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::io::{FileRange, Piece};
 use crate::limits;
@@ -47,6 +47,8 @@ use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
 /// The first version that names topics by id.
 const FIRST_WITH_TOPIC_IDS: i16 = 13;
+/// The first version that followers serve (KIP-392).
+const FIRST_FROM_FOLLOWERS: i16 = 11;
 /// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
@@ -67,6 +69,8 @@ pub(crate) struct DelayedFetch {
     min_bytes: u64,
     max_bytes: usize,
     is_read_committed: bool,
+    /// The client's rack, if the broker selects replicas by rack.
+    rack: Option<Arc<str>>,
     /// Bytes counted towards `min_bytes`.
     available: u64,
     stage: Stage,
@@ -107,6 +111,8 @@ pub(crate) struct PartitionState {
     diverging: Option<(LeaderEpoch, Offset)>,
     /// Leader ID and epoch, if the client's metadata is stale.
     leader: Option<(i32, i32)>,
+    /// The replica in the client's rack that it should fetch from instead (KIP-392).
+    preferred_replica: Option<BrokerId>,
     records: Fetched,
 }
 
@@ -121,6 +127,7 @@ impl PartitionState {
             log_start_offset: Offset::NONE,
             diverging: None,
             leader: None,
+            preferred_replica: None,
             records: Fetched::empty(),
         }
     }
@@ -137,6 +144,11 @@ impl PartitionState {
         matches!(self.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
     }
 
+    /// Whether the client is told to continue at another offset or on another replica.
+    fn is_redirected(&self) -> bool {
+        self.diverging.is_some() || self.preferred_replica.is_some()
+    }
+
     fn fail(&mut self, error: ErrorCode) {
         *self = Self { leader: self.leader, remote_shard: self.remote_shard, ..Self::with_error(error) };
     }
@@ -147,7 +159,7 @@ impl PartitionState {
             high_watermark: self.high_watermark,
             log_start_offset: self.log_start_offset,
             has_records: self.records.len() > 0,
-            diverges: self.diverging.is_some(),
+            is_redirected: self.is_redirected(),
         }
     }
 }
@@ -198,6 +210,8 @@ pub(crate) fn handle(
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(max_bytes as u64),
         max_bytes,
         is_read_committed: request.isolation_level == READ_COMMITTED,
+        rack: (cx.config.replication.is_rack_aware_selector && !request.rack_id.is_empty())
+            .then(|| request.rack_id.into()),
         available: 0,
         stage: Stage::Waiting,
         outbound: Vec::new(),
@@ -248,7 +262,7 @@ fn error_response(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> Handl
 }
 
 /// Locates a partition and validates the requested epochs and offset.
-fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
+fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &FetchPartition) -> PartitionState {
     let image = cx.metadata.image();
     let topic = match find_topic(image, &requested.topic) {
         Ok(topic) => topic,
@@ -258,14 +272,20 @@ fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
         return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
     let leader = Some((assignment.leader.map_or(-1, |id| id.0), assignment.leader_epoch.0));
-    let id = match locate_partition(cx, topic, assignment) {
+    let not_leader = || PartitionState {
+        leader: Some(leader_hint(cx, assignment)),
+        ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    };
+    let location = match version >= FIRST_FROM_FOLLOWERS {
+        true => locate_replica(cx, topic, assignment),
+        false => locate_partition(cx, topic, assignment),
+    };
+    let id = match location {
         Location::Local(id) => id,
         Location::Remote(shard) => {
             return PartitionState { remote_shard: Some(shard), ..PartitionState::with_error(ErrorCode::NONE) };
         }
-        Location::NotLeader => {
-            return PartitionState { leader, ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        }
+        Location::NotLeader => return not_leader(),
     };
     // Any negative epoch skips validation here; in ListOffsets only -1 does.
     if let Err(error) = check_leader_epoch(cx, id, requested.current_leader_epoch.max(UNKNOWN_EPOCH)) {
@@ -274,15 +294,21 @@ fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
         return PartitionState { leader, ..PartitionState::with_error(error) };
     }
     let (log_start, log_end) = (cx.logs.log_start_offset(id), cx.logs.log_end_offset(id));
+    let is_in_range = (log_start..=log_end).contains(&requested.fetch_offset);
     let diverging = match diverging_epoch(cx, id, requested) {
+        Ok(None) if is_in_range => None,
+        // A follower may be behind, so only the leader makes a client reset its position.
+        _ if !cx.replicas.is_leader(id) => return not_leader(),
+        Ok(None) => return PartitionState::with_error(ErrorCode::OFFSET_OUT_OF_RANGE),
         Ok(diverging) => diverging,
         Err(error) => return PartitionState::with_error(error),
     };
-    if diverging.is_none() && !(log_start..=log_end).contains(&requested.fetch_offset) {
-        return PartitionState::with_error(ErrorCode::OFFSET_OUT_OF_RANGE);
-    }
+    let preferred_replica = rack.filter(|_| diverging.is_none()).and_then(|rack| {
+        cx.replicas.preferred_read_replica(image, BrokerId(cx.config.node_id), id, rack, requested.fetch_offset)
+    });
     PartitionState {
-        id: Some(id),
+        // Nothing is read for a client that must truncate or go elsewhere.
+        id: (diverging.is_none() && preferred_replica.is_none()).then_some(id),
         remote_shard: None,
         error: ErrorCode::NONE,
         available_bytes: 0,
@@ -290,6 +316,7 @@ fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
         log_start_offset: log_start,
         diverging,
         leader: None,
+        preferred_replica,
         records: Fetched::empty(),
     }
 }
@@ -330,7 +357,7 @@ fn diverging_epoch(
 
 /// Returns the bytes a partition contributes towards `min_bytes`.
 fn count(logs: &LogStore, state: &PartitionState, requested: &FetchPartition, min_bytes: u64) -> u64 {
-    let Some(id) = state.id.filter(|_| state.diverging.is_none()) else { return 0 };
+    let Some(id) = state.id else { return 0 };
     if requested.fetch_offset >= replica::high_watermark(logs.partition(id)) {
         return 0;
     }
@@ -346,7 +373,7 @@ impl DelayedFetch {
         self.plan_subrequests();
         let any_known = self.state.iter().any(|state| !state.is_unknown());
         let ends_long_poll =
-            |state: &PartitionState| !state.error.is_none() && !state.is_unknown() || state.diverging.is_some();
+            |state: &PartitionState| !state.error.is_none() && !state.is_unknown() || state.is_redirected();
         let is_ready =
             is_ready || self.available >= self.min_bytes || !any_known || self.state.iter().any(ends_long_poll);
         let wait = Wait::new(self.weight());
@@ -369,7 +396,7 @@ impl DelayedFetch {
                     self.state.push(known);
                     continue;
                 }
-                _ => resolve(cx, requested),
+                _ => resolve(cx, self.to.version, self.rack.as_deref(), requested),
             };
             if state.remote_shard.is_some() && (self.inbound.is_some() || !is_first) {
                 // The topic was recreated on another shard. Make the client refresh its metadata.
@@ -422,7 +449,7 @@ impl DelayedFetch {
         let mut min_one_batch = bytes_max > 0;
         let mut reads = Vec::new();
         for (index, (requested, state)) in self.partitions.iter().zip(&mut self.state).enumerate() {
-            let Some(id) = state.id.filter(|_| state.diverging.is_none()) else { continue };
+            let Some(id) = state.id else { continue };
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
             if requested.fetch_offset >= state.high_watermark || limit == 0 && !min_one_batch {
                 continue;
@@ -530,6 +557,7 @@ impl DelayedFetch {
             log_start_offset: state.log_start_offset.0,
             diverging_epoch,
             current_leader,
+            preferred_read_replica: state.preferred_replica.map_or(-1, |replica| replica.0),
             aborted_transactions: self.aborted_transactions(state),
             records: Some(match &state.records {
                 Fetched::Memory(segments) => Records::Segments(segments),
@@ -563,7 +591,12 @@ impl DelayedFetch {
         image
             .endpoints(self.to.listener_name(config))
             .filter(|(id, _)| is_referenced(id.0))
-            .map(|(id, at)| NodeEndpoint { node_id: id.0, host: &at.host, port: i32::from(at.port), rack: None })
+            .map(|(id, at)| NodeEndpoint {
+                node_id: id.0,
+                host: &at.host,
+                port: at.port.into(),
+                rack: image.brokers()[&id].rack.as_deref(),
+            })
             .collect()
     }
 }

@@ -21,6 +21,7 @@ use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
 
 /// The first version with leader epochs (KIP-320).
 const FIRST_WITH_EPOCHS: i16 = 4;
+const FIRST_WITH_OFFSET_NOT_AVAILABLE: i16 = 5;
 /// Unknown offset or timestamp.
 const UNKNOWN: i64 = -1;
 const UNKNOWN_EPOCH: i32 = -1;
@@ -64,7 +65,7 @@ pub(crate) fn handle(
                     Ok(found) => {
                         location = Some(found);
                         if let Location::Local(id) = found
-                            && let Some(read) = look_up(cx, id, &partition, &mut response)
+                            && let Some(read) = look_up(cx, id, request_cx.to.version, &partition, &mut response)
                         {
                             lookups.push((read, pending.partitions.len()));
                         }
@@ -142,6 +143,7 @@ pub(super) fn check_leader_epoch(
 fn look_up(
     cx: &mut Context<'_>,
     id: PartitionId,
+    version: i16,
     requested: &ListOffsetsPartition,
     response: &mut ListOffsetsPartitionResponse,
 ) -> Option<ReadId> {
@@ -150,6 +152,14 @@ fn look_up(
         return None;
     }
     let target = match requested.timestamp {
+        // A new leader must not return a lower offset than its predecessor did (KIP-207).
+        LATEST_TIMESTAMP | MAX_TIMESTAMP | 0.. if cx.replicas.is_high_watermark_stale(cx.logs, id) => {
+            response.error_code = match version >= FIRST_WITH_OFFSET_NOT_AVAILABLE {
+                true => ErrorCode::OFFSET_NOT_AVAILABLE,
+                false => ErrorCode::LEADER_NOT_AVAILABLE,
+            };
+            return None;
+        }
         LATEST_TIMESTAMP => {
             response.offset = replica::high_watermark(cx.logs.partition(id)).0;
             response.leader_epoch = cx.logs.leader_epoch(id).0;

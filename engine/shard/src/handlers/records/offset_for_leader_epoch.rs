@@ -1,6 +1,7 @@
 //! OffsetForLeaderEpoch handler (KIP-101, KIP-320).
 //!
-//! Consumers use it to detect log truncation, so end offsets are capped at the high watermark.
+//! Consumers use it to detect log truncation. A new leader's high watermark may trail the records that they have read, so
+//! the end offset is that of the log, as in Kafka.
 
 use crate::types::LeaderEpoch;
 use alloc::vec::Vec;
@@ -17,7 +18,6 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, 
 use crate::handlers::records::list_offsets;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::partition::replica;
 
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetForLeaderEpoch {
@@ -92,11 +92,7 @@ fn look_up(
     }
     let partition = cx.logs.partition(id);
     match partition.epochs.end_of(LeaderEpoch(requested.leader_epoch), partition.leader_epoch, partition.log_end) {
-        Some((leader_epoch, end)) => EpochEndOffset {
-            leader_epoch: leader_epoch.0,
-            end_offset: end.min(replica::high_watermark(partition)).0,
-            ..undefined
-        },
+        Some((leader_epoch, end)) => EpochEndOffset { leader_epoch: leader_epoch.0, end_offset: end.0, ..undefined },
         None => undefined,
     }
 }

@@ -1,4 +1,5 @@
-//! Produce handler: validates and appends record batches, and responds once they reach the topic's durability level.
+//! Produce handler: validates and appends record batches, and responds once they reach the topic's durability level:
+//! on the leader or, with `acks=all`, on every in-sync replica.
 //!
 //! Partitions succeed or fail independently. Under backpressure a request is suspended and later resumed at the same
 //! partition, so it may be larger than the journal. Batches are validated in the request frame, without per-record
@@ -11,8 +12,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::{MetadataImage, TopicImage};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage};
 use corelog_wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -28,11 +29,14 @@ use smallvec::SmallVec;
 
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::context::Context;
-use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, locate_partition};
+use crate::handlers::delayed::{
+    Acknowledged, DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
+};
+use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
+use crate::partition::replica::{Commit, CommitPoint};
 use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::{Offset, ShardId};
@@ -59,6 +63,8 @@ pub(crate) struct DelayedProduce {
     pending_shards: Vec<ShardId>,
     /// Whether all local appends have reached their durability level.
     is_acknowledged: bool,
+    /// The partitions before this index do not wait for replication.
+    first_uncommitted: usize,
     /// Remaining budget of per-record errors in the response.
     record_errors_left: usize,
 }
@@ -87,6 +93,8 @@ pub(crate) struct PartitionResult {
     log_append_time_ms: i64,
     log_start_offset: Offset,
     ack: AckPoint,
+    /// Set in a cluster until the outcome of the append is known.
+    commit: Option<CommitPoint>,
     /// Leader ID and epoch, if another broker leads the partition.
     leader: Option<(i32, i32)>,
     error_detail: Option<Box<PartitionError>>,
@@ -165,6 +173,7 @@ pub(crate) fn handle(
         partitions: SmallVec::with_capacity(count),
         pending_shards: Vec::new(),
         is_acknowledged: false,
+        first_uncommitted: 0,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
     Ok(pending.append(cx, request_cx, &request, None))
@@ -264,7 +273,7 @@ fn append(
 /// Resolves the partition and runs the checks that need no parsing. `Err` holds a failed result, or a placeholder for a
 /// remote partition.
 fn check_append<'r>(
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     params: &ProduceParams<'_>,
     topic: Option<&TopicImage>,
     index: i32,
@@ -283,13 +292,7 @@ fn check_append<'r>(
             id
         }
         Location::Remote(shard) => return Err(Box::new(PartitionResult { remote_shard: Some(shard), ..result })),
-        Location::NotLeader => {
-            let leader = (assignment.leader.map_or(-1, |id| id.0), assignment.leader_epoch.0);
-            return Err(Box::new(PartitionResult {
-                leader: Some(leader),
-                ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER)
-            }));
-        }
+        Location::NotLeader => return Err(Box::new(not_leader(cx, topic, assignment, records))),
     };
     if !matches!(params.acks, -1..=1) {
         let message = format!(
@@ -313,19 +316,46 @@ fn check_append<'r>(
             "Produce requests must have at least one record batch per partition",
         )));
     };
-    let config = &cx.logs.partition(id).config;
-    // As in Kafka, `min.insync.replicas` is capped at the replication factor. The ISR contains only the leader.
-    let needed = assignment.replicas.len().min(usize::try_from(config.min_insync_replicas).unwrap_or(usize::MAX));
-    if params.acks == -1 && needed > 1 {
+    if params.acks == -1 && !cx.replicas.has_min_isr(id) {
+        let (isr, needed) = (assignment.isr.len(), cx.metadata.image().min_isr(topic, assignment));
         let message = format!(
-            "There are fewer in-sync replicas than required: an ISR of 1 is insufficient to \
+            "There are fewer in-sync replicas than required: an ISR of {isr} is insufficient to \
              satisfy the min.isr requirement of {needed} (min.insync.replicas)"
         );
+        record_refusal(cx, topic, index, Some(records));
         return Err(Box::new(result.with_error_message(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
+    let config = &cx.logs.partition(id).config;
     match check_size(config, records.len()) {
         Ok(()) => Ok((id, result, records)),
         Err((error, message)) => Err(Box::new(result.with_error_message(error, message))),
+    }
+}
+
+/// Rejects a batch for a partition that this broker does not lead. If it may lead next, the owning shard must reject it.
+#[cold]
+fn not_leader(
+    cx: &mut Context<'_>,
+    topic: &TopicImage,
+    assignment: &PartitionAssignment,
+    records: Option<&[u8]>,
+) -> PartitionResult {
+    let (index, owner) = (assignment.index.0, cx.topology.owner(topic.id(), assignment.index.0));
+    let (result, is_local) = (PartitionResult::new(index), owner == cx.topology.shard_id);
+    if assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
+        if !is_local {
+            return PartitionResult { remote_shard: Some(owner), ..result };
+        }
+        record_refusal(cx, topic, index, records);
+    }
+    let leader = Some(leader_hint(cx, assignment));
+    PartitionResult { is_local, leader, ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
+}
+
+/// Keeps the batches that are pipelined after a refused one from overtaking it.
+fn record_refusal(cx: &mut Context<'_>, topic: &TopicImage, index: i32, records: Option<&[u8]>) {
+    if let Some(Ok((batch, _))) = records.map(RecordBatch::split_from) {
+        cx.logs.record_refusal(topic.id(), index, &batch);
     }
 }
 
@@ -370,6 +400,7 @@ fn append_batch(
             log_append_time_ms: appended.log_append_time_ms,
             log_start_offset: appended.log_start_offset,
             ack: appended.ack,
+            commit: cx.replicas.is_clustered().then(|| CommitPoint::log_end(cx.logs, id)),
             ..result
         },
         Err(error) => {
@@ -478,16 +509,27 @@ impl DelayedProduce {
     /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.
     fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
         self.plan_subrequests();
+        let is_replicated = self.acks == -1 && cx.replicas.is_clustered();
         let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
-        self.is_acknowledged = self.acks == 0 || cx.logs.reached(ack);
+        // The high watermark implies local durability.
+        self.is_acknowledged = self.acks == 0 || is_replicated || cx.logs.reached(ack);
+        let mut watched = Vec::new();
+        if is_replicated {
+            self.partitions.iter_mut().for_each(|partition| partition.poll_commit(cx));
+            let uncommitted = self.partitions.iter().enumerate();
+            watched.extend(uncommitted.filter_map(|(entry, partition)| Some((partition.commit?.partition, entry))));
+        }
+        self.first_uncommitted = watched.first().map_or(self.partitions.len(), |(_, entry)| *entry);
         if self.is_complete() {
             return self.respond(cx);
         }
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
+        // As in Kafka, the timeout applies only to acks=all.
+        let has_deadline = request.acks == -1 && (is_replicated || !self.is_subrequest);
         let wait = Wait::new(weight)
-            // As in Kafka, the timeout applies only to acks=all.
-            .deadline((request.acks == -1 && !self.is_subrequest).then(|| deadline(cx.now.monotonic, wait_ms)))
+            .deadline(has_deadline.then(|| deadline(cx.now.monotonic, wait_ms)))
+            .partitions(watched)
             .ack((!self.is_acknowledged).then_some(ack))
             .shards(self.pending_shards.clone());
         wait.delay(self)
@@ -503,11 +545,27 @@ impl DelayedProduce {
     }
 
     fn is_complete(&self) -> bool {
-        self.is_acknowledged && self.pending_shards.is_empty()
+        self.is_acknowledged && self.first_uncommitted == self.partitions.len() && self.pending_shards.is_empty()
+    }
+
+    /// Advances past the partitions whose outcome is known.
+    fn poll_commits(&mut self, cx: &Context<'_>) -> Status {
+        while let Some(partition) = self.partitions.get_mut(self.first_uncommitted) {
+            partition.poll_commit(cx);
+            if partition.commit.is_some() {
+                break;
+            }
+            self.first_uncommitted += 1;
+        }
+        Status::complete_if(self.is_complete())
     }
 
     /// Responds to the client, or to the origin shard of a sub-request.
-    pub(crate) fn respond(self, cx: &mut Context<'_>) -> HandlerResult {
+    pub(crate) fn respond(mut self, cx: &mut Context<'_>) -> HandlerResult {
+        if self.acks == 1 {
+            // Do not report success for records that a new leader may already have replaced.
+            self.partitions.iter_mut().for_each(|partition| partition.poll_commit(cx));
+        }
         if self.is_subrequest {
             let local = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_local);
             return HandlerResult::SubResponse(SubResponse::Produce(local.collect()));
@@ -561,7 +619,12 @@ impl DelayedProduce {
         image
             .endpoints(self.to.listener_name(config))
             .filter(|(id, _)| is_referenced(id.0))
-            .map(|(id, at)| NodeEndpoint { node_id: id.0, host: &at.host, port: i32::from(at.port), rack: None })
+            .map(|(id, at)| NodeEndpoint {
+                node_id: id.0,
+                host: &at.host,
+                port: at.port.into(),
+                rack: image.brokers()[&id].rack.as_deref(),
+            })
             .collect()
     }
 }
@@ -579,6 +642,19 @@ impl TryComplete<Acknowledged> for DelayedProduce {
     }
 }
 
+impl TryComplete<NewRecords> for DelayedProduce {
+    fn try_complete(&mut self, env: &mut Env<'_>, NewRecords(entry): NewRecords) -> Status {
+        self.partitions[entry].poll_commit(&env.cx);
+        self.poll_commits(&env.cx)
+    }
+}
+
+impl TryComplete<Interrupted> for DelayedProduce {
+    fn try_complete(&mut self, env: &mut Env<'_>, _: Interrupted) -> Status {
+        self.poll_commits(&env.cx)
+    }
+}
+
 impl TryComplete<Gathered<Self>> for DelayedProduce {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         self.pending_shards.retain(|shard| *shard != from);
@@ -588,7 +664,8 @@ impl TryComplete<Gathered<Self>> for DelayedProduce {
         }
         for (entry, result) in results {
             // The owning shard has already waited for durability.
-            self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, remote_shard: Some(from), ..result };
+            self.partitions[entry] =
+                PartitionResult { ack: AckPoint::NOW, commit: None, remote_shard: Some(from), ..result };
         }
         Status::complete_if(self.is_complete())
     }
@@ -598,14 +675,13 @@ impl TryComplete<Expired> for DelayedProduce {
     /// Fails unacknowledged partitions with `REQUEST_TIMED_OUT`. Their batches stay in the log.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
         for partition in &mut self.partitions {
+            partition.poll_commit(&env.cx);
             let is_done = match partition.remote_shard {
                 Some(shard) => !self.pending_shards.contains(&shard),
-                None => env.cx.logs.reached(partition.ack),
+                None => partition.commit.is_none() && env.cx.logs.reached(partition.ack),
             };
             if partition.error.is_none() && !is_done {
-                let index = partition.index;
-                let timed_out = PartitionResult::new(index).with_error(ErrorCode::REQUEST_TIMED_OUT);
-                *partition = PartitionResult { base_offset: partition.base_offset, ..timed_out };
+                (partition.error, partition.commit) = (ErrorCode::REQUEST_TIMED_OUT, None);
             }
         }
         Status::Complete
@@ -636,8 +712,25 @@ impl PartitionResult {
             log_append_time_ms: NONE,
             log_start_offset: Offset::NONE,
             ack: AckPoint::NOW,
+            commit: None,
             leader: None,
             error_detail: None,
+        }
+    }
+
+    /// Clears `commit` once the append is committed, or fails the partition if leadership was lost.
+    #[inline]
+    fn poll_commit(&mut self, cx: &Context<'_>) {
+        let Some(point) = self.commit else { return };
+        match cx.replicas.commit_status(cx.logs, point) {
+            Commit::Pending => {}
+            Commit::Committed => self.commit = None,
+            Commit::Lost => {
+                let log = cx.logs.exists(point.partition).then(|| cx.logs.partition(point.partition));
+                let state = log.and_then(|log| cx.metadata.image().partition(log.topic_id, PartitionIndex(log.index)));
+                let failed = Self::new(self.index).with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                *self = Self { is_local: true, leader: state.map(|state| leader_hint(cx, state)), ..failed };
+            }
         }
     }
 

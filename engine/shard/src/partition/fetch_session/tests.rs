@@ -31,7 +31,7 @@ fn without_records(high_watermark: i64) -> PartitionResponseState {
         high_watermark: Offset(high_watermark),
         log_start_offset: Offset(0),
         has_records: false,
-        diverges: false,
+        is_redirected: false,
     }
 }
 

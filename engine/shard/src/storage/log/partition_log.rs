@@ -72,6 +72,10 @@ pub struct PartitionLog {
     pub is_truncating: bool,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
     pub assigned_at: u64,
+    /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
+    pub replicated_end: Offset,
+    /// Whether appends are reported in [`crate::storage::LogEvents::appended`].
+    pub is_replicated: bool,
     /// A lower bound on the high watermark, saved with each checkpoint.
     pub high_watermark_hint: Offset,
     /// The newest journal file ordinal under which write-back tracks this partition.
@@ -169,6 +173,8 @@ impl PartitionLog {
             busy: false,
             is_truncating: false,
             assigned_at: 0,
+            replicated_end: Offset::MAX,
+            is_replicated: false,
             high_watermark_hint: Offset(0),
             tracked_ordinal: 0,
             unflushed_records: 0,

@@ -8,6 +8,7 @@
 //! - Sub-fetches return records in memory, because open files belong to a single shard.
 //! - Apart from its first batch, the merged response respects the client's `max_bytes`.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
@@ -26,6 +27,7 @@ use crate::types::{RequestId, ShardId};
 #[derive(Debug)]
 pub(crate) struct SubFetch {
     to: ReplyTo,
+    rack: Option<Arc<str>>,
     /// Partitions, each with its index in the origin's fetch.
     partitions: Vec<(usize, FetchPartition)>,
     /// Whether to read immediately.
@@ -81,6 +83,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
         min_bytes: fetch.min_bytes,
         max_bytes: fetch.max_bytes,
         is_read_committed: false,
+        rack: fetch.rack,
         available: 0,
         stage: Stage::Waiting,
         outbound: Vec::new(),
@@ -134,6 +137,7 @@ impl DelayedFetch {
                         self.id,
                         SubFetch {
                             to: self.to,
+                            rack: self.rack.clone(),
                             partitions: remote.map(|(entry, (requested, _))| (entry, requested.clone())).collect(),
                             is_due,
                             min_bytes: self.min_bytes,
