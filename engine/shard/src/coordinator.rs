@@ -130,7 +130,7 @@ impl Coordinator {
             if !is_owned || self.partitions.contains_key(&index) {
                 continue;
             }
-            let Some(log) = cx.logs.find(topic.id(), index) else {
+            let Some(log) = cx.logs.find(topic.id(), index).filter(|log| cx.replicas.is_leader(*log)) else {
                 // The log has not been created yet; retry on the next call.
                 self.metadata_offset = None;
                 continue;
@@ -140,6 +140,15 @@ impl Coordinator {
         }
         // Empty partitions finish loading immediately.
         self.load(cx);
+    }
+
+    /// Unloads the partition stored in `log`, if any. It is loaded again if this shard leads it.
+    pub(crate) fn handle_leadership_change(&mut self, cx: &mut Context<'_>, log: crate::storage::PartitionId) {
+        if let Some(index) = self.partitions.iter().find(|(_, partition)| partition.log == log).map(|(index, _)| *index)
+        {
+            self.unload(cx, index);
+        }
+        self.metadata_offset = None;
     }
 
     /// Schedules removal of a deleted topic's offsets.

@@ -180,6 +180,11 @@ impl Metadata {
         }
     }
 
+    /// Returns the epoch of this process's broker registration.
+    pub fn broker_epoch(&self) -> Option<corelog_replication::ids::BrokerEpoch> {
+        self.image().brokers().values().next().map(|broker| broker.epoch)
+    }
+
     /// Applies the next entry forwarded by the metadata shard.
     pub(crate) fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
         let Self::Follower(image) = self else { panic!("the metadata shard is not a follower") };
