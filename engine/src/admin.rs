@@ -110,6 +110,8 @@ async fn readiness(State(scraper): State<Arc<Mutex<Scraper>>>) -> (StatusCode, S
     let unresponsive: Vec<_> = scraper.unresponsive_shards().map(|shard| shard.to_string()).collect();
     let reason = match scraper.phase() {
         Phase::Recovering => "the data directory is being recovered",
+        Phase::Discovering => "waiting for the seeds to respond",
+        Phase::Joining => "waiting to register with the active controller",
         Phase::Stopping => "the broker is stopping",
         Phase::Serving if unresponsive.is_empty() => return (StatusCode::OK, "ready\n".to_owned()),
         Phase::Serving => &format!("no response from shard {}", unresponsive.join(", ")),

@@ -4,41 +4,47 @@
 //! locked before anything is written to it.
 
 use std::fs::{File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads};
+use corelog_replication::ids::{BrokerId, ClusterId};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
 use corelog_shard::io::Action;
 use corelog_shard::metrics::MetricsSnapshot;
+use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
-use corelog_shard::shard::{Event, Message, Shard, StartError, StartErrorKind};
+use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
 use corelog_shard::storage::paths::TOPICS;
 use corelog_shard::types::{Now, SHARDS_MAX};
 
 use nix::sched::{CpuSet, sched_getaffinity};
-use nix::sys::utsname::uname;
 use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer};
+use crate::config::host_name;
+use crate::membership;
 use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, ShardSpec};
+use crate::peer::DiscoveryError;
 use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine, log};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
-use crate::runtime::{clock, limits};
+use crate::runtime::{clock, limits, random};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(100);
+/// Allowance in a peer frame for data besides the largest batch.
+const PEER_FRAME_OVERHEAD_BYTES: usize = 16 << 20;
 
 /// Arguments of [`run`].
 #[derive(Clone, Debug)]
@@ -47,6 +53,8 @@ pub struct BrokerOptions {
     pub config: BrokerConfig,
     /// Start even if acknowledged records are corrupt.
     pub accept_loss: bool,
+    /// Make this node the only voter of the metadata quorum.
+    pub force_new_quorum: bool,
     /// Number of cores, one shard each. `None` uses as many as CPU affinity and memory allow.
     pub cores: Option<u32>,
     /// Address of `/metrics`, `/healthz` and `/readyz`. `None` disables them.
@@ -58,8 +66,10 @@ pub struct BrokerOptions {
 /// Startup summary, reported once the broker accepts clients.
 #[derive(Debug)]
 pub struct Ready {
-    /// The bound address of the first listener.
+    /// The bound address of the first listener, or of the peer listener on a dedicated controller.
     pub address: SocketAddr,
+    /// The bound address of the peer listener, in a cluster.
+    pub peer_address: Option<SocketAddr>,
     /// The name and bound address of every listener.
     pub listeners: Vec<(String, SocketAddr)>,
     /// The bound metrics address.
@@ -98,6 +108,9 @@ pub enum BrokerError {
     /// Another process holds the lock on the data directory.
     #[error("the data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
+    /// The seeds contradict the configuration or the data directory.
+    #[error(transparent)]
+    Discovery(#[from] DiscoveryError),
     /// Recovery failed.
     #[error("{}", .0.message)]
     Start(StartError),
@@ -119,14 +132,20 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let allowed = allowed_cpus();
     // A container's CPU quota may be lower than its number of visible cores.
     let usable = thread::available_parallelism().map_or(usize::MAX, usize::from).min(allowed.len());
-    let cores = cores(&options.config, options.cores, usable).map_err(BrokerError::Cores)?;
-    let features = select_features(options.io_backend, cores)?;
+    let is_broker = options.config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
+    let cores =
+        cores(&options.config, options.cores, if is_broker { usable } else { 1 }).map_err(BrokerError::Cores)?;
+    let reactors = cores + u32::from(options.config.cluster.is_some());
+    let features = select_features(options.io_backend, reactors)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
-    let bind = |listener: &NamedEndpoint| Listener::bind(resolve(&listener.endpoint)?).map_err(BrokerError::Listen);
-    let sockets = options.config.listeners.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+    let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
+    let client_listeners = options.config.listeners.iter().filter(|_| is_broker);
+    let sockets = client_listeners.map(|listener| bind(&listener.endpoint)).collect::<Result<Vec<_>, _>>()?;
+    let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
-    let metrics = start_metrics(options.metrics.as_ref(), cores)?;
-    let started = Instant::now();
+    let metrics = start_metrics(options.metrics.as_ref(), reactors)?;
+    let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
+    let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
     let directory = PathBuf::from(&options.config.data_dir);
     // DescribeLogDirs reports the path to clients, so make it absolute.
     if let Some(absolute) =
@@ -135,8 +154,46 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         options.config.data_dir = absolute;
     }
     let _lock = stop.run_interruptible(|| lock_directory(&directory))?;
-    let recovered = stop.run_interruptible(|| recover(&options, &directory, &advertised, cores));
-    let (shards, report, files) = recovered?;
+    let (mut peers, mut known_cluster) = (None, None);
+    if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
+        collector.iter().for_each(MetricsCollector::begin_discovery);
+        let node = BrokerId(options.config.node_id);
+        let found = stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory))?;
+        (peers, known_cluster) = (Some(found.0), found.1);
+        enter(Phase::Recovering);
+    }
+    let started = Instant::now();
+    let recovered = stop.run_interruptible(|| recover(&options, &directory, &advertised, cores, known_cluster));
+    let (machines, report, files) = recovered?;
+    let recovery = started.elapsed();
+    log_recovery(&report, &files, &directory);
+    let specs =
+        shard_specs(machines, files, allowed).map_err(|error| BrokerError::Directory(directory.clone(), error))?;
+    let config = ReactorConfig {
+        features,
+        backend_choice: options.io_backend,
+        metrics: collector.clone(),
+        ..reactor_config(&options.config, cores)
+    };
+    let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
+    let peer_address = peers.as_ref().map(|peers| peers.address());
+    let on_ready = |address| {
+        enter(Phase::Serving);
+        let metrics = metrics.as_ref().map(|(_, server)| server.address());
+        let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
+        ready(&Ready { address, peer_address, listeners, metrics, cores, io_backend, report, recovery });
+    };
+    let Some(peers) = peers else {
+        return node::run(config, sockets, specs, stop, on_ready).map_err(BrokerError::Reactor);
+    };
+    let (cluster_id, directory_id) = membership::directory_ids(&directory)?.expect("recovery wrote the superblock");
+    peers.set_identity(cluster_id, directory_id);
+    enter(Phase::Joining);
+    let address = sockets.first().map_or(peers.address(), Listener::address);
+    node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)).map_err(BrokerError::Reactor)
+}
+
+fn log_recovery(report: &StartReport, files: &DiskFiles, directory: &Path) {
     if !files.direct_io {
         tracing::warn!("{} does not support O_DIRECT: using buffered writes with fdatasync", directory.display());
     }
@@ -146,33 +203,19 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     for event in &report.events {
         tracing::debug!("recovery event: {event}");
     }
-    let recovery = started.elapsed();
-    let files = files.split(shards.len()).map_err(|error| BrokerError::Directory(directory, error))?;
-    // Pin shards only if they use every allowed core. Otherwise leave placement to the scheduler.
-    let pinned_cpus = if shards.len() < allowed.len() { Vec::new() } else { allowed };
-    let shard_spec = |(index, (machine, files))| ShardSpec {
-        machine,
-        files,
-        cpu: pinned_cpus.get(index % pinned_cpus.len().max(1)).copied(),
+}
+
+/// Gives each machine its files and core. Shards are pinned only if they use every allowed core; the control plane never
+/// is.
+fn shard_specs(machines: Vec<Machine>, files: DiskFiles, allowed: Vec<usize>) -> io::Result<Vec<ShardSpec<Machine>>> {
+    let files = files.split(machines.len())?;
+    let is_pinned = machines.iter().filter_map(Machine::as_shard).count() >= allowed.len();
+    let mut cpus = allowed.into_iter().cycle();
+    let spec = |(machine, files): (Machine, _)| {
+        let cpu = cpus.next().filter(|_| is_pinned && machine.as_shard().is_some());
+        ShardSpec { machine, files, cpu }
     };
-    let shard_specs = shards.into_iter().zip(files).enumerate().map(shard_spec).collect();
-    let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
-    let config = ReactorConfig {
-        features,
-        backend_choice: options.io_backend,
-        metrics: collector.clone(),
-        ..reactor_config(&options.config, cores)
-    };
-    let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
-    node::run(config, sockets, shard_specs, stop, |address| {
-        if let Some(collector) = collector {
-            collector.enter(Phase::Serving);
-        }
-        let metrics = metrics.as_ref().map(|(_, server)| server.address());
-        let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        ready(&Ready { address, listeners, metrics, cores, io_backend, report, recovery });
-    })
-    .map_err(BrokerError::Reactor)
+    Ok(machines.into_iter().zip(files).map(spec).collect())
 }
 
 /// Creates the data directory and locks it until the returned file is closed, waiting up to [`LOCK_WAIT`].
@@ -245,7 +288,8 @@ fn recover(
     directory: &Path,
     advertised: &[(String, u16)],
     shards: u32,
-) -> Result<(Vec<Shard>, StartReport, DiskFiles), BrokerError> {
+    known_cluster: Option<ClusterId>,
+) -> Result<(Vec<Machine>, StartReport, DiskFiles), BrokerError> {
     let random: [u8; 40] = random().map_err(|error| BrokerError::System("cannot read random numbers", error))?;
     let part = |at: usize| random[at..at + 16].try_into().expect("sixteen bytes");
     let mut cluster_id: [u8; 16] = part(0);
@@ -258,20 +302,20 @@ fn recover(
         let start_options = StartOptions {
             now: clock::now(),
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
-            cluster_id,
+            cluster_id: known_cluster.map_or(cluster_id, |id| id.0),
             directory_id: part(16),
             advertised: advertised.to_vec(),
             shards,
             accept_loss: options.accept_loss,
-            is_joining: false,
-            force_new_quorum: false,
+            is_joining: known_cluster.is_some(),
+            force_new_quorum: options.force_new_quorum,
         };
         let mut config = options.config.clone();
         if !is_single_file_system(directory) || !disk.has_reliable_syncfs() {
             // Sync each file separately instead.
             config.syncfs_partitions_min = usize::MAX;
         }
-        match recovery::start(&mut disk, config, &start_options) {
+        match recovery::start_node(&mut disk, config, &start_options) {
             Ok((shards, report)) => return Ok((shards, report, disk.into_files())),
             Err(error) if error.kind == StartErrorKind::Locked && Instant::now() < deadline => {
                 thread::sleep(LOCK_RETRY);
@@ -287,12 +331,6 @@ fn is_single_file_system(directory: &Path) -> bool {
     let (topics, root_device) = (directory.join(TOPICS), device(directory));
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|id| Some(id) == root_device))
-}
-
-fn random<const N: usize>() -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// Resolves an endpoint, preferring IPv4 as most clients do.
@@ -317,8 +355,7 @@ fn wildcard_address() -> IpAddr {
 
 /// Returns the host and port advertised to the clients of each listener.
 fn advertised(config: &BrokerConfig, sockets: &[Listener]) -> Result<Vec<(String, u16)>, BrokerError> {
-    let system = uname().map_err(|errno| BrokerError::System("cannot read the host name", errno.into()))?;
-    let host_name = system.nodename().to_string_lossy();
+    let host_name = host_name().map_err(|error| BrokerError::System("cannot read the host name", error))?;
     let bound = config.listeners.iter().zip(sockets.iter().map(|socket| socket.address().port()));
     Ok(bound.map(|(listener, port)| config.listeners.resolve_advertised(listener, &host_name, port)).collect())
 }
@@ -334,6 +371,8 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
         connections: ConnectionLimits {
             unsent_pressure_bytes: (per_shard.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
+            peer_frame_bytes_max: (config.journal.file_bytes as usize / 4 + PEER_FRAME_OVERHEAD_BYTES)
+                .max(ConnectionLimits::default().peer_frame_bytes_max),
             ..ConnectionLimits::default()
         },
         // Bounded by the quota and the open file limit instead.
@@ -359,45 +398,45 @@ fn allowed_cpus() -> Vec<usize> {
     (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu).unwrap_or(false)).collect()
 }
 
-/// Shards are recovered on one thread and run on another.
+/// Machines are recovered on one thread and run on another.
 const _: () = {
     const fn is_send<T: Send>() {}
-    is_send::<Shard>();
+    is_send::<Machine>();
 };
 
-impl StateMachine for Shard {
+impl StateMachine for Machine {
     type Message = Message;
 
     fn take_message(&mut self) -> Message {
-        Shard::take_message(self)
+        Machine::take_message(self)
     }
 
     fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
-        Shard::handle(self, now, event, actions);
+        Machine::handle(self, now, event, actions);
     }
 
     fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
-        Shard::poll(self, now, actions);
+        Machine::poll(self, now, actions);
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
-        Shard::next_deadline(self).map(|at| at.0)
+        Machine::next_deadline(self).map(|at| at.0)
     }
 
     fn measures_time(&self) -> bool {
-        Shard::measures_time(self)
+        Machine::measures_time(self)
     }
 
     fn record_elapsed(&mut self, now: Now, elapsed_us: u64) {
-        Shard::record_elapsed(self, now, corelog_shard::types::Micros(elapsed_us));
+        Machine::record_elapsed(self, now, corelog_shard::types::Micros(elapsed_us));
     }
 
     fn snapshot(&self) -> MetricsSnapshot {
-        Shard::metrics(self)
+        Machine::metrics(self)
     }
 
     fn snapshot_partitions(&self, from: usize, partitions_max: usize, snapshot: &mut MetricsSnapshot) -> Option<usize> {
-        Shard::collect_partition_stats(self, from, partitions_max, snapshot)
+        Machine::collect_partition_stats(self, from, partitions_max, snapshot)
     }
 }
 

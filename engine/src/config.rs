@@ -13,6 +13,11 @@ use std::path::{Path, PathBuf};
 /// The key that `--memory` sets.
 pub const MEMORY_KEY: &str = "corelog.memory.bytes";
 
+/// The key of the secret that authenticates the nodes of a cluster.
+pub const PEER_SECRET_KEY: &str = "corelog.peer.secret";
+/// The environment variable that overrides [`PEER_SECRET_KEY`].
+pub const PEER_SECRET_VARIABLE: &str = "CORELOG_PEER_SECRET";
+
 /// Bounds of the default memory budget, in bytes.
 const DEFAULT_MEMORY_MAX: u64 = 4 << 30;
 const DEFAULT_MEMORY_MIN: u64 = 256 << 20;
@@ -72,6 +77,14 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
     }
     config.validate().map_err(LoadError::Validation)?;
     Ok(config)
+}
+
+/// Returns the machine's host name.
+///
+/// # Errors
+/// Fails if `uname` does.
+pub fn host_name() -> std::io::Result<String> {
+    Ok(nix::sys::utsname::uname()?.nodename().to_string_lossy().into_owned())
 }
 
 /// Decodes UTF-8, falling back to ISO-8859-1, which Java uses for properties files.

@@ -5,9 +5,11 @@
 pub mod admin;
 pub mod broker;
 pub mod config;
+mod membership;
 pub mod metrics;
 pub mod net;
 pub mod node;
+pub mod peer;
 pub mod reactor;
 pub mod runtime;
 mod stats;

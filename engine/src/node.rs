@@ -4,7 +4,9 @@
 //! - Connections are accepted only after every reactor has started.
 //! - Shutdown closes the listeners first and completes when all reactors have stopped.
 //! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
-//! - A single shard runs directly on the calling thread.
+//! - A single standalone shard runs directly on the calling thread.
+//! - In a cluster, the control plane has a further reactor, and clients are accepted only after it reports
+//!   [`Action::Ready`](corelog_shard::io::Action::Ready).
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +23,8 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use crate::metrics::{MetricsCollector, Phase};
 use crate::net::distributor::{ConnectionDistributor, ControlCommand, ReactorInbox};
 use crate::net::listener::Listener;
-use crate::reactor::{self, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine};
+use crate::peer::{Connector, PeerTransport, WAITING_LOG_INTERVAL};
+use crate::reactor::{self, ClusterLink, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine};
 use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
@@ -58,17 +61,37 @@ pub fn run<D: StateMachine + Send + 'static>(
     {
         return reactor::run(ReactorConfig { cpu, ..config }, listeners, files, machine, stop, ready);
     }
-    Node::start(config, listeners, shards, stop)?.run(ready)
+    let address = reactor::first_address(&config, &listeners);
+    Node::start(config, listeners, shards, None, stop)?.run(|| ready(address))
+}
+
+/// Like [`run`] for a node of a cluster. The last of `machines` is the control plane. `listeners` may be empty.
+///
+/// # Errors
+/// See [`run`].
+pub fn run_in_cluster<D: StateMachine + Send + 'static>(
+    config: ReactorConfig,
+    listeners: Vec<Listener>,
+    machines: Vec<ShardSpec<D>>,
+    peers: &PeerTransport,
+    stop: Stop,
+    ready: impl FnOnce(),
+) -> Result<Exit, ReactorError> {
+    assert!(machines.len() >= 2, "a cluster node has a shard and a control plane");
+    Node::start(config, listeners, machines, Some(peers), stop)?.run(ready)
 }
 
 /// Status report of a reactor thread.
 enum ThreadStatus {
     Started,
+    /// The control plane has joined the cluster.
+    Ready,
     Ended(Result<Exit, ReactorError>),
     Panicked,
 }
 
 /// Reports a reactor thread's status to the supervisor, including a panic.
+#[derive(Clone)]
 struct StatusSender {
     shard: ShardId,
     status: Sender<(ShardId, ThreadStatus)>,
@@ -91,8 +114,14 @@ impl Drop for StatusSender {
     }
 }
 
+/// A cluster node that does not accept clients yet.
+struct Joining {
+    connector: Connector,
+    log_at_us: u64,
+}
+
 struct Node {
-    address: SocketAddr,
+    joining: Option<Joining>,
     distributor: ConnectionDistributor,
     stop: Stop,
     inboxes: Vec<Arc<ReactorInbox>>,
@@ -113,6 +142,7 @@ impl Node {
         config: ReactorConfig,
         listeners: Vec<Listener>,
         shards: Vec<ShardSpec<D>>,
+        peers: Option<&PeerTransport>,
         stop: Stop,
     ) -> Result<Self, ReactorError> {
         let failed = |error: io::Error| ReactorError::new("cannot set up cross-shard communication", error);
@@ -126,15 +156,17 @@ impl Node {
         let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let wakeup = Arc::new(wakeup.map_err(|errno| failed(errno.into()))?);
         let (sender, status) = mpsc::channel();
-        let address = reactor::first_address(&config, &listeners);
+        let count = shards.len();
+        let shard_count = count - usize::from(peers.is_some());
+        let connector = peers.map(|peers| peers.attach(&inboxes));
         let distributor = ConnectionDistributor::new(
             listeners.into_iter().map(Listener::into_nonblocking).collect::<Result<_, _>>().map_err(failed)?,
-            &inboxes,
+            &inboxes[..shard_count],
             reactor::limiter(&config),
         );
-        let count = shards.len();
+        let log_at_us = clock::monotonic_us() + WAITING_LOG_INTERVAL.as_micros() as u64;
         let mut node = Self {
-            address,
+            joining: connector.clone().map(|connector| Joining { connector, log_at_us }),
             distributor,
             stop,
             inboxes,
@@ -148,14 +180,23 @@ impl Node {
             metrics: config.metrics.clone(),
         };
         let endpoints = MeshEndpoint::<D::Message>::all(&notifiers);
-        let resources = ShardTopology::all(count as u32).zip(endpoints).zip(memories);
+        let topology = |id| ShardTopology { shard_id: ShardId(id), shard_count: shard_count as u32 };
+        let resources = (0..).map(topology).zip(endpoints).zip(memories);
         for (spec, ((topology, mesh), memory)) in shards.into_iter().zip(resources) {
             let config = ReactorConfig { cpu: spec.cpu, ..config.clone() };
             let inbox = Arc::clone(&node.inboxes[usize::from(topology.shard_id.0)]);
             let reporter =
                 StatusSender { shard: topology.shard_id, status: sender.clone(), wakeup: Arc::clone(&node.wakeup) };
-            let thread = thread::Builder::new().name(format!("shard-{}", topology.shard_id.0)).spawn(move || {
-                let mode = Mode::MultiShard { inbox, mesh };
+            let cluster = connector.clone().map(|connector| {
+                let reporter = reporter.clone();
+                ClusterLink { connector, on_ready: Box::new(move || reporter.send(ThreadStatus::Ready)) }
+            });
+            let name = match topology.shard_id == topology.control_id() {
+                true => "control".to_owned(),
+                false => format!("shard-{}", topology.shard_id.0),
+            };
+            let thread = thread::Builder::new().name(name).spawn(move || {
+                let mode = Mode::MultiShard { inbox, mesh, cluster };
                 let ready = || reporter.send(ThreadStatus::Started);
                 let ended = reactor::run_with_mode(&config, topology, mode, memory, spec.files, spec.machine, ready);
                 reporter.send(ThreadStatus::Ended(ended));
@@ -171,7 +212,7 @@ impl Node {
         Ok(node)
     }
 
-    fn run(mut self, ready: impl FnOnce(SocketAddr)) -> Result<Exit, ReactorError> {
+    fn run(mut self, ready: impl FnOnce()) -> Result<Exit, ReactorError> {
         let mut ready = Some(ready);
         while self.running > 0 {
             self.wait()?;
@@ -183,10 +224,11 @@ impl Node {
                     return end;
                 }
             }
-            if self.starting == 0
+            self.log_while_joining();
+            if self.is_ready()
                 && let Some(ready) = ready.take()
             {
-                ready(self.address);
+                ready();
             }
             if let Some(cause) = self.stop.take()
                 && !self.is_stopping
@@ -194,7 +236,7 @@ impl Node {
                 tracing::info!("stopping: {cause}");
                 self.begin_stop();
             }
-            if self.starting == 0 {
+            if self.is_ready() {
                 self.distributor.accept(clock::monotonic_us());
             }
         }
@@ -205,14 +247,32 @@ impl Node {
         Ok(Exit::Stopped(self.counts))
     }
 
+    fn is_ready(&self) -> bool {
+        self.starting == 0 && self.joining.is_none()
+    }
+
+    fn log_while_joining(&mut self) {
+        let now_us = clock::monotonic_us();
+        let Some(joining) = self.joining.as_mut().filter(|joining| now_us >= joining.log_at_us) else { return };
+        joining.log_at_us = now_us + WAITING_LOG_INTERVAL.as_micros() as u64;
+        let unreachable = joining.connector.unreachable();
+        let detail = if unreachable.is_empty() { "" } else { "; cannot connect to " };
+        tracing::warn!(
+            "not ready: waiting to register with the active controller, which needs a majority of the voters{detail}{}",
+            unreachable.join(", ")
+        );
+    }
+
     /// Blocks until a connection, a status report or a shutdown request arrives.
     fn wait(&self) -> Result<(), ReactorError> {
         let failed = |errno: Errno| ReactorError::new("cannot wait for connections", errno.into());
         let mut descriptors = vec![self.wakeup.as_fd(), self.stop.descriptor()];
-        descriptors.extend(self.distributor.sockets().filter(|_| self.starting == 0));
+        descriptors.extend(self.distributor.sockets().filter(|_| self.is_ready()));
         let mut polled: Vec<_> =
             descriptors.into_iter().map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
-        let remaining_us = self.distributor.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));
+        let deadline_us =
+            self.joining.as_ref().map(|joining| joining.log_at_us).or(self.distributor.next_deadline_us());
+        let remaining_us = deadline_us.map(|at| at.saturating_sub(clock::monotonic_us()));
         let timeout = remaining_us
             .map_or(PollTimeout::NONE, |us| PollTimeout::try_from(us.div_ceil(1_000)).unwrap_or(PollTimeout::MAX));
         match poll(&mut polled, timeout) {
@@ -225,6 +285,7 @@ impl Node {
     fn handle_status(&mut self, shard: ShardId, status: ThreadStatus) -> Option<Result<Exit, ReactorError>> {
         match status {
             ThreadStatus::Started => self.starting -= 1,
+            ThreadStatus::Ready => self.joining = None,
             ThreadStatus::Ended(Ok(Exit::Stopped(counts))) => {
                 self.counts.add(&counts);
                 self.running -= 1;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event, LogLevel};
 use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::{ListenerId, Now, ShardTopology};
+use corelog_shard::types::{ListenerId, Now, ShardId, ShardTopology};
 
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
@@ -23,6 +23,7 @@ use crate::net::distributor::{ControlCommand, ReactorInbox};
 use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
 use crate::net::listener::{Accepted, Acceptor, Listener};
+use crate::peer::{Connector, PeerEvent};
 use crate::runtime::backend::BackendChoice;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
@@ -240,7 +241,14 @@ pub(crate) enum Mode<M> {
     /// The reactor's own ring.
     SingleShard { acceptors: Vec<Acceptor>, limiter: ConnectionLimiter, stop: Stop },
     /// Other threads, which signal the inbox's notifier.
-    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<M> },
+    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<M>, cluster: Option<ClusterLink> },
+}
+
+/// The means to execute the actions of cluster mode.
+pub(crate) struct ClusterLink {
+    pub(crate) connector: Connector,
+    /// Reports [`Action::Ready`] to the supervisor.
+    pub(crate) on_ready: Box<dyn Fn() + Send>,
 }
 
 struct Reactor<D: StateMachine> {
@@ -260,7 +268,7 @@ struct Reactor<D: StateMachine> {
     /// Connections received from the distributor.
     connections_received: u64,
     counts: ReactorStats,
-    /// This reactor's index in the metrics collector.
+    /// This reactor's index in the mesh and in the metrics collector.
     index: usize,
     metrics: Option<MetricsCollector>,
     /// A metrics snapshot being built over several iterations.
@@ -367,7 +375,7 @@ impl<D: StateMachine> Reactor<D> {
         self.connections.flush(&mut self.ring, now_us);
         self.advance_scrape();
         if let Mode::MultiShard { inbox, .. } = &self.mode {
-            inbox.report(self.connections_received, self.connections_received - self.connections.len() as u64);
+            inbox.report(self.connections_received, self.connections_received - self.connections.clients() as u64);
         }
     }
 
@@ -443,7 +451,7 @@ impl<D: StateMachine> Reactor<D> {
             Mode::SingleShard { acceptors, .. } => {
                 return acceptors.iter_mut().for_each(|acceptor| acceptor.start(&mut self.ring, now_us));
             }
-            Mode::MultiShard { inbox, mesh } => (inbox, mesh),
+            Mode::MultiShard { inbox, mesh, .. } => (inbox, mesh),
         };
         let notified = inbox.notifier().take_pending();
         mesh.receive(notified);
@@ -457,8 +465,19 @@ impl<D: StateMachine> Reactor<D> {
                 self.connections.open(&mut self.ring, accepted, now_us);
             }
         });
-        match inbox.current_command() {
-            ControlCommand::Stop if is_running => {
+        let command = inbox.current_command();
+        for event in inbox.take_peer_events() {
+            match event {
+                // Peers are served until the machine has stopped.
+                PeerEvent::Connected(connection) if self.is_active() => {
+                    self.connections.open_peer(&mut self.ring, connection, now_us);
+                }
+                PeerEvent::Connected(_) => {}
+                PeerEvent::Failed(attempt, error) => self.deliver(Event::ConnectFailed { attempt, error }),
+            }
+        }
+        match command {
+            ControlCommand::Stop if matches!(self.state, State::Running) => {
                 self.state = State::Stopping;
                 self.deliver(Event::Stop);
             }
@@ -490,7 +509,7 @@ impl<D: StateMachine> Reactor<D> {
             io_backend: self.ring.features().backend,
             ring_in_flight: self.ring.in_flight() as u64,
             ring_backlog: self.ring.backlog() as u64,
-            connections: self.connections.len() as u64,
+            connections: self.connections.clients() as u64,
             listener_connections: self.connections.per_listener.clone(),
             frames_waiting: self.connections.frames_waiting() as u64,
             partial_request_bytes: self.connections.unfinished_bytes() as u64,
@@ -543,6 +562,16 @@ impl<D: StateMachine> Reactor<D> {
                 ConnectionEvent::Frames(connection) => {
                     while let Some(frame) = self.connections.take_frame(connection) {
                         self.deliver(Event::Frame { connection, frame });
+                    }
+                    self.connections.receive(&mut self.ring, connection, now_us);
+                }
+                ConnectionEvent::PeerOpened(connection, attempt, peer) => {
+                    self.deliver(Event::PeerConnected { connection, attempt, peer });
+                }
+                ConnectionEvent::PeerClosed(connection) => self.deliver(Event::PeerClosed { connection }),
+                ConnectionEvent::PeerFrames(connection) => {
+                    while let Some(frame) = self.connections.take_frame(connection) {
+                        self.deliver(Event::PeerFrame { connection, frame });
                     }
                     self.connections.receive(&mut self.ring, connection, now_us);
                 }
@@ -600,7 +629,10 @@ impl<D: StateMachine> Reactor<D> {
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),
                 Action::Close(connection) => self.connections.close(&mut self.ring, connection, now_us),
-                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Connect { attempt, address } => {
+                    self.cluster().connector.connect(ShardId(self.index as u16), attempt, *address);
+                }
+                Action::Ready => (self.cluster().on_ready)(),
                 Action::LimitConnections(bounds) => self.quota.set(&bounds),
                 Action::Log { level, message } => log(level, &message),
                 Action::Fatal { message } => {
@@ -618,6 +650,13 @@ impl<D: StateMachine> Reactor<D> {
         self.actions = actions;
     }
 
+    fn cluster(&self) -> &ClusterLink {
+        match &self.mode {
+            Mode::MultiShard { cluster: Some(cluster), .. } => cluster,
+            Mode::MultiShard { .. } | Mode::SingleShard { .. } => panic!("a standalone node has no peers"),
+        }
+    }
+
     fn submit(&mut self) -> Result<(), ReactorError> {
         self.ring.submit().map_err(|error| ReactorError { context: "the I/O backend failed", error })
     }
@@ -631,7 +670,7 @@ impl<D: StateMachine> Reactor<D> {
         if until_us.is_some_and(|until| until <= clock::monotonic_us()) {
             return self.submit();
         }
-        if let Mode::MultiShard { inbox, mesh } = &self.mode
+        if let Mode::MultiShard { inbox, mesh, .. } = &self.mode
             && (mesh.has_more() || !inbox.notifier().may_sleep())
         {
             return self.submit();

@@ -40,7 +40,7 @@ const IO_CRATES: &[&str] = &["axum", "clap", "core_affinity", "libc", "mimalloc"
 /// Identifiers that may appear only under the given path prefixes. Tokio stays off the data path.
 const CONFINED: &[(&[&str], &[&str])] = &[
     (&["glommio", "io_uring"], &["engine/src/runtime"]),
-    (&["tokio", "axum"], &["engine/src/admin", "engine/src/metrics/scraper.rs", "perf/peers"]),
+    (&["tokio", "axum"], &["engine/src/admin", "engine/src/peer", "engine/src/metrics/scraper.rs", "perf/peers"]),
 ];
 const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/"];
 

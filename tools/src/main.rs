@@ -34,6 +34,7 @@ const LOG_DEFAULT: &str = "warn,glommio=error";
     version,
     about = "A Kafka-compatible message broker for Linux, with command-line tools",
     after_help = "Examples:\n  corelog start                      run a broker on 127.0.0.1:9092, data in ./corelog-data\n  \
+        corelog dev --nodes 3              run a local cluster, data in ./corelog-dev\n  \
         corelog check                      check system requirements\n  \
         corelog topic create orders        create a topic\n  \
         echo hello | corelog produce orders\n  corelog consume orders\n  \
@@ -53,7 +54,9 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a broker until SIGTERM or SIGINT
-    Start(command::start::Start),
+    Start(Box<command::start::Start>),
+    /// Run a local cluster until Ctrl-C
+    Dev(command::dev::Dev),
     /// Check that this machine meets the broker's requirements
     Check(command::check::Check),
     /// Print data files and check them for corruption
@@ -77,9 +80,10 @@ enum Command {
 }
 
 impl Command {
-    fn run(self) -> Result<(), Failure> {
+    fn run(self, log_filter: Option<&str>) -> Result<(), Failure> {
         match self {
             Self::Start(start) => start.run(),
+            Self::Dev(dev) => dev.run(log_filter),
             Self::Check(check) => check.run(),
             Self::Dump(dump) => dump.run(),
             Self::Produce(produce) => produce.run(),
@@ -99,7 +103,7 @@ fn main() -> ExitCode {
     let is_broker = matches!(cli.command, Command::Start(_));
     let done = match log_to_stderr(cli.log.as_deref(), is_broker) {
         // Dropping the guard flushes the log.
-        Ok(_log) => cli.command.run(),
+        Ok(_log) => cli.command.run(cli.log.as_deref()),
         Err(failure) => Err(failure),
     };
     match done {

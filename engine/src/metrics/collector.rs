@@ -53,8 +53,12 @@ pub struct ReactorSnapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
+    /// Probing the seeds of a cluster.
+    Discovering,
     /// Opening and recovering the data directory.
     Recovering,
+    /// Catching up with the cluster's metadata and registering.
+    Joining,
     /// Serving clients.
     Serving,
     /// Shutting down, on request or after a fatal error.
@@ -112,10 +116,17 @@ impl MetricsCollector {
     /// Returns the current lifecycle phase.
     pub fn phase(&self) -> Phase {
         match self.0.phase.load(Ordering::Acquire) {
+            phase if phase == Phase::Discovering as u8 => Phase::Discovering,
             phase if phase == Phase::Recovering as u8 => Phase::Recovering,
+            phase if phase == Phase::Joining as u8 => Phase::Joining,
             phase if phase == Phase::Serving as u8 => Phase::Serving,
             _ => Phase::Stopping,
         }
+    }
+
+    /// Steps back to [`Phase::Discovering`]. Call before any reactor runs.
+    pub(crate) fn begin_discovery(&self) {
+        self.0.phase.store(Phase::Discovering as u8, Ordering::Release);
     }
 
     /// Advances to `phase`. Earlier phases are ignored.

@@ -42,7 +42,9 @@ impl Page {
     fn encode_process(&self, out: &mut Families<'_>) -> Result<(), Error> {
         let phase = |phase: Phase| u64::from(self.phase == phase);
         let mut family = out.gauge("corelog_phase", "1 for the broker's current lifecycle phase.")?;
+        family.sample(&[("phase", "discovering")], phase(Phase::Discovering))?;
         family.sample(&[("phase", "recovering")], phase(Phase::Recovering))?;
+        family.sample(&[("phase", "joining")], phase(Phase::Joining))?;
         family.sample(&[("phase", "serving")], phase(Phase::Serving))?;
         family.sample(&[("phase", "stopping")], phase(Phase::Stopping))?;
         let process = &self.process;

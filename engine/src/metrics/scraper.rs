@@ -44,7 +44,7 @@ impl Scraper {
             return;
         }
         // No reactor runs during recovery.
-        if self.phase() != Phase::Recovering {
+        if !matches!(self.phase(), Phase::Discovering | Phase::Recovering) {
             // Late responses to an earlier scrape must not count for this one.
             self.take_snapshots();
             self.aggregator.begin_scrape();

@@ -1,4 +1,4 @@
-//! State machine of one client connection: framing, sending, timeouts and closing.
+//! State machine of one client or peer connection: framing, sending, timeouts and closing.
 //!
 //! There are three receive modes:
 //! - Chunk: frames are copied out of a provided buffer. An idle connection waits in this mode and holds no memory.
@@ -15,12 +15,12 @@ use bytes::Bytes;
 use corelog_shard::io::FileId;
 use corelog_shard::types::{ConnectionId, ListenerId};
 use corelog_wire::encoder::Segments;
-use corelog_wire::frame::{FrameError, frame_length};
+use corelog_wire::frame::FrameError;
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;
 
 use super::admission::{Admission, BufferRequest};
-use super::frame_decoder::{FrameDecoder, SMALL_BYTES};
+use super::frame_decoder::{FrameDecoder, FrameLimit, SMALL_BYTES};
 use super::limiter::ConnectionPermit;
 use crate::runtime::frame_memory::{FrameBuffer, ORDINARY_BYTES};
 use crate::runtime::ring::{Completion, Quiesced, Ring};
@@ -115,7 +115,8 @@ struct LargeFrame {
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
     pub(crate) client_addr: SocketAddr,
-    pub(crate) listener: ListenerId,
+    /// `None` for a connection to or from another node.
+    pub(crate) listener: Option<ListenerId>,
     socket: Socket,
     key: u32,
     phase: Phase,
@@ -154,7 +155,7 @@ impl Connection {
     pub(crate) fn new(
         id: ConnectionId,
         client_addr: SocketAddr,
-        listener: ListenerId,
+        listener: Option<ListenerId>,
         stream: TcpStream,
         key: u32,
     ) -> Self {
@@ -191,8 +192,19 @@ impl Connection {
         self.phase == Phase::Ended
     }
 
-    /// Bytes of an incomplete frame held outside the frame budget.
+    pub(crate) fn is_peer(&self) -> bool {
+        self.listener.is_none()
+    }
+
+    fn frame_limit(&self, io: &Io<'_>) -> FrameLimit {
+        FrameLimit { bytes_max: io.admission.frame_bytes_max(), is_peer: self.is_peer() }
+    }
+
+    /// Bytes of a client's incomplete frame held outside the frame budget.
     pub(crate) fn partial_bytes(&self) -> usize {
+        if self.is_peer() {
+            return 0;
+        }
         self.decoder.partial_bytes() + self.large.as_ref().map_or(0, |large| large.head.len())
     }
 
@@ -270,7 +282,7 @@ impl Connection {
         match received {
             Received::Chunk { buffer, len } => {
                 io.ring.provided().take(buffer);
-                let limit = io.admission.frame_bytes_max();
+                let limit = self.frame_limit(io);
                 let large_length = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
                 io.ring.provided().give_back(buffer);
                 self.input_us = io.now_us;
@@ -281,7 +293,7 @@ impl Connection {
             }
             Received::PartialLength => self.socket.receive_rest_of_length(io.ring),
             Received::Length(bytes) => {
-                let length = frame_length(bytes, io.admission.frame_bytes_max()).map_err(CloseReason::BadLength)?;
+                let length = self.frame_limit(io).check(bytes).map_err(CloseReason::BadLength)?;
                 self.input_us = io.now_us;
                 if length > SMALL_BYTES {
                     self.begin_large(length, Bytes::new(), io);
@@ -358,6 +370,10 @@ impl Connection {
     /// Returns the next allocation of the large frame.
     pub(crate) fn buffer_request(&self) -> BufferRequest {
         let large = self.large.as_ref().expect("a large frame is in progress");
+        if self.is_peer() {
+            // A peer is authenticated, so its declared length is allocated at once and the frame is never copied.
+            return BufferRequest { buffer_bytes: large.length, frame_bytes: large.length };
+        }
         BufferRequest::new(
             large.length,
             large.buffer.as_ref().map_or(large.head.len(), |buffer| buffer.len()),

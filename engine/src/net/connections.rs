@@ -3,6 +3,8 @@
 //! Events are delivered one at a time, because handling one may pause, resume or close any connection. A
 //! [`ConnectionId`] consists of shard, serial number and slab key. It repeats only after 2^28 connections, so a late
 //! action for a closed connection is ignored.
+//!
+//! Peer connections have their own frame memory, and are exempt from the limits that protect against clients.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,7 +12,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
-use corelog_shard::io::FileId;
+use corelog_shard::io::{ConnectId, FileId, PeerIdentity};
 use corelog_shard::types::{ConnectionId, ListenerId, ShardId};
 use corelog_wire::encoder::Segments;
 use slab::Slab;
@@ -18,6 +20,7 @@ use slab::Slab;
 use super::admission::Admission;
 use super::connection::{CloseReason, Connection, Io};
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
+use crate::peer::PeerConnection;
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::{Outgoing, SendBatches};
@@ -32,6 +35,9 @@ pub(crate) const CONNECTIONS_MAX: usize = 1 << KEY_BITS;
 const SERIAL_BITS: u32 = 28;
 /// Interval between timeout checks while any connection has a timeout.
 const CHECK_INTERVAL_US: u64 = 500_000;
+/// A reactor's cap on peer frame memory, in frames of the maximum size. It is only a safeguard: followers request no more
+/// than they can store.
+const PEER_FRAMES_MAX: usize = 4;
 /// Limit on connection warnings. The excess is only counted.
 const LOGGED_PER_SECOND: u32 = 20;
 
@@ -52,6 +58,8 @@ pub struct ConnectionLimits {
     pub output_stall_us: u64,
     /// How long a graceful close waits for the client to close.
     pub linger_us: u64,
+    /// Largest frame from another node.
+    pub peer_frame_bytes_max: usize,
 }
 
 impl Default for ConnectionLimits {
@@ -64,6 +72,7 @@ impl Default for ConnectionLimits {
             pressure_stall_us: 2_000_000,
             output_stall_us: 30_000_000,
             linger_us: 1_000_000,
+            peer_frame_bytes_max: 64 * 1024 * 1024,
         }
     }
 }
@@ -102,6 +111,9 @@ pub(crate) enum ConnectionEvent {
     /// A file range in a response could not be read. The connection is closed.
     ReplyFailed(ConnectionId, FileId),
     Closed(ConnectionId),
+    PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
+    PeerFrames(ConnectionId),
+    PeerClosed(ConnectionId),
 }
 
 /// Items ordered by due time.
@@ -134,7 +146,10 @@ impl<T> DelayQueue<T> {
 pub(crate) struct Connections {
     limits: ConnectionLimits,
     slab: Slab<Box<Connection>>,
-    admission: Admission,
+    /// The frame memory of clients, then that of peers.
+    admissions: [Admission; 2],
+    /// Number of peer connections.
+    peers: usize,
     batches: SendBatches,
     pipes: Pipes,
     events: VecDeque<ConnectionEvent>,
@@ -157,10 +172,12 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardId, listeners: &[String]) -> Self {
+        let peer_memory = FrameMemory::new(PEER_FRAMES_MAX * limits.peer_frame_bytes_max, limits.peer_frame_bytes_max);
         Self {
             limits,
             slab: Slab::new(),
-            admission: Admission::new(memory),
+            admissions: [memory, peer_memory].map(Admission::new),
+            peers: 0,
             batches: SendBatches::default(),
             pipes: Pipes::default(),
             events: VecDeque::new(),
@@ -181,13 +198,18 @@ impl Connections {
         self.slab.len() + self.delayed.waiting.len()
     }
 
+    /// Number of client connections.
+    pub(crate) fn clients(&self) -> usize {
+        self.len() - self.peers
+    }
+
     pub(crate) fn counts(&self) -> ConnectionStats {
         self.counts
     }
 
     /// Number of connections waiting for frame memory.
     pub(crate) fn frames_waiting(&self) -> usize {
-        self.admission.waiting()
+        self.admissions.iter().map(Admission::waiting).sum()
     }
 
     /// Bytes of unfinished small frames.
@@ -197,7 +219,7 @@ impl Connections {
 
     /// Frame memory in use by all reactors.
     pub(crate) fn frame_bytes(&self) -> usize {
-        self.admission.used_bytes()
+        self.admissions[0].used_bytes()
     }
 
     /// Registers, delays or counts as rejected a new connection.
@@ -218,7 +240,16 @@ impl Connections {
         }
     }
 
-    /// Assigns an id and starts receiving.
+    /// Registers a connection that the peer thread has authenticated.
+    pub(crate) fn open_peer(&mut self, ring: &mut Ring, connection: PeerConnection, now_us: u64) {
+        let PeerConnection { stream, address, attempt, peer } = connection;
+        let id = self.insert(ring, stream, address, None).id;
+        self.peers += 1;
+        self.events.push_back(ConnectionEvent::PeerOpened(id, attempt, peer));
+        self.receive(ring, id, now_us);
+    }
+
+    /// Registers an admitted client and starts receiving.
     fn register(
         &mut self,
         ring: &mut Ring,
@@ -228,21 +259,30 @@ impl Connections {
         permit: ConnectionPermit,
         now_us: u64,
     ) {
+        let connection = self.insert(ring, stream, client_addr, Some(listener));
+        connection.permit = Some(permit);
+        let id = connection.id;
+        self.per_listener[usize::from(listener.0)].1 += 1;
+        self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener));
+        self.receive(ring, id, now_us);
+    }
+
+    /// Assigns an id.
+    fn insert(
+        &mut self,
+        ring: &mut Ring,
+        stream: TcpStream,
+        address: SocketAddr,
+        listener: Option<ListenerId>,
+    ) -> &mut Connection {
         self.serial = (self.serial + 1) % (1 << SERIAL_BITS);
-        let key = self.slab.vacant_key() as u32;
+        let entry = self.slab.vacant_entry();
+        let key = entry.key() as u32;
         ring.attach(stream.as_raw_fd());
         let shard = u64::from(self.shard.0) << (KEY_BITS + SERIAL_BITS);
         let id = ConnectionId(shard | self.serial << KEY_BITS | u64::from(key));
         assert_eq!(id.shard(), self.shard);
-        let mut connection = Box::new(Connection::new(id, client_addr, listener, stream, key));
-        connection.permit = Some(permit);
-        self.slab.insert(connection);
-        self.per_listener[usize::from(listener.0)].1 += 1;
-        self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener));
-        self.with(ring, key, now_us, |connection, io| {
-            connection.receive(io);
-            Ok(())
-        });
+        entry.insert(Box::new(Connection::new(id, address, listener, stream, key)))
     }
 
     /// Handles a receive completion.
@@ -250,7 +290,9 @@ impl Connections {
         self.with(ring, key, now_us, |connection, io| connection.received(completion, io));
         let Some(connection) = self.slab.get(key as usize) else { return };
         let (id, has_frames, has_timeout) = (connection.id, connection.has_frames(), connection.has_timeout());
-        if has_frames {
+        if has_frames && connection.is_peer() {
+            self.events.push_back(ConnectionEvent::PeerFrames(id));
+        } else if has_frames {
             self.events.push_back(ConnectionEvent::Frames(id));
         } else {
             self.with(ring, key, now_us, |connection, io| {
@@ -293,8 +335,9 @@ impl Connections {
 
     /// Returns the next frame, unless input is paused.
     pub(crate) fn take_frame(&mut self, id: ConnectionId) -> Option<Bytes> {
-        let frame = self.find(id)?.take_frame()?;
-        self.counts.frames += 1;
+        let connection = self.find(id)?;
+        let (frame, is_peer) = (connection.take_frame()?, connection.is_peer());
+        self.counts.frames += u64::from(!is_peer);
         Some(frame)
     }
 
@@ -308,6 +351,7 @@ impl Connections {
 
     pub(crate) fn pause(&mut self, id: ConnectionId) {
         if let Some(connection) = self.find(id) {
+            assert!(!connection.is_peer(), "a peer connection cannot be paused");
             connection.pause();
         }
     }
@@ -370,16 +414,18 @@ impl Connections {
             self.schedule_check(now_us);
         }
         self.to_send = to_send;
-        if self.admission.may_serve() {
-            self.serve_waiting(ring, now_us);
+        for index in 0..self.admissions.len() {
+            if self.admissions[index].may_serve() {
+                self.serve_waiting(ring, index, now_us);
+            }
         }
     }
 
-    fn serve_waiting(&mut self, ring: &mut Ring, now_us: u64) {
+    fn serve_waiting(&mut self, ring: &mut Ring, admission: usize, now_us: u64) {
         loop {
             let slab = &self.slab;
             let need = |key| slab.get(key as usize).expect("a waiting connection exists").buffer_request();
-            let Some((key, buffer)) = self.admission.serve(need) else { break };
+            let Some((key, buffer)) = self.admissions[admission].serve(need) else { break };
             self.with(ring, key, now_us, |connection, io| {
                 connection.handle_buffer_granted(buffer, io);
                 Ok(())
@@ -407,9 +453,10 @@ impl Connections {
         }
         self.check_postponed = false;
         let limits = self.limits;
-        let under_pressure = self.admission.waiting() > 0 || self.partial_bytes > limits.unfinished_bytes_max / 2;
+        let under_pressure = self.admissions[0].waiting() > 0 || self.partial_bytes > limits.unfinished_bytes_max / 2;
         let input_us = if under_pressure { limits.pressure_stall_us } else { limits.input_stall_us };
-        let unsent: usize = self.slab.iter_mut().map(|(_, connection)| connection.unsent_memory()).sum();
+        let clients = self.slab.iter().filter(|(_, connection)| !connection.is_peer());
+        let unsent: usize = clients.map(|(_, connection)| connection.unsent_memory()).sum();
         let output_us = match unsent >= limits.unsent_pressure_bytes {
             true => limits.pressure_stall_us.min(limits.output_stall_us),
             false => limits.output_stall_us,
@@ -421,13 +468,17 @@ impl Connections {
                 continue;
             }
             self.check_at_us = Some(now_us + CHECK_INTERVAL_US.min(limits.pressure_stall_us).min(limits.linger_us));
+            let (input_us, output_us) = match connection.is_peer() {
+                true => (limits.input_stall_us, limits.output_stall_us),
+                false => (input_us, output_us),
+            };
             self.with(ring, key, now_us, |connection, io| {
                 connection.check_timeouts(input_us, output_us, limits.linger_us, io)
             });
         }
-        if self.admission.waiting() > 0 {
+        if self.frames_waiting() > 0 {
             // A thread that freed memory may have been preempted before notifying.
-            self.admission.schedule_retry();
+            self.admissions.iter_mut().for_each(Admission::schedule_retry);
             self.schedule_check(now_us);
         }
     }
@@ -483,7 +534,9 @@ impl Connections {
         act: impl FnOnce(&mut Connection, &mut Io<'_>) -> Result<(), CloseReason>,
     ) {
         let Some(connection) = self.slab.get_mut(key as usize) else { return };
-        let (admission, batches, pipes) = (&mut self.admission, &mut self.batches, &mut self.pipes);
+        let is_peer = connection.is_peer();
+        let admission = &mut self.admissions[usize::from(is_peer)];
+        let (batches, pipes) = (&mut self.batches, &mut self.pipes);
         let mut io = Io { ring, admission, batches, pipes, now_us };
         let partial_bytes = connection.partial_bytes();
         if let Err(end) = act(connection, &mut io)
@@ -492,25 +545,30 @@ impl Connections {
             if end.is_fault() {
                 self.counts.faulty += 1;
                 let client_addr = connection.client_addr;
-                self.log.warn(now_us, || format!("connection from {client_addr} closed: {end}"));
+                let kind = if is_peer { "peer connection with" } else { "connection from" };
+                self.log.warn(now_us, || format!("{kind} {client_addr} closed: {end}"));
             }
             if let CloseReason::BadFile { file, .. } = end {
                 self.events.push_back(ConnectionEvent::ReplyFailed(connection.id, file));
             }
-            if matches!(end, CloseReason::ByClient) && connection.unsent() > 0 {
+            if matches!(end, CloseReason::ByClient) && connection.unsent() > 0 && !is_peer {
                 // A half-closed client may still read. Delay the close event, so that the shard keeps accounting for
                 // the response memory.
                 connection.close(&mut io);
             } else {
                 connection.end(&mut io);
                 if !std::mem::replace(&mut connection.reported_closed, true) {
-                    self.events.push_back(ConnectionEvent::Closed(connection.id));
+                    let closed = if is_peer { ConnectionEvent::PeerClosed } else { ConnectionEvent::Closed };
+                    self.events.push_back(closed(connection.id));
                 }
             }
         }
         self.partial_bytes = self.partial_bytes - partial_bytes + connection.partial_bytes();
         if connection.can_drop() {
-            self.per_listener[usize::from(connection.listener.0)].1 -= 1;
+            match connection.listener {
+                Some(listener) => self.per_listener[usize::from(listener.0)].1 -= 1,
+                None => self.peers -= 1,
+            }
             self.slab.remove(key as usize);
         }
     }

@@ -19,6 +19,7 @@ use nix::errno::Errno;
 use super::connections::AcceptedConnection;
 use super::limiter::ConnectionLimiter;
 use super::listener::ACCEPT_BACKOFF_US;
+use crate::peer::PeerEvent;
 use crate::runtime::mesh::Mailbox;
 use crate::runtime::notifier::Notifier;
 
@@ -42,6 +43,7 @@ pub(crate) enum ControlCommand {
 pub(crate) struct ReactorInbox {
     notifier: Arc<Notifier>,
     connections: Mailbox<AcceptedConnection>,
+    peer_events: Mailbox<PeerEvent>,
     command: AtomicU8,
     /// Totals reported by the reactor: connections received and connections closed.
     taken: AtomicU64,
@@ -54,6 +56,7 @@ impl ReactorInbox {
         Self {
             notifier,
             connections: Mailbox::new(),
+            peer_events: Mailbox::new(),
             command: AtomicU8::new(ControlCommand::None as u8),
             taken,
             closed,
@@ -84,6 +87,17 @@ impl ReactorInbox {
             connections.0.drain(..).for_each(each);
             self.connections.recycle(connections);
         }
+    }
+
+    /// Queues an event and wakes the reactor. Called by the peer thread only.
+    pub(crate) fn put_peer_event(&self, event: PeerEvent) {
+        self.peer_events.put(&mut VecDeque::from([event]));
+        self.notifier.notify();
+    }
+
+    /// Takes the peer thread's events. Called by the reactor.
+    pub(crate) fn take_peer_events(&self) -> VecDeque<PeerEvent> {
+        self.peer_events.take().map(|batch| batch.0).unwrap_or_default()
     }
 
     /// Publishes the totals of received and closed connections. Called by the reactor.

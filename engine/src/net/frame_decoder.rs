@@ -17,6 +17,24 @@ pub(crate) const SMALL_BYTES: usize = CHUNK_BYTES;
 /// An incomplete small frame is allocated in full once 1/N of it has arrived.
 const PREALLOCATE_DIVISOR: usize = 8;
 
+/// The valid lengths of a connection's frames.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FrameLimit {
+    pub(crate) bytes_max: usize,
+    /// A peer's frames may be shorter than a request header.
+    pub(crate) is_peer: bool,
+}
+
+impl FrameLimit {
+    /// Decodes and validates a length prefix.
+    pub(crate) fn check(self, prefix: [u8; FRAME_PREFIX_BYTES]) -> Result<usize, FrameError> {
+        match frame_length(prefix, self.bytes_max) {
+            Err(FrameError::TooShort(length @ 1..)) if self.is_peer => Ok(length),
+            result => result,
+        }
+    }
+}
+
 /// Decoder state of one connection.
 #[derive(Default)]
 pub(crate) struct FrameDecoder {
@@ -41,14 +59,14 @@ impl FrameDecoder {
     pub(crate) fn feed(
         &mut self,
         mut bytes: &[u8],
-        limit: usize,
+        limit: FrameLimit,
         frames: &mut VecDeque<Bytes>,
     ) -> Result<Option<usize>, FrameError> {
         if !self.partial.is_empty() {
             let missing = FRAME_PREFIX_BYTES.saturating_sub(self.partial.len()).min(bytes.len());
             self.buffer_partial(&mut bytes, missing);
             let Some((&length, body)) = self.partial.split_first_chunk() else { return Ok(None) };
-            let length = frame_length(length, limit)?;
+            let length = limit.check(length)?;
             let missing = length - body.len();
             if length > SMALL_BYTES {
                 self.buffer_partial(&mut bytes, missing);
@@ -61,7 +79,7 @@ impl FrameDecoder {
             frames.push_back(Bytes::from(std::mem::take(&mut self.partial)).slice(FRAME_PREFIX_BYTES..));
         }
         while let Some((&length, rest)) = bytes.split_first_chunk() {
-            let length = frame_length(length, limit)?;
+            let length = limit.check(length)?;
             if rest.len() < length {
                 // A declared length alone must not cause an allocation.
                 let preallocate = length <= SMALL_BYTES && rest.len() >= length / PREALLOCATE_DIVISOR;
@@ -93,7 +111,7 @@ impl FrameDecoder {
 mod tests {
     use super::*;
 
-    const LIMIT: usize = 1 << 20;
+    const LIMIT: FrameLimit = FrameLimit { bytes_max: 1 << 20, is_peer: false };
 
     fn frame(len: usize, byte: u8) -> Vec<u8> {
         let mut bytes = (len as u32).to_be_bytes().to_vec();
@@ -143,7 +161,9 @@ mod tests {
 
     #[test]
     fn invalid_lengths_are_rejected_before_buffering() {
-        for (length, word) in [(-1i32, "size -1"), (i32::MIN, "Kafka"), (7, "minimum"), (LIMIT as i32 + 1, "exceeds")] {
+        for (length, word) in
+            [(-1i32, "size -1"), (i32::MIN, "Kafka"), (7, "minimum"), (LIMIT.bytes_max as i32 + 1, "exceeds")]
+        {
             let mut decoder = FrameDecoder::default();
             let error = decoder.feed(&length.to_be_bytes(), LIMIT, &mut VecDeque::new()).unwrap_err();
             assert!(error.to_string().contains(word), "{error}");

@@ -26,3 +26,10 @@ pub(crate) mod slot;
 pub(crate) mod socket;
 pub(crate) mod splice;
 pub mod stop;
+
+/// Returns random bytes from the kernel.
+pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    std::io::Read::read_exact(&mut std::fs::File::open("/dev/urandom")?, &mut bytes)?;
+    Ok(bytes)
+}

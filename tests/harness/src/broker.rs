@@ -138,6 +138,13 @@ impl Options {
         Ok(Broker { address, metrics, process: Some(Process { child, options: self, dir }) })
     }
 
+    /// Starts a broker on a known address without waiting for it; see [`Broker::wait_ready`].
+    pub fn spawn(self, listen: SocketAddr) -> Broker {
+        let dir = new_work_dir();
+        let child = spawn(&self, dir.path(), listen);
+        Broker { address: listen, metrics: None, process: Some(Process { child, options: self, dir }) }
+    }
+
     /// Starts a second broker on the data directory of `other`, and kills it if it becomes ready.
     pub fn try_start_on_data_of(self, other: &Broker) -> Result<(), StartFailure> {
         let (mut child, _) =
@@ -291,11 +298,27 @@ impl Broker {
     }
 
     fn try_restart_at(&mut self, address: SocketAddr) -> Result<(), StartFailure> {
+        self.respawn(address);
+        self.try_wait_ready()
+    }
+
+    /// Restarts a stopped broker without waiting for it.
+    pub fn respawn(&mut self, address: SocketAddr) {
         let process = self.process_mut();
         let ended = process.child.try_wait().expect("poll the child");
         assert!(ended.is_some(), "the broker is still running");
-        let (child, ready) = launch(&process.options, process.dir.path(), address)?;
-        process.child = child;
+        process.child = spawn(&process.options, process.dir.path(), address);
+    }
+
+    /// Waits for the ready line after [`Options::spawn`] or [`Self::respawn`].
+    pub fn wait_ready(&mut self) {
+        self.try_wait_ready().unwrap_or_else(|failure| panic!("the broker failed to start: {failure:?}"));
+    }
+
+    /// Like [`Self::wait_ready`], returning startup failures.
+    pub fn try_wait_ready(&mut self) -> Result<(), StartFailure> {
+        let process = self.process_mut();
+        let ready = await_ready(&mut process.child, process.dir.path())?;
         self.address = ready.address;
         self.metrics = ready.metrics;
         Ok(())
@@ -345,7 +368,7 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if thread::panicking() {
-            println!("the broker's stderr:\n{}", output(self.dir.path(), "stderr"));
+            println!("stderr of the broker {:?}:\n{}", self.options.arguments, output(self.dir.path(), "stderr"));
         }
     }
 }
@@ -436,6 +459,7 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
         .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))
         .args(&options.arguments)
         .env_remove("CORELOG_BOOTSTRAP")
+        .env_remove("CORELOG_PEER_SECRET")
         .env_remove("RUST_LOG")
         .envs(options.environment.iter().map(|(name, value)| (name, value)))
         .current_dir(dir)
@@ -448,14 +472,18 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
 
 fn launch(options: &Options, dir: &Path, listen: SocketAddr) -> Result<(Child, Ready), StartFailure> {
     let mut child = spawn(options, dir, listen);
+    await_ready(&mut child, dir).map(|ready| (child, ready))
+}
+
+fn await_ready(child: &mut Child, dir: &Path) -> Result<Ready, StartFailure> {
     let stdout = poll(WAIT_MAX, || {
         let exited = child.try_wait().expect("poll the child").is_some();
         Some(output(dir, "stdout")).filter(|stdout| exited || stdout.contains('\n'))
     });
     if let Some(ready) = stdout.as_deref().and_then(Ready::parse) {
-        return Ok((child, ready));
+        return Ok(ready);
     }
-    let status = wait_or_kill(&mut child, Duration::from_secs(5));
+    let status = wait_or_kill(child, Duration::from_secs(5));
     Err(StartFailure { status, stderr: output(dir, "stderr") })
 }
 

@@ -1,8 +1,9 @@
-//! Test harness: the broker as a child process, test tiers and bounded waiting.
+//! Test harness: brokers and clusters as child processes, test tiers and bounded waiting.
 //!
 //! This crate depends on no other Corelog crate, so the tests of any crate can use it.
 
 pub mod broker;
+pub mod cluster;
 
 use std::time::{Duration, Instant};
 

@@ -6,15 +6,19 @@ use crate::size;
 use clap::Args;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
-use corelog_engine::config::{self, MEMORY_KEY};
+use corelog_engine::config::{self, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::config::{BrokerConfig, Endpoint, NamedEndpoint};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, NamedEndpoint};
 use corelog_shard::shard::StartErrorKind;
 use corelog_shard::types::SHARDS_MAX;
-use std::io::Write;
-use std::path::PathBuf;
+use nix::sys::signal::Signal;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+
+/// Upper bound on the size of `--peer-secret-file`.
+const SECRET_FILE_BYTES_MAX: u64 = 4096;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -25,7 +29,9 @@ use std::path::PathBuf;
        corelog start\n  \
        corelog start --listen 0.0.0.0:9092 --advertise broker.example:9092 --data-dir /var/lib/corelog\n  \
        corelog start --cores 2 --memory 2G --set num.partitions=4 --set log.retention.hours=24\n  \
-       corelog start --config server.properties --listen 127.0.0.1:0\n\n{HELP}"
+       corelog start --config server.properties --listen 127.0.0.1:0\n  \
+       corelog start --node-id 1 --listen a:9092 --peer-listen a:9093 --seeds a:9093,b:9093,c:9093 \\\n    \
+         --peer-secret-file /etc/corelog/secret\n\n{HELP}"
 ))]
 pub(crate) struct Start {
     /// Data directory, created if missing [default: ./corelog-data]
@@ -60,6 +66,98 @@ pub(crate) struct Start {
     /// listed them
     #[arg(long)]
     accept_loss: bool,
+    /// Exit when the parent process, which has this id, does
+    #[arg(long, value_name = "PID", hide = true)]
+    exit_with_parent: Option<u32>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Cluster options")]
+struct ClusterOptions {
+    /// Id of this node, unique in the cluster [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    node_id: Option<i32>,
+    /// Peer addresses through which to form or join a cluster; may include this node. A new cluster forms once all of
+    /// them respond
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = Endpoint::parse)]
+    seeds: Vec<Endpoint>,
+    /// Address to listen on for other nodes; without --seeds, starts a cluster that others can join [default with
+    /// --seeds: 127.0.0.1:9093]
+    #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
+    peer_listen: Option<Endpoint>,
+    /// Address advertised to other nodes [default: the peer listen address]
+    #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
+    peer_advertise: Option<Endpoint>,
+    /// File with the secret that all nodes share, required unless the peer listener is on loopback [default:
+    /// $CORELOG_PEER_SECRET, or corelog.peer.secret]
+    #[arg(long, value_name = "FILE")]
+    peer_secret_file: Option<PathBuf>,
+    /// Roles of this node [default: broker,controller]
+    #[arg(long, value_name = "ROLE,...", value_delimiter = ',', value_parser = ["broker", "controller"])]
+    roles: Vec<String>,
+    /// Rack or availability zone; the replicas of a partition are spread over racks
+    #[arg(long, value_name = "NAME")]
+    rack: Option<String>,
+    /// Make this node the only voter of the metadata quorum. Use once, and only after a majority of the voters is
+    /// permanently lost
+    #[arg(long)]
+    force_new_quorum: bool,
+}
+
+impl ClusterOptions {
+    /// Returns the broker settings that the options stand for.
+    fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let list = |items: Vec<String>| (!items.is_empty()).then(|| items.join(","));
+        [
+            ("node.id", self.node_id.map(|id| id.to_string())),
+            ("corelog.peer.seeds", list(self.seeds.iter().map(ToString::to_string).collect())),
+            ("corelog.peer.listener", self.peer_listen.as_ref().map(ToString::to_string)),
+            ("corelog.peer.advertised.listener", self.peer_advertise.as_ref().map(ToString::to_string)),
+            ("process.roles", list(self.roles.clone())),
+            ("broker.rack", self.rack.clone()),
+        ]
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// Applies the secret and decides between standalone and cluster mode.
+    fn finish(&self, config: &mut BrokerConfig) -> Result<(), Failure> {
+        let (source, secret) = match &self.peer_secret_file {
+            Some(path) => ("--peer-secret-file", Some(read_secret(path)?)),
+            None => (PEER_SECRET_VARIABLE, std::env::var(PEER_SECRET_VARIABLE).ok().filter(|text| !text.is_empty())),
+        };
+        if let Some(secret) = secret {
+            let rejected = |error: ConfigError| Failure::new(format!("{source}: the secret {}", error.kind));
+            config.set(PEER_SECRET_KEY, &secret).map_err(rejected)?;
+        }
+        let host_name =
+            config::host_name().map_err(|error| Failure::new(format!("cannot read the host name: {error}")))?;
+        config.derive_cluster(&host_name).map_err(|error| Failure::new(format!("invalid configuration: {error}")))?;
+        if self.force_new_quorum && !config.cluster.as_ref().is_some_and(|cluster| cluster.is_controller) {
+            return Err(Failure::new("--force-new-quorum needs a cluster node with the controller role"));
+        }
+        Ok(())
+    }
+}
+
+fn read_secret(path: &Path) -> Result<String, Failure> {
+    let mut text = String::new();
+    match std::fs::File::open(path).and_then(|file| file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)) {
+        Ok(_) => Ok(text),
+        Err(error) => Err(Failure::new(format!("cannot read the peer secret {} as text: {error}", path.display()))),
+    }
+}
+
+/// Has the kernel kill this process when its parent exits.
+fn exit_with_parent(parent: u32) -> Result<(), Failure> {
+    nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
+        .map_err(|errno| Failure::new(format!("cannot watch the parent process: {errno}")))?;
+    match std::os::unix::process::parent_id() == parent {
+        true => Ok(()),
+        false => Err(Failure::new("the parent process has exited")),
+    }
 }
 
 /// Value of `--metrics`.
@@ -80,7 +178,7 @@ impl Metrics {
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn print_ready_line(ready: &Ready, summary: &str) {
-    let Ready { address, listeners, metrics, cores, io_backend, report, recovery } = ready;
+    let Ready { address, peer_address, listeners, metrics, cores, io_backend, report, recovery } = ready;
     let recovery_summary = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
@@ -91,10 +189,11 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
     let listeners: Vec<_> = listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let listeners = if listeners.len() > 1 { format!("; listeners {}", listeners.join(",")) } else { String::new() };
+    let peers = peer_address.map(|address| format!("; peer listener {address}")).unwrap_or_default();
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{peers}{metrics}; stop with Ctrl-C"
     );
 }
 
@@ -134,7 +233,8 @@ pub(super) fn cores(text: &str) -> Result<u32, String> {
     }
 }
 
-fn key_and_value(text: &str) -> Result<(String, String), String> {
+/// Parses `--set`.
+pub(super) fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
         _ => Err("expected KEY=VALUE, such as num.partitions=4".to_owned()),
@@ -143,6 +243,7 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 
 impl Start {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        self.exit_with_parent.map_or(Ok(()), exit_with_parent)?;
         let config = self.configuration()?;
         check::require(&config, self.cores, self.io_backend)?;
         warn_about_unreachable_listeners(&config);
@@ -173,6 +274,7 @@ impl Start {
         let options = BrokerOptions {
             config,
             accept_loss: self.accept_loss,
+            force_new_quorum: self.cluster.force_new_quorum,
             cores: self.cores,
             metrics,
             io_backend: self.io_backend,
@@ -197,6 +299,7 @@ impl Start {
         if let Some(memory) = self.memory {
             option(MEMORY_KEY, memory.to_string());
         }
+        self.cluster.settings().for_each(|(key, value)| option(key, value));
         // These keys are ignored in the file. The security protocol of its listeners is still validated.
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
         if self.data_dir.is_some() {
@@ -220,6 +323,7 @@ impl Start {
                 text.ok_or_else(|| Failure::new("--data-dir is empty or not UTF-8; choose another directory"))?;
             config.data_dir = text.to_owned();
         }
+        self.cluster.finish(&mut config)?;
         let request_bytes_max = config.request_bytes_max.to_string();
         if let Some(configured) =
             config.explicit("socket.request.max.bytes").filter(|configured| *configured != request_bytes_max)

@@ -1,0 +1,42 @@
+//! The steps of a cluster node's startup that precede recovery: binding the peer listener and finding the cluster.
+
+use std::path::Path;
+
+use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
+use corelog_shard::config::ClusterConfig;
+use corelog_shard::ids::Ids;
+use corelog_shard::shard::{StartError, StartErrorKind};
+use corelog_shard::storage::superblock::Superblock;
+
+use crate::broker::BrokerError;
+use crate::net::listener::Listener;
+use crate::peer::PeerTransport;
+use crate::runtime::disk::DirectDisk;
+
+/// Starts the peer thread and probes the seeds. Completes `config`, and returns the id of the cluster to join, unless the
+/// node founds one.
+pub(crate) fn find_cluster(
+    listener: Listener,
+    node: BrokerId,
+    config: &mut ClusterConfig,
+    directory: &Path,
+) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
+    if config.peer_advertised.port == 0 {
+        config.peer_advertised.port = listener.address().port();
+    }
+    let own_cluster = directory_ids(directory)?.map(|(cluster_id, _)| cluster_id);
+    let peers = PeerTransport::start(listener, node, config, own_cluster)
+        .map_err(|error| BrokerError::System("cannot start the peer thread", error))?;
+    let discovered = peers.discover(&config.seeds)?;
+    config.seeds = discovered.seeds;
+    Ok((peers, discovered.cluster_id))
+}
+
+/// Reads the ids in the superblock. Returns `None` for a new data directory.
+pub(crate) fn directory_ids(directory: &Path) -> Result<Option<(ClusterId, DirectoryId)>, BrokerError> {
+    let mut disk = DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
+    let superblock = Superblock::read(&mut disk, &mut Ids::new()).map_err(|error| {
+        BrokerError::Start(StartError { message: error.to_string(), kind: StartErrorKind::Rejected })
+    })?;
+    Ok(superblock.map(|it| (ClusterId(it.contents().cluster_id), DirectoryId(it.contents().directory_id))))
+}

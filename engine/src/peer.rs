@@ -1,0 +1,364 @@
+//! The peer thread: opens and accepts the connections between the nodes of a cluster.
+//!
+//! It resolves names, connects and runs the handshake on a single-threaded Tokio runtime, then hands the
+//! socket to a reactor. No replication or control traffic passes through it. Before recovery it probes the seeds and
+//! responds to their probes.
+
+mod discovery;
+mod handshake;
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
+use corelog_shard::config::{ClusterConfig, Endpoint, Secret};
+use corelog_shard::io::{
+    ConnectError, ConnectId, PEER_VERSION_MAX, PEER_VERSION_MIN, PeerAddress, PeerIdentity, PeerTarget,
+};
+use corelog_shard::types::ShardId;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+
+use crate::net::distributor::ReactorInbox;
+use crate::net::listener::{ACCEPT_BACKOFF_US, Listener};
+use crate::runtime::random;
+pub use discovery::DiscoveryError;
+use discovery::{Decision, Probe};
+use handshake::{HandshakeError, Hello, Role};
+
+/// Time limit for resolving, connecting and the handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Concurrent inbound handshakes. Further connections wait in the backlog.
+const HANDSHAKES_MAX: usize = 256;
+/// The kernel closes a connection whose data or keep-alive probes stay unacknowledged for this long.
+const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
+const KEEP_ALIVE_SECONDS: u32 = 5;
+/// Pause between two rounds of probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between log lines that say why a node is not ready yet.
+pub(crate) const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between identical warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Distinct warnings per interval, and unreachable addresses, that are remembered.
+const REMEMBERED_MAX: usize = 64;
+
+/// A result of the peer thread, for a reactor.
+pub(crate) enum PeerEvent {
+    Connected(PeerConnection),
+    Failed(ConnectId, ConnectError),
+}
+
+/// A socket that has completed its handshake.
+pub(crate) struct PeerConnection {
+    pub(crate) stream: std::net::TcpStream,
+    pub(crate) address: SocketAddr,
+    pub(crate) attempt: Option<ConnectId>,
+    pub(crate) peer: PeerIdentity,
+}
+
+/// The outcome of [`PeerTransport::discover`].
+#[derive(Debug)]
+pub struct Discovered {
+    /// The cluster that the node belongs to; `None` if it must found one.
+    pub cluster_id: Option<ClusterId>,
+    /// The seeds, without those that turned out to be the node itself.
+    pub seeds: Vec<Endpoint>,
+}
+
+/// Handle to the peer thread. Dropping it closes the peer listener.
+pub struct PeerTransport {
+    address: SocketAddr,
+    connector: Connector,
+    accept_task: AbortHandle,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Starts outbound connections from any thread.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    runtime: Handle,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    secret: Option<Secret>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The template of this node's hellos.
+    hello: Hello,
+    /// The shards' inboxes, then the control plane's. Empty until the reactors exist.
+    inboxes: Vec<Arc<ReactorInbox>>,
+    /// Recent warnings and when they were logged.
+    warnings: BTreeMap<String, Instant>,
+    /// The addresses whose last connection attempt failed, and why.
+    unreachable: BTreeMap<String, String>,
+}
+
+impl PeerTransport {
+    /// Starts responding to probes on `listener`. `cluster_id` is that of the data directory, unless it is new.
+    ///
+    /// # Errors
+    /// Fails if the process is out of threads or file descriptors.
+    pub fn start(
+        listener: Listener,
+        node: BrokerId,
+        config: &ClusterConfig,
+        cluster_id: Option<ClusterId>,
+    ) -> io::Result<Self> {
+        let hello = Hello {
+            versions: (PEER_VERSION_MIN, PEER_VERSION_MAX),
+            node,
+            instance: u64::from_ne_bytes(random()?),
+            cluster_id,
+            directory_id: DirectoryId::ZERO,
+            is_controller: config.is_controller,
+            founder: None,
+            shard_count: 0,
+            target: None,
+            expected: None,
+            nonce: [0; 16],
+        };
+        let state = State { hello, inboxes: Vec::new(), warnings: BTreeMap::new(), unreachable: BTreeMap::new() };
+        let shared = Arc::new(Shared { secret: config.secret.clone(), state: Mutex::new(state) });
+        let address = listener.address();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let task = {
+            let _context = runtime.enter();
+            runtime.spawn(Arc::clone(&shared).accept_loop(TcpListener::from_std(listener.into_nonblocking()?)?))
+        };
+        let (accept_task, connector) = (task.abort_handle(), Connector { runtime: runtime.handle().clone(), shared });
+        let thread = thread::Builder::new().name("peer".to_owned()).spawn(move || {
+            drop(runtime.block_on(task));
+            // Name lookups cannot be cancelled.
+            runtime.shutdown_background();
+        })?;
+        Ok(Self { address, connector, accept_task, thread: Some(thread) })
+    }
+
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Probes the seeds until the node's cluster is known or the node must found it. A node that already has a cluster id
+    /// probes them once.
+    ///
+    /// # Errors
+    /// Fails if the responses show that the node is misconfigured.
+    pub fn discover(&self, seeds: &[Endpoint]) -> Result<Discovered, DiscoveryError> {
+        let Connector { runtime, shared } = &self.connector;
+        let mut seeds = seeds.to_vec();
+        let mut log_at = Instant::now() + Duration::from_secs(1);
+        loop {
+            let tasks: Vec<_> =
+                seeds.iter().map(|seed| runtime.spawn(Arc::clone(shared).probe(seed.clone()))).collect();
+            let probes = tasks.into_iter().map(|task| runtime.block_on(task).expect("a probe does not panic"));
+            let probes: Vec<_> =
+                probes.filter(|(_, result)| !matches!(result, Err(HandshakeError::SameProcess))).collect();
+            seeds = probes.iter().map(|(seed, _)| seed.clone()).collect();
+            let local = shared.state().hello;
+            match discovery::decide(&local, &probes)? {
+                // The new cluster id is published after recovery, when it is durable.
+                Decision::Found => return Ok(Discovered { cluster_id: None, seeds }),
+                Decision::Join(id) => {
+                    shared.state().hello.cluster_id = Some(id);
+                    return Ok(Discovered { cluster_id: Some(id), seeds });
+                }
+                Decision::Wait { founder, reason } => {
+                    shared.state().hello.founder = founder;
+                    if Instant::now() >= log_at {
+                        tracing::warn!("not ready: {reason}");
+                        log_at = Instant::now() + WAITING_LOG_INTERVAL;
+                    }
+                }
+            }
+            thread::sleep(PROBE_INTERVAL);
+        }
+    }
+
+    /// Publishes the ids of the recovered data directory.
+    pub fn set_identity(&self, cluster_id: ClusterId, directory_id: DirectoryId) {
+        let hello = &mut self.connector.shared.state().hello;
+        (hello.cluster_id, hello.directory_id) = (Some(cluster_id), directory_id);
+    }
+
+    /// Starts passing connections to the reactors, given in mesh order.
+    pub(crate) fn attach(&self, inboxes: &[Arc<ReactorInbox>]) -> Connector {
+        let mut state = self.connector.shared.state();
+        state.hello.shard_count = inboxes.len() as u16 - 1;
+        state.inboxes = inboxes.to_vec();
+        self.connector.clone()
+    }
+}
+
+impl Drop for PeerTransport {
+    fn drop(&mut self) {
+        self.accept_task.abort();
+        // The panic hook has already reported any panic.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Connector {
+    /// Connects in the background and reports the result to the reactor `from`.
+    pub(crate) fn connect(&self, from: ShardId, attempt: ConnectId, address: PeerAddress) {
+        self.runtime.spawn(Arc::clone(&self.shared).connect(from, attempt, address));
+    }
+
+    /// Lists the addresses whose last connection attempt failed, with the reasons.
+    pub(crate) fn unreachable(&self) -> Vec<String> {
+        self.shared.state().unreachable.iter().map(|(address, error)| format!("{address} ({error})")).collect()
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn accept_loop(self: Arc<Self>, listener: TcpListener) {
+        let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, address)) => {
+                    let shared = Arc::clone(&self);
+                    tokio::spawn(async move {
+                        if let Err(error) = with_timeout(shared.respond(stream)).await {
+                            shared.report(&format!("from {}", address.ip().to_canonical()), &error);
+                        }
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    self.warn(format!("cannot accept peer connections, retrying shortly: {error}"));
+                    tokio::time::sleep(Duration::from_micros(ACCEPT_BACKOFF_US)).await;
+                }
+            }
+        }
+    }
+
+    async fn respond(&self, mut stream: TcpStream) -> Result<(), HandshakeError> {
+        let local = self.hello()?;
+        let remote = handshake::authenticate(&mut stream, Role::Responder, &local, self.key()).await?;
+        let peer = handshake::admit(Role::Responder, &local, &remote)?;
+        let reactor = match remote.target {
+            None => return Ok(()),
+            Some(PeerTarget::Control) => ShardId(local.shard_count),
+            Some(PeerTarget::Shard(shard)) => shard,
+        };
+        self.deliver(reactor, PeerEvent::Connected(detach(stream, None, peer)?));
+        Ok(())
+    }
+
+    async fn connect(self: Arc<Self>, from: ShardId, attempt: ConnectId, address: PeerAddress) {
+        let result = with_timeout(async {
+            let local = Hello { target: Some(address.target), expected: address.node, ..self.hello()? };
+            let mut stream = open(&address.endpoint).await?;
+            let remote = handshake::authenticate(&mut stream, Role::Initiator, &local, self.key()).await?;
+            Ok(detach(stream, Some(attempt), handshake::admit(Role::Initiator, &local, &remote)?)?)
+        });
+        let endpoint = address.endpoint.to_string();
+        let error = match result.await {
+            Ok(connection) => {
+                self.state().unreachable.remove(&endpoint);
+                return self.deliver(from, PeerEvent::Connected(connection));
+            }
+            Err(error) => error,
+        };
+        self.report(&format!("to {endpoint}"), &error);
+        if !matches!(error, HandshakeError::SameProcess) && self.state().unreachable.len() < REMEMBERED_MAX {
+            self.state().unreachable.insert(endpoint, error.to_string());
+        }
+        let error = match error {
+            HandshakeError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => ConnectError::Refused,
+            HandshakeError::Io(_) | HandshakeError::Starting(_) => ConnectError::Unreachable,
+            error => ConnectError::Rejected(error.to_string()),
+        };
+        self.deliver(from, PeerEvent::Failed(attempt, error));
+    }
+
+    async fn probe(self: Arc<Self>, seed: Endpoint) -> Probe {
+        let result = with_timeout(async {
+            let local = self.hello()?;
+            let remote = handshake::authenticate(&mut open(&seed).await?, Role::Initiator, &local, self.key()).await?;
+            match handshake::admit(Role::Initiator, &local, &remote) {
+                // These two are evaluated together with the other seeds' responses.
+                Ok(_) | Err(HandshakeError::ForeignCluster(..) | HandshakeError::DuplicateNode(_)) => Ok(remote),
+                Err(error) => Err(error),
+            }
+        });
+        let result = result.await.inspect_err(|error| self.report(&format!("to {seed}"), error));
+        (seed, result)
+    }
+
+    /// Returns this node's hello with a fresh nonce.
+    fn hello(&self) -> io::Result<Hello> {
+        Ok(Hello { nonce: random()?, ..self.state().hello })
+    }
+
+    fn key(&self) -> &[u8] {
+        self.secret.as_ref().map_or(&[], Secret::expose)
+    }
+
+    fn deliver(&self, reactor: ShardId, event: PeerEvent) {
+        self.state().inboxes[usize::from(reactor.0)].put_peer_event(event);
+    }
+
+    /// Logs a failed handshake: as a warning if the operator must correct something.
+    fn report(&self, direction: &str, error: &HandshakeError) {
+        match error {
+            HandshakeError::Io(_) | HandshakeError::Starting(_) | HandshakeError::SameProcess => {
+                tracing::debug!("peer connection {direction} failed: {error}");
+            }
+            _ => self.warn(format!("peer connection {direction} rejected: {error}")),
+        }
+    }
+
+    fn warn(&self, message: String) {
+        let warnings = &mut self.state().warnings;
+        warnings.retain(|_, logged| logged.elapsed() < WARNING_INTERVAL);
+        if warnings.len() < REMEMBERED_MAX && !warnings.contains_key(&message) {
+            tracing::warn!("{message}");
+            warnings.insert(message, Instant::now());
+        }
+    }
+}
+
+async fn with_timeout<T>(work: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
+    tokio::time::timeout(CONNECT_TIMEOUT, work).await.unwrap_or(Err(HandshakeError::Io(ErrorKind::TimedOut.into())))
+}
+
+/// Connects to the first address of `endpoint` that accepts, IPv4 first. If all fail, returns the first error, because
+/// listeners also prefer IPv4.
+async fn open(endpoint: &Endpoint) -> io::Result<TcpStream> {
+    let mut addresses: Vec<_> = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port)).await?.collect();
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    let mut first_error = None;
+    for address in addresses {
+        match TcpStream::connect(address).await {
+            Ok(stream) => return stream.set_nodelay(true).map(|()| stream),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.unwrap_or_else(|| io::Error::other("the host name resolves to no address")))
+}
+
+/// Removes a socket from the runtime and prepares it for a reactor.
+fn detach(stream: TcpStream, attempt: Option<ConnectId>, peer: PeerIdentity) -> io::Result<PeerConnection> {
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    setsockopt(&stream, sockopt::KeepAlive, &true)?;
+    setsockopt(&stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
+    setsockopt(&stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
+    setsockopt(&stream, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MS_MAX)?;
+    Ok(PeerConnection { address: stream.peer_addr()?, stream, attempt, peer })
+}

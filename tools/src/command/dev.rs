@@ -1,0 +1,171 @@
+//! `corelog dev`: runs a local cluster of `corelog start` processes until it receives a shutdown signal.
+
+use super::start::key_and_value;
+use crate::exit::{Failure, HELP};
+use crate::size;
+use clap::Args;
+use corelog_engine::config::PEER_SECRET_VARIABLE;
+use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
+use corelog_shard::config::Endpoint;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+use std::time::Instant;
+
+/// Distance from a node's client port to its peer port.
+const PEER_PORT_OFFSET: u16 = 100;
+const REPLICATION_FACTOR_MAX: u16 = 3;
+
+#[derive(Debug, Args)]
+#[command(after_help = format!(
+    "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. New topics have up to\n\
+     three replicas by default. Once all nodes accept clients, a line that starts with `ready` and lists the\n\
+     bootstrap servers is printed to standard output. To try a fail-over, kill one of the listed processes.\n\n\
+     Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n\n{HELP}"
+))]
+pub(crate) struct Dev {
+    /// Number of nodes, each a broker and a controller on one core
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
+    nodes: u16,
+    /// Directory for the nodes' data directories, created if missing and kept afterwards
+    #[arg(long, value_name = "DIR", default_value = "./corelog-dev")]
+    data_dir: PathBuf,
+    /// Loopback address of the first node
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = Endpoint::parse)]
+    listen: Endpoint,
+    /// Memory budget of each node
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = size::parse)]
+    memory: u64,
+    /// Broker setting for all nodes, such as num.partitions=4; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    set: Vec<(String, String)>,
+}
+
+enum Notice {
+    /// A node printed its ready line.
+    Ready,
+    /// A node closed its output.
+    Exited(u16),
+    Signal,
+}
+
+impl Dev {
+    pub(crate) fn run(self, log_filter: Option<&str>) -> Result<(), Failure> {
+        let last_port = self.listen.port.checked_add(PEER_PORT_OFFSET + self.nodes - 1);
+        if !self.listen.is_loopback() || self.listen.port == 0 || last_port.is_none() {
+            let highest = u16::MAX - PEER_PORT_OFFSET - self.nodes + 1;
+            return Err(Failure::new(format!("--listen needs a loopback host and a port from 1 to {highest}")));
+        }
+        let failed = |error: io::Error| Failure::new(format!("cannot start the nodes: {error}"));
+        let (sender, notices) = mpsc::channel();
+        forward_signals(sender.clone()).map_err(failed)?;
+        let spawn = |node| self.spawn(node, log_filter, &sender).map(|child| (node, child));
+        let nodes = (1..=self.nodes).map(spawn).collect::<io::Result<_>>().map_err(failed)?;
+        self.supervise(nodes, &notices)
+    }
+
+    fn address(&self, node: u16, offset: u16) -> String {
+        Endpoint { host: self.listen.host.clone(), port: self.listen.port + offset + node - 1 }.to_string()
+    }
+
+    fn addresses(&self, offset: u16) -> String {
+        (1..=self.nodes).map(|node| self.address(node, offset)).collect::<Vec<_>>().join(",")
+    }
+
+    /// Starts a node and the threads that read its output.
+    fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
+        let mut child = Command::new(std::env::current_exe()?)
+            .args(["start", "--cores=1", "--metrics=off", "--data-dir"])
+            .arg(self.data_dir.join(format!("node-{node}")))
+            .args([
+                format!("--node-id={node}"),
+                format!("--listen={}", self.address(node, 0)),
+                format!("--peer-listen={}", self.address(node, PEER_PORT_OFFSET)),
+                format!("--seeds={}", self.addresses(PEER_PORT_OFFSET)),
+                format!("--memory={}", self.memory),
+                format!("--exit-with-parent={}", std::process::id()),
+                format!("--set=default.replication.factor={}", self.nodes.min(REPLICATION_FACTOR_MAX)),
+            ])
+            .args(self.set.iter().map(|(key, value)| format!("--set={key}={value}")))
+            .args(log_filter.map(|filter| format!("--log={filter}")))
+            .env_remove(PEER_SECRET_VARIABLE)
+            // The terminal's signals reach only the supervisor.
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
+        let (on_ready, on_exit) = (notices.clone(), notices.clone());
+        // Sending fails only after the supervisor has returned.
+        thread::Builder::new().spawn(move || {
+            if BufReader::new(stdout).lines().next().is_some() {
+                let _ = on_ready.send(Notice::Ready);
+            }
+        })?;
+        thread::Builder::new().spawn(move || {
+            for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
+                let _ = writeln!(io::stderr(), "node {node}: {}", String::from_utf8_lossy(&line));
+            }
+            let _ = on_exit.send(Notice::Exited(node));
+        })?;
+        Ok(child)
+    }
+
+    /// Waits until all nodes have exited. Stops them on a signal, or if one exits before the cluster is ready.
+    fn supervise(&self, mut nodes: BTreeMap<u16, Child>, notices: &Receiver<Notice>) -> Result<(), Failure> {
+        let (mut starting, mut stopping_since, mut result) = (self.nodes, None::<Instant>, Ok(()));
+        while !nodes.is_empty() {
+            match notices.recv().expect("the caller holds a sender") {
+                Notice::Ready => {
+                    starting -= 1;
+                    if starting == 0 {
+                        self.print_ready_line(&nodes);
+                    }
+                    continue;
+                }
+                Notice::Exited(node) => {
+                    let status = nodes.remove(&node).expect("a node exits once").wait();
+                    let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+                    match (stopping_since, starting, nodes.len()) {
+                        (Some(_), ..) => continue,
+                        (None, 0, 1..) => {
+                            tracing::warn!("node {node} exited ({status}); the other nodes keep running");
+                            continue;
+                        }
+                        (None, ..) => result = Err(Failure::new(format!("node {node} exited ({status})"))),
+                    }
+                }
+                Notice::Signal => {}
+            }
+            let is_repeat = stopping_since.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_DEBOUNCE;
+            for child in nodes.values() {
+                // The child has not been reaped, so its id is still valid.
+                let _ =
+                    kill(Pid::from_raw(child.id() as i32), if is_repeat { Signal::SIGKILL } else { Signal::SIGTERM });
+            }
+        }
+        result
+    }
+
+    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>) {
+        let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
+        let (servers, processes, data) = (self.addresses(0), processes.join(","), self.data_dir.display());
+        // A closed stdout must not stop the cluster.
+        let _ = writeln!(io::stdout(), "ready {servers} processes {processes}; data in {data}; stop with Ctrl-C");
+    }
+}
+
+/// Blocks the shutdown signals and reports them from a thread. Must precede the creation of other threads.
+fn forward_signals(notices: Sender<Notice>) -> io::Result<()> {
+    let set = signals();
+    set.thread_block()?;
+    thread::Builder::new().spawn(move || while set.wait().is_ok() && notices.send(Notice::Signal).is_ok() {})?;
+    Ok(())
+}
