@@ -57,11 +57,9 @@ fn locate(
     }
 }
 
-/// Returns the leader's id and epoch for a client that asked the wrong broker (KIP-951). The id is -1 if there is no
-/// leader, or if this broker is named but cannot lead yet.
-pub(crate) fn leader_hint(cx: &Context<'_>, assignment: &PartitionAssignment) -> (i32, i32) {
-    let leader = assignment.leader.filter(|leader| leader.0 != cx.config.node_id);
-    (leader.map_or(-1, |leader| leader.0), assignment.leader_epoch.0)
+/// Returns the leader's id, or -1, and its epoch, for a client that asked the wrong broker (KIP-951).
+pub(crate) fn leader_hint(assignment: &PartitionAssignment) -> (i32, i32) {
+    (assignment.leader.map_or(-1, |leader| leader.0), assignment.leader_epoch.0)
 }
 
 /// Per-partition results in request order, gathered from several shards.

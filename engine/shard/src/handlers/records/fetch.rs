@@ -271,11 +271,8 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
     let Some(assignment) = topic.partition(PartitionIndex(requested.partition)) else {
         return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
-    let leader = Some((assignment.leader.map_or(-1, |id| id.0), assignment.leader_epoch.0));
-    let not_leader = || PartitionState {
-        leader: Some(leader_hint(cx, assignment)),
-        ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER)
-    };
+    let leader = Some(leader_hint(assignment));
+    let not_leader = || PartitionState { leader, ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
     let location = match version >= FIRST_FROM_FOLLOWERS {
         true => locate_replica(cx, topic, assignment),
         false => locate_partition(cx, topic, assignment),

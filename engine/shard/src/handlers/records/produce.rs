@@ -348,7 +348,7 @@ fn not_leader(
         }
         record_refusal(cx, topic, index, records);
     }
-    let leader = Some(leader_hint(cx, assignment));
+    let leader = Some(leader_hint(assignment));
     PartitionResult { is_local, leader, ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
 }
 
@@ -729,7 +729,7 @@ impl PartitionResult {
                 let log = cx.logs.exists(point.partition).then(|| cx.logs.partition(point.partition));
                 let state = log.and_then(|log| cx.metadata.image().partition(log.topic_id, PartitionIndex(log.index)));
                 let failed = Self::new(self.index).with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-                *self = Self { is_local: true, leader: state.map(|state| leader_hint(cx, state)), ..failed };
+                *self = Self { is_local: true, leader: state.map(leader_hint), ..failed };
             }
         }
     }
