@@ -11,8 +11,10 @@ mod faults;
 mod groups;
 mod indexes;
 mod model;
+mod replicas;
 mod resharding;
 mod stale_dir;
+mod store;
 mod truncation;
 mod world;
 

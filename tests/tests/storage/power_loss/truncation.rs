@@ -1,31 +1,25 @@
 //! Power loss during random scripts that append as a follower, truncate, reset, drop and re-create replicas.
 //!
 //! The scripts drive the log store directly, with write-back, reads and compaction running. A recovered log must equal
-//! its last acknowledged state or a later one. `CORELOG_SEEDS=n` runs n scripts and checks every I/O boundary.
+//! its last acknowledged state or a later one, even where the metadata does not assign the replica to this node.
+//! `CORELOG_SEEDS=n` runs n scripts and checks every I/O boundary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{Action, ENOSPC, LogLevel};
-use corelog_shard::recovery::{StartOptions, recover};
+use corelog_shard::io::ENOSPC;
+use corelog_shard::recovery::recover;
 use corelog_shard::storage::journal::inspect::inspect;
-use corelog_shard::storage::{
-    AckPoint, Fetched, FollowerAppendError, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest, TimestampTarget,
-    TruncateError,
-};
-use corelog_shard::types::{Durability, LeaderEpoch, Micros, Now, Offset};
+use corelog_shard::storage::{AckPoint, FollowerAppendError, PartitionId, TimestampTarget, TruncateError};
+use corelog_shard::types::{LeaderEpoch, Micros, Offset};
 use corelog_tests::harness::{by_tier, env_number};
-use corelog_tests::sim::disk::{Advance, Fault, FaultDisk, StepKind};
+use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;
-use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
+use corelog_wire::record_batch::{RecordBatch, batches};
 
-use super::model::{BLOCK, config};
-use super::world::World;
+use super::model::BLOCK;
+use super::store::{PARTITIONS, Store, TOPIC, build, filled, parse};
 
-const TOPIC: TopicId = TopicId([1; 16]);
-const PARTITIONS: usize = 3;
 const COMPACTED: usize = 2;
 
 /// A state of a log. It also lists the batches below the log start, which determine the producer state.
@@ -37,134 +31,7 @@ struct Model {
     batches: Vec<Rc<[u8]>>,
 }
 
-fn parse(bytes: &[u8]) -> RecordBatch<'_> {
-    RecordBatch::split_from(bytes).unwrap().0
-}
-
-/// Batches without a producer have one record with a common key. All other keys are unique.
-fn build(base: i64, epoch: LeaderEpoch, timestamp: i64, size: usize, producer: Option<i64>) -> Vec<u8> {
-    let mut builder = BatchBuilder::new().base_offset(base).leader_epoch(epoch.0);
-    if let Some(id) = producer {
-        builder = builder.producer(id, 0, size as i32);
-    }
-    for index in 0..producer.map_or(1, |_| 2) {
-        let key = producer.map_or(-1, |_| base + index).to_be_bytes();
-        builder.append(&NewRecord {
-            timestamp,
-            key: Some(&key),
-            value: Some(&vec![timestamp as u8; size]),
-            headers: &[],
-        });
-    }
-    builder.build()
-}
-
-/// The log store of a single shard and its disk.
-struct Store {
-    logs: LogStore,
-    disk: FaultDisk,
-    now: Now,
-    actions: Vec<Action>,
-    reads: BTreeMap<ReadId, Option<Fetched>>,
-    truncated: BTreeMap<PartitionId, Result<Offset, TruncateError>>,
-}
-
 impl Store {
-    fn config() -> BrokerConfig {
-        let mut config = config(128 << 10, 1 << 20);
-        config.set("log.cleaner.backoff.ms", "500").unwrap();
-        config.set("log.index.interval.bytes", "1024").unwrap();
-        config
-    }
-
-    fn options(now: Now, shards: u32) -> StartOptions {
-        let advertised = ("broker.example".to_owned(), 9092);
-        StartOptions {
-            now,
-            seed: 7,
-            cluster_id: [7; 16],
-            directory_id: [8; 16],
-            advertised: vec![advertised],
-            shards,
-            accept_loss: false,
-            is_joining: false,
-            force_new_quorum: false,
-        }
-    }
-
-    fn new(seed: u64, segment_bytes: u64) -> Self {
-        let mut world = World::new(Self::config(), seed, 0);
-        world.create("t", PARTITIONS as i32, Durability::Fsync, segment_bytes, None);
-        world.node.run_until_idle();
-        Self::start(world.node.disk.kill(seed), world.node.now)
-    }
-
-    fn start(mut disk: FaultDisk, now: Now) -> Self {
-        let logs = recover(&mut disk, Self::config(), &Self::options(now, 1)).unwrap().0.logs.remove(0).1;
-        Self { logs, disk, now, actions: Vec::new(), reads: BTreeMap::new(), truncated: BTreeMap::new() }
-    }
-
-    fn id(&self, index: usize) -> PartitionId {
-        self.logs.find(TOPIC, index as i32).unwrap()
-    }
-
-    /// Polls the store and completes one disk step. Returns `false` if there was none.
-    fn step(&mut self) -> bool {
-        self.logs.advance_watermarks(self.now, &mut self.actions);
-        self.logs.poll(self.now, &|log| log.durable_end, &mut self.actions);
-        for action in self.actions.drain(..) {
-            match action {
-                Action::Io { op, steps } => self.disk.submit(op, steps),
-                Action::Log { level: LogLevel::Error | LogLevel::Warn, message } => {
-                    assert!(message.contains("errno 28"), "{message}")
-                }
-                _ => {}
-            }
-        }
-        let events = self.logs.take_events();
-        self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
-        self.truncated.extend(events.truncated);
-        match self.disk.advance() {
-            Advance::Idle | Advance::PowerOff => return false,
-            Advance::Stepped => {}
-            Advance::Done(op, result) => {
-                self.logs.handle_completion(self.now, op, result, &|log| log.durable_end, &mut self.actions).unwrap()
-            }
-        }
-        true
-    }
-
-    fn run_until_idle(&mut self) {
-        while self.step() {}
-    }
-
-    fn begin_read(&mut self, id: PartitionId, from: Offset) -> Read {
-        let end = self.logs.durable_end_offset(id);
-        self.logs.read(
-            id,
-            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false },
-            &mut self.actions,
-        )
-    }
-
-    fn read_all(&mut self, id: PartitionId) -> Vec<u8> {
-        let (mut all, mut from) = (Vec::new(), self.logs.log_start_offset(id));
-        loop {
-            let bytes = match self.begin_read(id, from) {
-                Read::Records { segments, .. } => segments.concat(),
-                Read::Pending(read) => {
-                    self.run_until_idle();
-                    let Some(Fetched::Memory(pieces)) = &self.reads[&read] else { panic!("read at {from} failed") };
-                    pieces.concat()
-                }
-                other => panic!("{other:?} at {from}"),
-            };
-            let Some(last) = batches(&bytes).last() else { return all };
-            from = Offset(last.unwrap().next_offset());
-            all.extend_from_slice(&bytes);
-        }
-    }
-
     /// Asserts that a partition is in one of `states`, and returns that state.
     fn verify(&mut self, index: usize, states: &[(Option<AckPoint>, Model)]) -> Model {
         let id = self.id(index);
@@ -206,11 +73,8 @@ impl Store {
             log.epochs.latest().map(|epoch| epoch.0) <= model.batches.last().map(|b| parse(b).partition_leader_epoch())
         );
         assert!(log.high_watermark_hint <= log.log_end);
-        if let Lookup::Done(newest) =
-            self.logs.lookup_timestamp(id, TimestampTarget::Max, Offset(model.end), &mut self.actions)
-        {
-            assert_eq!(newest.map(|record| record.timestamp_ms), found.last().map(RecordBatch::max_timestamp));
-        }
+        let newest = self.lookup(id, TimestampTarget::Max, Offset(model.end));
+        assert_eq!(newest.map(|(_, timestamp)| timestamp), found.last().map(RecordBatch::max_timestamp));
         model.clone()
     }
 }
@@ -401,19 +265,6 @@ fn scripts_survive_power_loss() {
     assert!(count < 4 || coverage.len() == 6, "{coverage:?}");
 }
 
-/// Returns a store whose first partition has `count` batches of two records and about 20 kB.
-fn filled(count: i64) -> (Store, PartitionId) {
-    let mut store = Store::new(0, 4 << 20);
-    let id = store.id(0);
-    for number in 0..count {
-        let bytes = build(2 * number, LeaderEpoch(0), store.now.wall_ms + number, 10_000, Some(number % 2));
-        store.run_until_idle();
-        store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
-    }
-    store.run_until_idle();
-    (store, id)
-}
-
 #[test]
 fn large_segment_is_cut_after_transient_error() {
     let (mut store, id) = filled(100);
@@ -441,11 +292,48 @@ fn corrupt_prefix_fails_truncation_but_not_reset() {
     store.logs.truncate(id, Offset(4), &mut store.actions).unwrap();
     store.run_until_idle();
     assert_eq!(store.truncated[&id], Err(TruncateError::Unreadable(Offset(0), 0)));
-    assert_eq!(store.logs.log_end_offset(id), Offset(60));
+    assert_eq!((store.logs.log_end_offset(id), &store.corrupt[..]), (Offset(60), &[id][..]));
     store.logs.reset(id, Offset(4), &mut store.actions).unwrap();
     store.run_until_idle();
     assert_eq!(store.truncated[&id], Ok(Offset(4)));
     assert!(!store.disk.paths().iter().any(|path| path.ends_with(".log")));
+}
+
+#[test]
+fn full_disk_fails_truncation_but_not_reset() {
+    let (mut store, id) = filled(2);
+    store.disk.inject(Fault { on: StepKind::Write, path: ".log".to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
+    store.logs.truncate(id, Offset(2), &mut store.actions).unwrap();
+    store.run_until_idle();
+    assert_eq!((store.truncated[&id], store.logs.log_end_offset(id)), (Err(TruncateError::DiskFull), Offset(4)));
+    assert_eq!(store.corrupt, []);
+    store.logs.reset(id, Offset(9), &mut store.actions).unwrap();
+    store.run_until_idle();
+    assert_eq!(store.truncated[&id], Ok(Offset(9)));
+}
+
+#[test]
+fn truncation_of_deleted_topic_spares_its_successor() {
+    // With 2 batches the truncation creates the directory; with 30 it exists.
+    for (count, steps) in [2, 30].into_iter().flat_map(|n| (0..110).step_by(by_tier(13, 5, 1)).map(move |s| (n, s))) {
+        let (mut store, old) = filled(count);
+        store.logs.truncate(old, Offset(2), &mut store.actions).unwrap();
+        for _ in 0..steps {
+            store.step();
+        }
+        let config = store.logs.partition(old).config.clone();
+        store.logs.remove(old, &mut store.actions);
+        let new = store.logs.create(corelog_wire::ids::TopicId([9; 16]), "t", 0, LeaderEpoch(0), config);
+        let bytes = build(0, LeaderEpoch(0), store.now.wall_ms, 9_000, None);
+        store.logs.append_as_follower(store.now, new, &parse(&bytes)).unwrap();
+        store.run_until_idle();
+        store.logs.begin_stop();
+        store.run_until_idle();
+        assert!(store.logs.is_stopped() && store.truncated.contains_key(&old));
+        let segments: Vec<_> = store.disk.paths().into_iter().filter(|path| path.ends_with(".log")).collect();
+        assert_eq!(segments, ["topics/t-0/00000000000000000000.log"], "{count} batches, {steps} steps");
+        assert!(store.disk.bytes(&segments[0]) == Some(bytes), "{count} batches, {steps} steps");
+    }
 }
 
 #[test]

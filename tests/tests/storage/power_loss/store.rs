@@ -1,0 +1,218 @@
+//! A log store on a simulated disk, driven directly as a follower drives it.
+
+use std::collections::BTreeMap;
+
+use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
+use corelog_replication::metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, PreviousShutdown};
+use corelog_shard::config::BrokerConfig;
+use corelog_shard::io::{Action, LogLevel};
+use corelog_shard::recovery::{StartOptions, recover};
+use corelog_shard::storage::{
+    Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest, TimestampTarget, TruncateError,
+};
+use corelog_shard::types::{LeaderEpoch, Now, Offset};
+use corelog_tests::sim::disk::{Advance, FaultDisk};
+use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
+
+use super::model::config;
+use super::world::World;
+
+pub(super) const TOPIC: TopicId = TopicId([1; 16]);
+/// The metadata has this node lead partition 0 and follow partition 2. Partition 1 is assigned to another broker.
+pub(super) const PARTITIONS: usize = 3;
+
+pub(super) fn parse(bytes: &[u8]) -> RecordBatch<'_> {
+    RecordBatch::split_from(bytes).unwrap().0
+}
+
+/// Batches without a producer have one record with a common key. All other keys are unique.
+pub(super) fn build(base: i64, epoch: LeaderEpoch, timestamp: i64, size: usize, producer: Option<i64>) -> Vec<u8> {
+    let mut builder = BatchBuilder::new().base_offset(base).leader_epoch(epoch.0);
+    if let Some(id) = producer {
+        builder = builder.producer(id, 0, size as i32);
+    }
+    for index in 0..producer.map_or(1, |_| 2) {
+        let key = producer.map_or(-1, |_| base + index).to_be_bytes();
+        builder.append(&NewRecord {
+            timestamp,
+            key: Some(&key),
+            value: Some(&vec![timestamp as u8; size]),
+            headers: &[],
+        });
+    }
+    builder.build()
+}
+
+/// The log store of a single shard and its disk.
+pub(super) struct Store {
+    pub(super) logs: LogStore,
+    pub(super) disk: FaultDisk,
+    pub(super) now: Now,
+    pub(super) actions: Vec<Action>,
+    reads: BTreeMap<ReadId, Option<Fetched>>,
+    pub(super) truncated: BTreeMap<PartitionId, Result<Offset, TruncateError>>,
+    lookups: BTreeMap<ReadId, Option<FoundOffset>>,
+    pub(super) corrupt: Vec<PartitionId>,
+    /// Caps the high watermark of every partition.
+    pub(super) committed: Offset,
+}
+
+impl Store {
+    pub(super) fn config() -> BrokerConfig {
+        let mut config = config(128 << 10, 1 << 20);
+        config.set("log.cleaner.backoff.ms", "500").unwrap();
+        config.set("log.index.interval.bytes", "1024").unwrap();
+        config
+    }
+
+    pub(super) fn options(now: Now, shards: u32) -> StartOptions {
+        let advertised = ("broker.example".to_owned(), 9092);
+        StartOptions {
+            now,
+            seed: 7,
+            cluster_id: [7; 16],
+            directory_id: [8; 16],
+            advertised: vec![advertised],
+            shards,
+            accept_loss: false,
+            is_joining: false,
+            force_new_quorum: false,
+        }
+    }
+
+    pub(super) fn new(seed: u64, segment_bytes: u64) -> Self {
+        let mut world = World::new(Self::config(), seed, 0);
+        let (local, other) = (BrokerId(world.model.config.node_id), BrokerId(77));
+        let register = MetadataRecord::RegisterBroker {
+            broker_id: other,
+            incarnation: Incarnation(1),
+            endpoints: vec![BrokerEndpoint { listener: "PLAINTEXT".into(), host: "other".into(), port: 9092 }],
+            directory_id: DirectoryId([77; 16]),
+            rack: None,
+            shard_count: 1,
+            previous: PreviousShutdown::Clean,
+        };
+        let replicas: [&[BrokerId]; PARTITIONS] = [&[local], &[other], &[other, local]];
+        let partitions = (0..).zip(replicas).map(|(i, on)| PartitionAssignment::new(PartitionIndex(i), on)).collect();
+        let (key, value) = ("segment.bytes".to_owned(), Some(segment_bytes.to_string()));
+        world.node.propose(&[
+            register,
+            MetadataRecord::Topic { name: "t".to_owned(), topic_id: TOPIC, partitions },
+            MetadataRecord::TopicConfig { topic_id: TOPIC, key, value },
+        ]);
+        world.node.run_until_idle();
+        Self::start(world.node.disk.kill(seed), world.node.now)
+    }
+
+    pub(super) fn start(mut disk: FaultDisk, now: Now) -> Self {
+        let mut logs = recover(&mut disk, Self::config(), &Self::options(now, 1)).unwrap().0.logs.remove(0).1;
+        let config = logs.iter().next().unwrap().config.clone();
+        if logs.find(TOPIC, 1).is_none() {
+            logs.create(TOPIC, "t", 1, LeaderEpoch(0), config);
+        }
+        // The scripts raise leader epochs without the metadata.
+        for (id, epoch) in logs.iter().filter_map(|log| Some((log.id, log.epochs.latest()?))).collect::<Vec<_>>() {
+            logs.set_leader_epoch(id, epoch.max(logs.leader_epoch(id)));
+        }
+        let (actions, reads, truncated, lookups, corrupt) = Default::default();
+        Self { logs, disk, now, actions, reads, truncated, lookups, corrupt, committed: Offset::MAX }
+    }
+
+    pub(super) fn id(&self, index: usize) -> PartitionId {
+        self.logs.find(TOPIC, index as i32).unwrap()
+    }
+
+    /// Polls the store and completes one disk step. Returns `false` if there was none.
+    pub(super) fn step(&mut self) -> bool {
+        self.logs.advance_watermarks(self.now, &mut self.actions);
+        self.logs.poll(self.now, &|log| log.durable_end.min(self.committed), &mut self.actions);
+        let events = self.logs.take_events();
+        for action in self.actions.drain(..) {
+            match action {
+                Action::Io { op, steps } => self.disk.submit(op, steps),
+                Action::Log { level: LogLevel::Error | LogLevel::Warn, message } => {
+                    assert!(message.contains("errno 28") || !events.corrupt.is_empty(), "{message}")
+                }
+                _ => {}
+            }
+        }
+        self.lookups.extend(events.lookups.into_iter().map(|(id, result)| (id, result.unwrap())));
+        self.corrupt.extend(events.corrupt);
+        self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
+        self.truncated.extend(events.truncated);
+        match self.disk.advance() {
+            Advance::Idle | Advance::PowerOff => return false,
+            Advance::Stepped => {}
+            Advance::Done(op, result) => self
+                .logs
+                .handle_completion(self.now, op, result, &|log| log.durable_end.min(self.committed), &mut self.actions)
+                .unwrap(),
+        }
+        true
+    }
+
+    pub(super) fn run_until_idle(&mut self) {
+        while self.step() {}
+    }
+
+    pub(super) fn begin_read(&mut self, id: PartitionId, from: Offset) -> Read {
+        let end = self.logs.durable_end_offset(id);
+        self.logs.read(
+            id,
+            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false },
+            &mut self.actions,
+        )
+    }
+
+    /// Returns the batches of one read, or `None` if it failed.
+    pub(super) fn read(&mut self, id: PartitionId, from: Offset, end: Offset) -> Option<Vec<u8>> {
+        let request = ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false };
+        match self.logs.read(id, request, &mut self.actions) {
+            Read::Records { segments, .. } => Some(segments.concat()),
+            Read::Pending(read) => {
+                self.run_until_idle();
+                let Fetched::Memory(pieces) = self.reads.remove(&read).unwrap()? else { panic!("a file range") };
+                Some(pieces.concat())
+            }
+            other => panic!("{other:?} at {from}"),
+        }
+    }
+
+    /// Returns the offset and timestamp that a lookup below `end` finds.
+    pub(super) fn lookup(&mut self, id: PartitionId, target: TimestampTarget, end: Offset) -> Option<(i64, i64)> {
+        self.logs.reset_lookup_budget();
+        let found = match self.logs.lookup_timestamp(id, target, end, &mut self.actions) {
+            Lookup::Done(found) => found,
+            Lookup::Pending(read) => {
+                self.run_until_idle();
+                self.lookups.remove(&read).unwrap()
+            }
+            Lookup::Failed(error) => panic!("{error}"),
+        };
+        found.map(|found| (found.offset.0, found.timestamp_ms))
+    }
+
+    pub(super) fn read_all(&mut self, id: PartitionId) -> Vec<u8> {
+        let (mut all, mut from) = (Vec::new(), self.logs.log_start_offset(id));
+        loop {
+            let bytes = self.read(id, from, self.logs.durable_end_offset(id)).expect("the read succeeds");
+            let Some(last) = batches(&bytes).last() else { return all };
+            from = Offset(last.unwrap().next_offset());
+            all.extend_from_slice(&bytes);
+        }
+    }
+}
+
+/// Returns a store whose first partition has `count` batches of two records and about 20 kB.
+pub(super) fn filled(count: i64) -> (Store, PartitionId) {
+    let mut store = Store::new(0, 4 << 20);
+    let id = store.id(0);
+    for number in 0..count {
+        let bytes = build(2 * number, LeaderEpoch(0), store.now.wall_ms + number, 10_000, Some(number % 2));
+        store.run_until_idle();
+        store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+    }
+    store.run_until_idle();
+    (store, id)
+}
