@@ -27,7 +27,7 @@ impl Recovery<'_> {
     ) -> Result<(), StartError> {
         // After an unclean start the epoch must also be unused, because lost offsets may be assigned again.
         let margin = i64::from(!self.report.was_clean);
-        let lost = lost_epochs(logs, margin);
+        let lost = lost_epochs(metadata.image(), node, logs, margin);
         if lost == 0 {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl Recovery<'_> {
             self.drive_metadata(metadata)?;
             apply_leader_epochs(metadata.image(), logs);
         }
-        match lost_epochs(logs, 0) {
+        match lost_epochs(metadata.image(), node, logs, 0) {
             0 => Ok(()),
             lost => Err(start_error(format!(
                 "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
@@ -61,10 +61,14 @@ pub(super) fn apply_leader_epochs(image: &MetadataImage, logs: &mut [(ShardTopol
     }
 }
 
-/// Returns the number of bumps that puts every leader epoch at least `margin` above that of the last record.
-fn lost_epochs(logs: &[(ShardTopology, LogStore)], margin: i64) -> i64 {
+/// Returns the number of bumps that puts the epoch of every partition that `node` leads at least `margin` above that of
+/// its last record.
+fn lost_epochs(image: &MetadataImage, node: BrokerId, logs: &[(ShardTopology, LogStore)], margin: i64) -> i64 {
     let lost = |p: &PartitionLog| {
         p.epochs.latest().map_or(0, |latest| i64::from(latest.0) + margin - i64::from(p.leader_epoch.0))
     };
-    logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)
+    let is_led = |p: &&PartitionLog| {
+        image.partition(p.topic_id, PartitionIndex(p.index)).is_some_and(|it| it.leader == Some(node))
+    };
+    logs.iter().flat_map(|(_, logs)| logs.iter()).filter(is_led).map(lost).max().unwrap_or(0).max(0)
 }

@@ -128,7 +128,7 @@ fn reads_and_compaction_report_corrupt_segments() {
 
 #[test]
 fn unexplained_directory_of_a_live_topic_is_quarantined() {
-    let store = restart_cleanly(filled(3).0);
+    let store = restart_cleanly(filled(30).0);
     let mut disk = store.disk.kill(0);
     for (from, to) in
         [("topics/t-0/partition.metadata", "topics/t-1/partition.metadata"), (SEGMENT, "topics/t-1/0.log")]
