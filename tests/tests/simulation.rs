@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use corelog_tests::harness::{by_tier, env_number};
-use corelog_tests::sim::plan::Plan;
+use corelog_tests::sim::plan::{Plan, Scenario};
 use corelog_tests::sim::world::World;
 
 /// Runs the simulator and returns its summary line.
@@ -24,6 +25,27 @@ fn invariants_hold() {
     let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(3, 8, 200)).to_string();
     let summary = simulate(&["--seeds", &seeds, "--jobs", "2"]);
     assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+}
+
+#[test]
+fn cluster_invariants_hold() {
+    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(6, 60, 2_000)).to_string();
+    let summary = simulate(&["--cluster", "--seeds", &seeds, "--jobs", "2"]);
+    assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+}
+
+#[test]
+fn cluster_scenarios_pass() {
+    for scenario in Scenario::value_variants() {
+        let name = scenario.to_possible_value().unwrap();
+        simulate(&["--scenario", name.get_name(), "--seeds", by_tier("1", "2", "20"), "--jobs", "2"]);
+    }
+}
+
+#[test]
+fn cluster_runs_are_deterministic() {
+    let run = |jobs| simulate(&["--cluster", "--seeds", "2", "--length", by_tier("2", "6", "12"), "--jobs", jobs]);
+    assert_eq!(run("1"), run("2"));
 }
 
 #[test]

@@ -117,6 +117,11 @@ impl Shard {
         &self.logs
     }
 
+    /// The high watermark of one of the [`Self::logs`], for tests and tools.
+    pub fn high_watermark(log: &crate::storage::log::partition_log::PartitionLog) -> crate::types::Offset {
+        crate::partition::replica::high_watermark(log)
+    }
+
     /// The metadata, for tests and tools.
     pub fn metadata(&self) -> &Metadata {
         &self.metadata

@@ -12,15 +12,20 @@
 //!
 //! The first violation ends the simulation.
 
+mod cluster;
 mod known_batches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::consumer::Fetched;
+use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::MetadataImage;
+use corelog_shard::storage::paths::partition_dir;
 use corelog_shard::types::Durability;
 use corelog_wire::record_batch::{Record, batches};
 
 use super::values;
+pub use cluster::OFFSETS_TOPIC;
 use known_batches::KnownBatches;
 
 /// No record is known at an offset.
@@ -38,7 +43,7 @@ pub enum ShutdownKind {
 }
 
 impl ShutdownKind {
-    fn preserves(self, level: Durability) -> bool {
+    pub(super) fn preserves(self, level: Durability) -> bool {
         match self {
             Self::Stopped => true,
             Self::Killed => level != Durability::Memory,
@@ -83,6 +88,10 @@ struct Partition {
     known_log_start: i64,
     /// The highest observed high watermark.
     visible: i64,
+    /// In a cluster, the highest high watermark of any replica.
+    committed: i64,
+    /// In a cluster, the highest offset for which DeleteRecords succeeded.
+    deleted_below: i64,
     leader_epoch: i32,
     groups: BTreeMap<String, GroupProgress>,
 }
@@ -127,6 +136,18 @@ pub struct History {
     /// Acknowledgements not yet checked: topic, partition and end offset.
     acknowledged_to: Vec<(String, i32, i64)>,
     violation: Option<String>,
+    /// The partitions of a cluster that may have lost committed records, by topic.
+    lossy: BTreeMap<String, BTreeSet<i32>>,
+    /// The run simulates a cluster.
+    pub is_cluster: bool,
+    /// Fault injection has stopped.
+    pub is_healed: bool,
+    /// The newest metadata that any shard of a cluster has applied.
+    pub metadata: MetadataImage,
+    /// The broker that is being removed from the cluster.
+    pub retiring: Option<BrokerId>,
+    /// The node and partition directory of an injected corruption.
+    pub corrupt_replica: Option<(BrokerId, String)>,
     /// The disk corrupts data silently, so only integrity violations count.
     pub allows_data_loss: bool,
     /// The broker sends segments without verifying them, so clients may see CRC errors.
@@ -245,10 +266,14 @@ impl History {
     /// Records an acknowledgement of `records` at base offset `first`.
     pub fn acknowledged(&mut self, topic: &str, partition: i32, first: i64, records: &[u64]) {
         self.acknowledged += records.len() as u64;
+        if self.is_lossy(topic, partition) {
+            return;
+        }
         let seen = (first..).zip(records.iter().map(|record| *record as u32));
         self.record_offsets(topic, partition, seen, "acknowledged");
         let end = first + records.len() as i64;
         self.acknowledged_to.push((topic.to_owned(), partition, end));
+        self.check_committed(topic, partition, end, "acknowledged");
         if let Some(partition) = self.partition(topic, partition) {
             partition.visible = partition.visible.max(end);
         }
@@ -312,6 +337,10 @@ impl History {
             self.fail(format!("{topic}-{partition}: read from an unknown topic"));
             return Vec::new();
         };
+        if self.is_lossy(topic, partition) {
+            self.check_integrity(fetched);
+            return Vec::new();
+        }
         let is_compacted = rules.is_compacted;
         let (expected, keyed) =
             match partitions.get(partition as usize).and_then(|known| self.match_known_batches(known, fetched)) {
@@ -327,6 +356,7 @@ impl History {
         });
         let ends = expected <= fetched.next && (is_compacted || expected == fetched.next);
         self.check(ends, || format!("{topic}-{partition}: read up to {expected}, but next offset is {}", fetched.next));
+        self.check_committed(topic, partition, fetched.high_watermark, "readable");
         self.observe_offsets(topic, partition, fetched.log_start, fetched.high_watermark);
         keyed
     }
@@ -446,8 +476,11 @@ impl History {
             .map_or(0, |it| it.known_log_start)
     }
 
-    /// Returns the highest observed high watermark.
+    /// Returns the highest observed high watermark, or zero if the partition is lossy.
     pub fn visible(&self, topic: &str, partition: i32) -> i64 {
+        if self.is_lossy(topic, partition) {
+            return 0;
+        }
         self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize)).map_or(0, |it| it.visible)
     }
 
@@ -500,6 +533,7 @@ impl History {
         let Some(Topic { rules, partitions, .. }) = self.topics.get(topic) else { return };
         let max_log_start = partitions.get(partition as usize).map_or(0, |partition| partition.max_log_start);
         let is_allowed = rules.has_retention || rules.level != Durability::Fsync || offset < max_log_start;
+        let is_allowed = is_allowed || self.is_lossy(topic, partition);
         self.check(is_allowed, || format!("{topic}-{partition}: offset {offset} is unexpectedly out of range"));
     }
 
@@ -507,12 +541,16 @@ impl History {
     pub fn rejected(&mut self, topic: &str, partition: i32, reason: &str) {
         let is_allowed =
             self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync);
+        let is_allowed = is_allowed || self.is_lossy(topic, partition);
         self.check(is_allowed, || format!("{topic}-{partition}: produce failed: {reason}"));
     }
 
-    /// Checks that topic deletion explains a fetch error.
+    /// Checks that topic deletion or injected corruption explains a fetch error.
     pub fn unreadable(&mut self, topic: &str, partition: i32, reason: &str) {
-        self.check(self.may_be_deleted(topic), || format!("{topic}-{partition} cannot be read: {reason}"));
+        let is_corrupt = self.corrupt_replica.as_ref().is_some_and(|(_, dir)| *dir == partition_dir(topic, partition));
+        self.check(self.may_be_deleted(topic) || is_corrupt, || {
+            format!("{topic}-{partition} cannot be read: {reason}")
+        });
     }
 
     /// Records that a group consumed `from..next`, and checks that it skipped nothing.
@@ -527,7 +565,7 @@ impl History {
         let progress = known.progress(group);
         let consumed = progress.consumed.max(known_log_start);
         progress.consumed = progress.consumed.max(next);
-        self.check(may_skip || from <= consumed, || {
+        self.check(may_skip || self.is_lossy(topic, partition) || from <= consumed, || {
             format!("group {group} skipped offsets {consumed}..{from} of {topic}-{partition}")
         });
     }
@@ -544,7 +582,8 @@ impl History {
         if self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync) {
             return;
         }
-        let Some(known) = self.partition(topic, partition) else { return };
+        let is_lossy = self.is_lossy(topic, partition);
+        let Some(known) = self.partition(topic, partition).filter(|_| !is_lossy) else { return };
         let progress = known.progress(group);
         let GroupProgress { consumed, committed } = *progress;
         progress.committed = offset;
@@ -604,7 +643,7 @@ impl History {
 
     /// Returns the latest known offset of each key. Empty unless the topic is compacted.
     pub fn newest_by_key(&self, topic: &str, partition: i32) -> BTreeMap<u32, i64> {
-        let compacted = self.topics.get(topic).filter(|topic| topic.rules.is_compacted);
+        let compacted = self.topics.get(topic).filter(|it| it.rules.is_compacted && !self.is_lossy(topic, partition));
         let known = compacted.and_then(|topic| topic.partitions.get(partition as usize));
         let records = known.map_or(&[][..], |partition| &partition.records);
         let keyed = records.iter().zip(0..).filter(|(record, _)| **record != UNKNOWN);

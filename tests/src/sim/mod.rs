@@ -1,8 +1,9 @@
 //! Deterministic simulation of the broker's environment.
 //!
-//! The same seed and calls produce the same run. [`world`] simulates a broker with its disk, network and clients;
-//! [`node`] is a broker that a test drives step by step.
+//! The same seed and calls produce the same run. [`world`] simulates a broker or a cluster with disks, network and
+//! clients; [`node`] is a broker that a test drives step by step.
 
+pub mod clock;
 mod content;
 pub mod disk;
 pub mod history;
@@ -13,6 +14,7 @@ pub mod node;
 pub mod plan;
 mod process;
 pub mod random;
+mod replicas;
 pub mod report;
 pub mod snapshots;
 mod timer;

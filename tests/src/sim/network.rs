@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use corelog_client::cluster;
 use corelog_shard::types::ConnectionId;
 
@@ -55,25 +55,27 @@ impl Link {
         }
     }
 
-    /// Splits client output into frames, queues them and returns their count. Panics on a partial frame.
+    /// Queues the frames of client output and returns their count.
     pub(super) fn send(&mut self, pieces: Vec<Bytes>) -> usize {
-        let mut bytes = match <[Bytes; 1]>::try_from(pieces) {
-            Ok([whole]) => whole,
-            Err(pieces) => {
-                let mut whole = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
-                pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
-                whole.freeze()
-            }
-        };
-        let mut count = 0;
-        while let Some(length) = bytes.first_chunk::<4>() {
-            let length = u32::from_be_bytes(*length) as usize;
-            assert!(bytes.len() >= 4 + length, "a client sends whole frames");
-            let frame = bytes.split_to(4 + length);
-            self.to_broker.push_back(frame.slice(4..));
-            count += 1;
-        }
-        assert!(bytes.is_empty(), "a client sends whole frames");
+        let frames = split_frames(pieces);
+        let count = frames.len();
+        self.to_broker.extend(frames);
         count
     }
+}
+
+/// Splits output into frames without their length prefixes. Panics on a partial frame.
+pub(super) fn split_frames(pieces: Vec<Bytes>) -> Vec<Bytes> {
+    let mut bytes = match <[Bytes; 1]>::try_from(pieces) {
+        Ok([whole]) => whole,
+        Err(pieces) => pieces.concat().into(),
+    };
+    let mut frames = Vec::new();
+    while let Some(length) = bytes.first_chunk::<4>() {
+        let length = u32::from_be_bytes(*length) as usize;
+        assert!(bytes.len() >= 4 + length, "only whole frames are sent");
+        frames.push(bytes.split_to(4 + length).slice(4..));
+    }
+    assert!(bytes.is_empty(), "only whole frames are sent");
+    frames
 }

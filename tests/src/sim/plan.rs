@@ -3,6 +3,8 @@
 //! The plan is generated before the run, so a failure can be shrunk by removing clients and faults ([`Plan::without`])
 //! while keeping the rest.
 
+mod cluster;
+mod scenarios;
 mod steady;
 
 use std::collections::BTreeSet;
@@ -16,10 +18,12 @@ use corelog_shard::io::EIO;
 use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
+use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, StepKind};
 use super::history::{ShutdownKind, TopicRules};
 use super::random::Random;
-use super::workload::{ProducerPlan, TopicSpec};
+use super::workload::{Operation, ProducerPlan, TopicSpec};
+pub use scenarios::Scenario;
 
 /// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;
@@ -64,6 +68,42 @@ pub enum ClientPlan {
     TimestampLookup(String, i32),
     /// Sets client quotas during the fault phase.
     QuotaAdmin,
+    /// Administers a cluster: the random operations, a topic that is not reassigned, and the mean interval.
+    Operator(Vec<Operation>, Option<String>, Duration),
+    /// Checks the responses of a cluster's leaders, followers and coordinator.
+    Observer,
+}
+
+/// The nodes that a fault applies to, chosen when it is due. Replica roles refer to the first topic's first partition.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Target {
+    /// The node with this index and id.
+    Node(usize),
+    /// A bit mask of nodes.
+    Nodes(u8),
+    /// The leader.
+    Leader,
+    /// One of the followers.
+    Follower(usize),
+    /// All followers.
+    Followers,
+    /// All replicas except the first follower.
+    AllButOneFollower,
+    /// The coordinator of the observer's group.
+    Coordinator,
+    /// The active controller.
+    Controller,
+}
+
+/// The traffic that a network partition holds back, as seen from its target.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Direction {
+    /// All traffic.
+    Both,
+    /// Traffic to the target.
+    Inbound,
+    /// Traffic from the target.
+    Outbound,
 }
 
 /// The trigger of a restart fault.
@@ -111,11 +151,28 @@ pub enum Fault {
     DiskFull(Duration),
     /// Temporarily stops a client from reading responses.
     StallClient(usize, Duration),
+    /// Stalls all cores of a process.
+    Pause(Duration),
+    /// Cuts the network between the target and other nodes. Clients are unaffected.
+    Partition(Target, Direction, Duration),
+    /// Kills a node, which returns with an empty disk after this downtime.
+    Wipe(Duration),
+    /// Corrupts a sealed segment.
+    Corrupt,
+    /// Starts a node that is not yet a member.
+    Join,
+    /// Drains, stops and unregisters a broker.
+    Retire,
+    /// Not a fault: asserts that the first partition commits records within this time.
+    ExpectCommits(Duration),
 }
 
 impl Fault {
+    /// The number of [`Self::KINDS`] that apply to a single node.
+    pub const SINGLE_NODE_KINDS: usize = 12;
+
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 12] = [
+    pub const KINDS: [&str; 19] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -128,6 +185,13 @@ impl Fault {
         "fault: client crash",
         "fault: disk full",
         "fault: client stall",
+        "fault: pause",
+        "fault: network partition",
+        "fault: disk wiped",
+        "fault: corruption",
+        "fault: node added",
+        "fault: node removed",
+        "availability check",
     ];
 
     /// Returns the report label.
@@ -143,6 +207,13 @@ impl Fault {
             Self::ClientCrash(_) => 9,
             Self::DiskFull(_) => 10,
             Self::StallClient(..) => 11,
+            Self::Pause(_) => 12,
+            Self::Partition(..) => 13,
+            Self::Wipe(_) => 14,
+            Self::Corrupt => 15,
+            Self::Join => 16,
+            Self::Retire => 17,
+            Self::ExpectCommits(_) => 18,
         }]
     }
 }
@@ -158,20 +229,39 @@ pub enum DiskPlan {
     SilentCorruption,
 }
 
+/// A machine.
+#[derive(Clone, Debug)]
+pub struct NodePlan {
+    /// The broker's settings.
+    pub config: BrokerConfig,
+    /// Initial shard count.
+    pub shards: u32,
+    /// The machine's clocks.
+    pub clock: Clock,
+    /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
+    /// journal fill up, and slow segments make I/O race with topic deletion.
+    pub disk_slowdown: (&'static str, u64),
+    /// False if the node starts only with a [`Fault::Join`].
+    pub is_initial: bool,
+}
+
+impl NodePlan {
+    fn standalone(config: BrokerConfig, shards: u32, disk_slowdown: (&'static str, u64)) -> Self {
+        Self { config, shards, clock: Clock::default(), disk_slowdown, is_initial: true }
+    }
+}
+
 /// The complete input of a simulation run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Seeds all randomness in the run.
     pub seed: u64,
-    /// Initial shard count.
-    pub shards: u32,
-    /// The broker's settings.
-    pub config: BrokerConfig,
+    /// One standalone node, or the nodes of a cluster.
+    pub nodes: Vec<NodePlan>,
+    /// The scenario of a directed plan.
+    pub scenario: Option<Scenario>,
     /// The class of disk faults.
     pub disk: DiskPlan,
-    /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
-    /// journal fill up, and slow segments make I/O race with topic deletion.
-    pub disk_slowdown: (&'static str, u64),
     /// Maximum delay of a cross-shard message.
     pub message_delay_us: usize,
     /// Maximum delay between an event and the core's next iteration. Longer delays batch more events.
@@ -186,8 +276,8 @@ pub struct Plan {
     pub request_timeout: Duration,
     /// The clients, each with its number.
     pub clients: Vec<(usize, ClientPlan)>,
-    /// The faults, each with its number and its time.
-    pub faults: Vec<(usize, Duration, Fault)>,
+    /// The faults, each with its number, time and target.
+    pub faults: Vec<(usize, Duration, Target, Fault)>,
     /// Duration of the fault phase.
     pub length: Duration,
 }
@@ -209,7 +299,8 @@ impl Plan {
             DiskPlan::SilentCorruption,
         ]);
         let fault_rates = fault_rates(&mut random, disk);
-        let faults = (clients.len()..).zip(faults).map(|(number, (at, fault))| (number, at, fault)).collect();
+        let faults =
+            (clients.len()..).zip(faults).map(|(number, (at, fault))| (number, at, Target::Node(0), fault)).collect();
         let config = config(&mut random, journal_file);
         let disk_slowdown = *random.one_of(&SLOWDOWNS);
         let message_delay_us = *random.one_of(&[40, 40, 5_000]);
@@ -217,10 +308,9 @@ impl Plan {
         let poll_delay_us = *random.one_of(&[60, 2_000]);
         Self {
             seed,
-            shards,
-            config,
+            nodes: vec![NodePlan::standalone(config, shards, disk_slowdown)],
+            scenario: None,
             disk,
-            disk_slowdown,
             message_delay_us,
             poll_delay_us,
             fault_rates,
@@ -233,12 +323,25 @@ impl Plan {
         }
     }
 
+    /// Returns true if the plan has several nodes.
+    pub fn is_cluster(&self) -> bool {
+        self.nodes.len() > 1
+    }
+
+    /// Sets and numbers the clients and faults.
+    fn set_workload(&mut self, clients: Vec<ClientPlan>, mut faults: Vec<(Duration, Target, Fault)>) {
+        faults.sort_by_key(|(at, ..)| *at);
+        let numbered = (clients.len()..).zip(faults);
+        self.faults = numbered.map(|(number, (at, target, fault))| (number, at, target, fault)).collect();
+        self.clients = clients.into_iter().enumerate().collect();
+    }
+
     /// Removes the clients and faults with the given numbers, and optionally shortens the run.
     pub fn without(mut self, excluded: &BTreeSet<usize>, length: Option<Duration>) -> Self {
         self.clients.retain(|(number, _)| !excluded.contains(number));
         self.length = length.map_or(self.length, |length| length.min(self.length));
         let length = self.length;
-        self.faults.retain(|(number, at, _)| !excluded.contains(number) && *at < length);
+        self.faults.retain(|(number, at, ..)| !excluded.contains(number) && *at < length);
         self
     }
 }
@@ -314,7 +417,7 @@ fn topics(random: &mut Random, journal_file: u64) -> Vec<TopicSpec> {
         let configs = configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         let (is_compacted, has_retention) = (name == "keyed", name == "short");
         let rules = TopicRules { name: name.to_owned(), level, is_compacted, has_retention };
-        topics.push(TopicSpec { rules, partitions, configs });
+        topics.push(TopicSpec { rules, partitions, replication_factor: None, configs });
     }
     topics
 }
@@ -350,6 +453,7 @@ fn producer(random: &mut Random, topic: &TopicSpec) -> ClientPlan {
         burst: 1..burst,
         keys,
         is_idempotent,
+        is_committed_on_ack: true,
     };
     ClientPlan::Producer(plan, config)
 }

@@ -1,4 +1,4 @@
-//! Simulated broker process: shards and the message queues between them.
+//! Simulated broker process: state machines and the message queues between them.
 //!
 //! [`Core`] stands in for the reactor. Events queue up until the simulation schedules the core's next iteration, so any
 //! legal interleaving of shards can occur.
@@ -7,7 +7,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use corelog_replication::ids::BrokerId;
 use corelog_shard::io::Action;
+use corelog_shard::node::Machine;
 use corelog_shard::shard::{Event, Message, Shard};
 use corelog_shard::types::{Now, ShardId};
 
@@ -16,9 +18,9 @@ use super::timer::Timer;
 /// Consecutive iterations without work after which a shard counts as busy-looping.
 const IDLE_POLLS_MAX: u32 = 100;
 
-/// A shard and its event queue.
+/// A shard or the control plane, and its event queue.
 pub(super) struct Core {
-    pub(super) shard: Shard,
+    pub(super) machine: Machine,
     inbox: VecDeque<Event>,
     pub(super) poll_timer: Timer,
     /// The core does not run before this time.
@@ -37,12 +39,14 @@ pub(super) struct Process {
     pub(super) shard_messages: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
     /// Distinguishes successive processes on a node.
     pub(super) incarnation: u32,
+    /// The process accepts clients.
+    pub(super) is_ready: bool,
 }
 
 impl Process {
-    pub(super) fn new(shards: Vec<Shard>, incarnation: u32) -> Self {
-        let core = |shard| Core {
-            shard,
+    pub(super) fn new(machines: Vec<Machine>, incarnation: u32) -> Self {
+        let core = |machine| Core {
+            machine,
             inbox: VecDeque::new(),
             poll_timer: Timer::default(),
             stalled_until: 0,
@@ -51,8 +55,28 @@ impl Process {
             idle_polls: 0,
             deadline_us: None,
         };
-        let cores = shards.into_iter().map(core).collect();
-        Self { cores, shard_messages: BTreeMap::new(), incarnation }
+        let is_ready = machines.iter().all(|machine| machine.as_shard().is_some());
+        let cores = machines.into_iter().map(core).collect();
+        Self { cores, shard_messages: BTreeMap::new(), incarnation, is_ready }
+    }
+
+    /// Returns the shards in order. They run on the first cores.
+    pub(super) fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.cores.iter().filter_map(|core| core.machine.as_shard())
+    }
+
+    pub(super) fn shard(&self, id: ShardId) -> &Shard {
+        self.cores[usize::from(id.0)].machine.as_shard().expect("the core runs a shard")
+    }
+
+    /// Returns the term in which the process leads the metadata quorum.
+    pub(super) fn leader_term(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the voters of the metadata quorum with their directory ids.
+    pub(super) fn voters(&self) -> Vec<(BrokerId, [u8; 16])> {
+        Vec::new()
     }
 
     pub(super) fn has_stopped(&self) -> bool {
@@ -71,13 +95,13 @@ impl Core {
         let had_events = !self.inbox.is_empty();
         let before = actions.len();
         while let Some(event) = self.inbox.pop_front() {
-            self.shard.handle(now, event, actions);
+            self.machine.handle(now, event, actions);
         }
         if self.deadline_us.is_some_and(|at| at <= now.monotonic.0) {
-            self.shard.handle(now, Event::Tick, actions);
+            self.machine.handle(now, Event::Tick, actions);
         }
-        self.shard.poll(now, actions);
-        let next = self.shard.next_deadline().map(|at| at.0);
+        self.machine.poll(now, actions);
+        let next = self.machine.next_deadline().map(|at| at.0);
         self.deadline_us = next;
         let is_empty = !had_events && actions.len() == before && next.is_some_and(|at| at <= now.monotonic.0);
         self.idle_polls = if is_empty { self.idle_polls + 1 } else { 0 };

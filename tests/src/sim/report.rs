@@ -83,9 +83,18 @@ impl Report {
     }
 
     /// Returns the coverage gaps: faults, backpressure states and recovery events that never occurred.
-    pub fn missing(&self) -> Vec<String> {
+    pub fn missing(&self, is_cluster: bool) -> Vec<String> {
+        if is_cluster {
+            let faults = Fault::KINDS.into_iter().filter(|label| label.starts_with("fault"));
+            return faults.filter(|label| !self.counters.contains_key(*label)).map(str::to_owned).collect();
+        }
         let waits = queues(&ServerStats::default()).map(|(label, _)| label);
-        let faults = Fault::KINDS.into_iter().chain([RECOVERY_POWER_CUT, INPUT_PAUSED]).chain(waits).map(str::to_owned);
+        let faults = Fault::KINDS
+            .into_iter()
+            .take(Fault::SINGLE_NODE_KINDS)
+            .chain([RECOVERY_POWER_CUT, INPUT_PAUSED])
+            .chain(waits)
+            .map(str::to_owned);
         let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));
         faults.chain(recovery_events).filter(|label| !self.counters.contains_key(label)).collect()
     }

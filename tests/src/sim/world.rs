@@ -1,4 +1,4 @@
-//! Discrete-event simulation of a broker, its disk, the network and clients on one thread.
+//! Discrete-event simulation of a broker or a cluster, with disks, the network and clients on one thread.
 //!
 //! Events are queued by virtual time. The seed breaks ties.
 //!
@@ -7,26 +7,32 @@
 
 mod broker;
 mod clients;
+mod cluster;
 mod faults;
+mod peers;
 mod probe;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
+use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::Action;
-use corelog_shard::types::{ConnectionId, Instant, Now, ShardId};
+use corelog_shard::types::{ConnectionId, Now, ShardId};
 
+use super::clock::Clock;
 use super::disk::FaultDisk;
 use super::history::{History, ShutdownKind};
 use super::network::Link;
-use super::plan::{DiskPlan, Plan};
+use super::plan::{DiskPlan, NodePlan, Plan};
 use super::process::Process;
 use super::random::Random;
+use super::replicas::ReplicaChecker;
 use super::report::Report;
 use super::timer::Timer;
-use super::trace;
+use super::trace::{self, Level};
 use clients::Actor;
+use peers::PeerNetwork;
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
 const START_TIME_MS: i64 = 1_700_000_000_000;
@@ -46,8 +52,15 @@ const FAULT_FREE_PERIOD: Duration = Duration::from_secs(60);
 /// How long the broker may keep request state for disconnected clients.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The broker's advertised host name.
-const HOST: &str = "node-0";
+/// Returns the advertised host name of a node.
+pub(super) fn host(node: usize) -> String {
+    format!("node-{node}")
+}
+
+/// The inverse of [`host`].
+fn node_of(host: &str) -> usize {
+    host.strip_prefix("node-").and_then(|index| index.parse().ok()).unwrap_or_else(|| panic!("unknown host {host}"))
+}
 
 /// A simulation event.
 #[derive(Clone, Copy, Debug)]
@@ -77,13 +90,21 @@ enum SimEvent {
     /// A disk-full fault ends.
     SpaceRestored { node: usize },
     /// A delayed restart fault terminates the process.
-    Shutdown { incarnation: u32, index: usize },
+    Shutdown { node: usize, incarnation: u32, index: usize },
     /// A durability probe is due.
     Probe { node: usize },
     /// A fault of the plan.
     Fault { index: usize },
     /// A node starts.
     Start { node: usize },
+    /// A connection attempt reaches another node.
+    PeerConnect { attempt: u64 },
+    /// The oldest packet from this end of a peer connection arrives.
+    PeerPacket { link: u64 },
+    /// A retiring node may have been drained.
+    Retire { node: usize },
+    /// The first partition must have committed more than `offset`.
+    ExpectCommits { offset: i64 },
 }
 
 /// A queued event. The key packs time, a random tie-breaker and a sequence number, most significant first.
@@ -121,6 +142,16 @@ impl Eq for ScheduledEvent {}
 
 /// A machine: a disk and, while it is running, a broker process.
 struct Node {
+    config: BrokerConfig,
+    clock: Clock,
+    /// The node restarts after its process ends.
+    is_enabled: bool,
+    /// The disk is replaced when the process ends.
+    is_wiped: bool,
+    /// The number of replaced disks.
+    wipes: u8,
+    /// The host does not respond before this time.
+    powered_off_until: u64,
     disk: Option<FaultDisk>,
     process: Option<Process>,
     incarnations: u32,
@@ -152,14 +183,14 @@ pub struct World {
     nodes: Vec<Node>,
     links: BTreeMap<u64, Link>,
     next_link: u64,
+    peers: PeerNetwork,
+    checker: ReplicaChecker,
     /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     actors: Vec<Actor>,
     senders: u32,
     /// End time and size of the extra network delay, in microseconds.
     network_delay: (u64, u64),
-    /// Fault injection has stopped.
-    is_healed: bool,
     /// From this time on, a client timeout is a violation.
     timeouts_forbidden_from: u64,
     clients_disconnected: bool,
@@ -172,15 +203,18 @@ pub struct World {
 impl World {
     /// Creates a simulation of `plan`.
     pub fn new(plan: Plan) -> Self {
-        let mut disk = FaultDisk::new(BLOCK, plan.seed);
-        let (path, slowdown) = plan.disk_slowdown;
-        disk.set_slowdown(path, slowdown);
-        let node = Node {
-            disk: Some(disk),
+        let node = |(node, index): (&NodePlan, u64)| Node {
+            config: node.config.clone(),
+            clock: node.clock,
+            is_enabled: node.is_initial,
+            is_wiped: false,
+            wipes: 0,
+            powered_off_until: 0,
+            disk: Some(new_disk(node, plan.seed ^ index << 32)),
             process: None,
             incarnations: 0,
             last_shutdown: ShutdownKind::Stopped,
-            shards: plan.shards,
+            shards: node.shards,
             recovery_power_cuts: 0,
             downtime_us: 0,
             is_stopping: false,
@@ -194,14 +228,15 @@ impl World {
             queue: BinaryHeap::new(),
             scheduled_count: 0,
             random: Random::for_stream(plan.seed, 1),
-            nodes: vec![node],
+            nodes: plan.nodes.iter().zip(0..).map(node).collect(),
             links: BTreeMap::new(),
             next_link: 1,
+            peers: PeerNetwork::default(),
+            checker: ReplicaChecker::default(),
             actions: Vec::new(),
             actors: Vec::new(),
             senders: 0,
             network_delay: (0, 0),
-            is_healed: false,
             timeouts_forbidden_from: u64::MAX,
             clients_disconnected: false,
             history: History::default(),
@@ -212,19 +247,34 @@ impl World {
 
     /// Runs the plan to completion or to the first violation, which is recorded in [`Self::history`].
     pub fn run(&mut self) {
-        self.start(0);
-        self.create_topics();
+        self.history.is_cluster = self.plan.is_cluster();
+        if self.plan.is_cluster() {
+            self.run_cluster()
+        } else {
+            self.run_standalone()
+        }
+        self.report.end(self.now_us);
+    }
+
+    /// Runs the clients under the plan's faults, then heals.
+    fn run_faults(&mut self) {
         self.spawn_clients();
         let begun = self.now_us;
-        for (index, (_, at, _)) in self.plan.faults.clone().into_iter().enumerate() {
+        for (index, (_, at, ..)) in self.plan.faults.clone().into_iter().enumerate() {
             self.schedule_at(begun + at.as_micros() as u64, SimEvent::Fault { index });
         }
         self.enable_disk_faults();
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
         self.heal();
+    }
+
+    fn run_standalone(&mut self) {
+        self.start(0);
+        self.create_topics();
+        self.run_faults();
         if self.plan.disk == DiskPlan::SilentCorruption {
             // Data may have been lost, so the liveness and completeness checks do not apply.
-            return self.report.end(self.now_us);
+            return;
         }
         self.timeouts_forbidden_from = self.now_us + RECOVERY_GRACE.as_micros() as u64;
         // This phase doubles the cost of a run, so only some seeds have it.
@@ -236,9 +286,11 @@ impl World {
         self.spawn_auditors();
         self.run_until_clients_finish("the final read began");
         self.audit();
-        self.disconnect_clients();
+        self.disconnect_clients(CLEANUP_TIMEOUT);
+        if let Some(message) = self.request_state() {
+            self.history.fail(message);
+        }
         self.stop_and_check();
-        self.report.end(self.now_us);
     }
 
     /// Returns a hash of all events so far.
@@ -246,8 +298,16 @@ impl World {
         self.report.hash
     }
 
-    fn now(&self) -> Now {
-        Now { monotonic: Instant(self.now_us), wall_ms: self.wall_ms() }
+    /// Reads the clocks of a node.
+    fn now(&self, node: usize) -> Now {
+        let clock = self.nodes[node].clock;
+        Now { monotonic: clock.read(self.now_us), wall_ms: self.wall_ms() + clock.skew_ms }
+    }
+
+    /// Returns an id for a connection or one of its ends.
+    fn new_link(&mut self) -> u64 {
+        self.next_link += 1;
+        self.next_link - 1
     }
 
     fn wall_ms(&self) -> i64 {
@@ -277,7 +337,7 @@ impl World {
             let Some(ScheduledEvent { event, .. }) = self.queue.pop() else { return false };
             self.now_us = at;
             self.report.record_event(at, event_hash(event));
-            trace::record(at, || format!("{event:?}"));
+            trace::record_at(Level::Events, at, || format!("{event:?}"));
             self.dispatch(event);
             if done(self) {
                 return true;
@@ -309,14 +369,28 @@ impl World {
             SimEvent::SpaceRestored { node } => self.restore_disk_space(node),
             SimEvent::Probe { node } => self.probe_if_busy(node),
             SimEvent::Fault { index } => self.fault(index),
-            SimEvent::Shutdown { incarnation, index } => self.handle_delayed_shutdown(incarnation, index),
+            SimEvent::Shutdown { node, incarnation, index } => self.handle_delayed_shutdown(node, incarnation, index),
             SimEvent::Start { node } => self.start(node),
+            SimEvent::PeerConnect { attempt } => self.handle_peer_connect(attempt),
+            SimEvent::PeerPacket { link } => self.deliver_packet(link),
+            SimEvent::Retire { node } => self.retire_if_drained(node),
+            SimEvent::ExpectCommits { offset } => self.check_commits(offset),
         }
     }
 
     /// Runs until all clients have finished. A timeout is a liveness violation.
     fn run_until_clients_finish(&mut self, since: &str) {
-        let until = self.now_us + LIVENESS_TIMEOUT.as_micros() as u64;
+        self.run_while_pending(LIVENESS_TIMEOUT, since, |world| world.pending_work());
+    }
+
+    /// Runs until `pending` reports no work. A timeout is a liveness violation.
+    fn run_while_pending(
+        &mut self,
+        timeout: Duration,
+        since: &str,
+        mut pending: impl FnMut(&mut Self) -> Option<String>,
+    ) {
+        let until = self.now_us + timeout.as_micros() as u64;
         let mut next_check = 0;
         let finished = self.run_until(until, |world| {
             // The check costs more than most events.
@@ -324,21 +398,22 @@ impl World {
                 return false;
             }
             next_check = world.now_us + 100_000;
-            world.pending_work().is_none()
+            pending(world).is_none()
         });
-        if !finished && self.history.violation().is_none() {
-            let pending = self.pending_work().unwrap_or_default();
-            self.history.fail(format!("{} s after {since}: {pending}", LIVENESS_TIMEOUT.as_secs()));
+        if !finished
+            && self.history.violation().is_none()
+            && let Some(pending) = pending(self)
+        {
+            self.history.fail(format!("{} s after {since}: {pending}", timeout.as_secs()));
         }
     }
 
-    /// Disconnects all clients mid-request and checks that the broker releases their state.
-    fn disconnect_clients(&mut self) {
+    /// Disconnects all clients mid-request and lets the brokers run for `duration`.
+    fn disconnect_clients(&mut self, duration: Duration) {
         self.clients_disconnected = true;
         let links: Vec<u64> = self.links.keys().copied().collect();
         links.into_iter().for_each(|link| self.close_link(link));
-        self.run_until(self.now_us + CLEANUP_TIMEOUT.as_micros() as u64, |_| false);
-        self.check_no_request_state();
+        self.run_until(self.now_us + duration.as_micros() as u64, |_| false);
     }
 
     /// Samples a one-way network latency in microseconds.
@@ -347,6 +422,12 @@ impl World {
         let rare = if self.random.chance(2) { self.random.below(20_000) as u64 } else { 0 };
         usual + rare + if self.now_us < self.network_delay.0 { self.network_delay.1 } else { 0 }
     }
+}
+
+fn new_disk(node: &NodePlan, seed: u64) -> FaultDisk {
+    let mut disk = FaultDisk::new(BLOCK, seed);
+    disk.set_slowdown(node.disk_slowdown.0, node.disk_slowdown.1);
+    disk
 }
 
 /// Returns an event's contribution to the run hash.
@@ -368,6 +449,10 @@ fn event_hash(event: SimEvent) -> u64 {
         SimEvent::SpaceRestored { .. } => 14,
         SimEvent::Shutdown { index, .. } => 15 | (index as u64) << 8,
         SimEvent::Probe { .. } => 16,
+        SimEvent::PeerConnect { attempt } => 17 | attempt << 8,
+        SimEvent::PeerPacket { link } => 18 | link << 8,
+        SimEvent::Retire { .. } => 19,
+        SimEvent::ExpectCommits { .. } => 20,
     }
 }
 

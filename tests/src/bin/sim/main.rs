@@ -3,6 +3,7 @@
 //! ```text
 //! cargo run --release -p corelog-tests --bin sim -- --seeds 1000
 //! cargo run --release -p corelog-tests --bin sim -- --seed 17
+//! cargo run --release -p corelog-tests --bin sim -- --cluster --seed 17 --trace
 //! ```
 //!
 //! Exits with 0 on success, 1 on a violation and 2 on a usage error. The last line has the seed count, the violation
@@ -15,8 +16,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use corelog_tests::sim::plan::Scenario;
 use corelog_tests::sim::report::Report;
-use corelog_tests::sim::trace;
+use corelog_tests::sim::trace::{self, Level};
 use corelog_tests::sim::world::World;
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -54,6 +56,15 @@ struct Options {
     /// Run the fixed benchmark plan (about 200 requests/s, no faults)
     #[arg(long)]
     steady: bool,
+    /// Simulate a cluster of three to seven nodes
+    #[arg(long, conflicts_with = "steady")]
+    cluster: bool,
+    /// Run a directed cluster scenario
+    #[arg(long, value_name = "NAME", conflicts_with = "steady")]
+    scenario: Option<Scenario>,
+    /// Print a trace of the whole run
+    #[arg(long, value_name = "LEVEL", requires = "seed", num_args = 0..=1, default_missing_value = "summary")]
+    trace: Option<Level>,
     /// Print the seed's plan without running it
     #[arg(long, requires = "seed")]
     plan: bool,
@@ -70,7 +81,14 @@ struct Options {
 
 impl Options {
     fn job(&self, seed: u64) -> Job {
-        Job { seed, is_steady: self.steady, without: self.without.iter().copied().collect(), length: self.length }
+        Job {
+            seed,
+            is_steady: self.steady,
+            is_cluster: self.cluster,
+            scenario: self.scenario,
+            without: self.without.iter().copied().collect(),
+            length: self.length,
+        }
     }
 }
 
@@ -95,7 +113,8 @@ fn main() -> ExitCode {
     if options.shrink {
         return shrink::shrink(job);
     }
-    trace::enable();
+    let on_failure = if job.plan().is_cluster() { Level::Summary } else { Level::Events };
+    trace::enable(options.trace.unwrap_or(on_failure), options.trace.is_some());
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         eprint!("{}", trace::last());
@@ -145,8 +164,8 @@ fn run_many(options: &Options) -> ExitCode {
     progress.finish_and_clear();
     let elapsed = began.elapsed().as_secs_f64();
     print!("{all}");
-    if options.seeds >= COVERAGE_SEEDS_MIN && !options.steady {
-        for label in all.missing() {
+    if options.seeds >= COVERAGE_SEEDS_MIN && !options.steady && options.scenario.is_none() {
+        for label in all.missing(options.cluster) {
             println!("{:>12}  {label}", "never");
         }
     }

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use corelog_tests::sim::plan::Plan;
+use clap::ValueEnum;
+use corelog_tests::sim::plan::{Plan, Scenario};
 use corelog_tests::sim::report::Report;
 use serde_json::{Value, json};
 
@@ -23,13 +24,20 @@ const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct Job {
     pub(crate) seed: u64,
     pub(crate) is_steady: bool,
+    pub(crate) is_cluster: bool,
+    pub(crate) scenario: Option<Scenario>,
     pub(crate) without: BTreeSet<usize>,
     pub(crate) length: Option<Duration>,
 }
 
 impl Job {
     pub(crate) fn plan(&self) -> Plan {
-        let whole = if self.is_steady { Plan::steady(self.seed) } else { Plan::generate(self.seed) };
+        let whole = match self.scenario {
+            Some(scenario) => Plan::scenario(scenario, self.seed),
+            None if self.is_cluster => Plan::cluster(self.seed),
+            None if self.is_steady => Plan::steady(self.seed),
+            None => Plan::generate(self.seed),
+        };
         whole.without(&self.without, self.length)
     }
 
@@ -38,6 +46,12 @@ impl Job {
         let mut command = format!("cargo run --release -p corelog-tests --bin sim -- --seed {}", self.seed);
         if self.is_steady {
             command += " --steady";
+        }
+        if self.is_cluster {
+            command += " --cluster";
+        }
+        if let Some(name) = self.scenario_name() {
+            command += &format!(" --scenario {name}");
         }
         if !self.without.is_empty() {
             let numbers: Vec<String> = self.without.iter().map(usize::to_string).collect();
@@ -49,9 +63,21 @@ impl Job {
         command
     }
 
+    fn scenario_name(&self) -> Option<String> {
+        Some(self.scenario?.to_possible_value()?.get_name().to_owned())
+    }
+
     fn to_line(&self) -> String {
         let length = self.length.map(|length| length.as_secs_f64());
-        json!({ "seed": self.seed, "steady": self.is_steady, "without": self.without, "length": length }).to_string()
+        let job = json!({
+            "seed": self.seed,
+            "steady": self.is_steady,
+            "cluster": self.is_cluster,
+            "scenario": self.scenario_name(),
+            "without": self.without,
+            "length": length,
+        });
+        job.to_string()
     }
 
     fn from_line(line: &str) -> Option<Self> {
@@ -61,6 +87,8 @@ impl Job {
         Some(Self {
             seed: value["seed"].as_u64()?,
             is_steady: value["steady"].as_bool()?,
+            is_cluster: value["cluster"].as_bool()?,
+            scenario: value["scenario"].as_str().and_then(|name| Scenario::from_str(name, false).ok()),
             without: without.collect(),
             length,
         })

@@ -11,7 +11,7 @@ use corelog_wire::compression::Compression;
 
 use super::super::history::TopicRules;
 use super::super::workload::{ProducerPlan, TopicSpec};
-use super::{ClientPlan, DiskPlan, Plan, REQUEST_TIMEOUT, small_config};
+use super::{ClientPlan, DiskPlan, NodePlan, Plan, REQUEST_TIMEOUT, small_config};
 
 const JOURNAL_FILE_BYTES: u64 = 1 << 20;
 
@@ -34,10 +34,9 @@ impl Plan {
         ];
         Self {
             seed,
-            shards: 1,
-            config: small_config(JOURNAL_FILE_BYTES, &[]),
+            nodes: vec![NodePlan::standalone(small_config(JOURNAL_FILE_BYTES, &[]), 1, ("", 1))],
+            scenario: None,
             disk: DiskPlan::Healthy,
-            disk_slowdown: ("", 1),
             message_delay_us: 40,
             poll_delay_us: 60,
             fault_rates: Vec::new(),
@@ -59,12 +58,13 @@ fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
     let (is_compacted, has_retention) = (name == "keyed", name == "short");
     let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, has_retention };
     let configs = [("segment.bytes", "262144"), setting].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    TopicSpec { rules, partitions: 2, configs: configs.to_vec() }
+    TopicSpec { rules, partitions: 2, replication_factor: None, configs: configs.to_vec() }
 }
 
 fn producer(topic: &str, is_idempotent: bool, keys: u32, compression: Compression) -> ClientPlan {
     let interval = Duration::from_millis(39);
-    let plan = ProducerPlan { topic: topic.to_owned(), interval, burst: 1..3, keys, is_idempotent };
+    let plan =
+        ProducerPlan { topic: topic.to_owned(), interval, burst: 1..3, keys, is_idempotent, is_committed_on_ack: true };
     let config =
         ProducerConfig { compression, idempotent: is_idempotent, linger: Duration::ZERO, ..ProducerConfig::default() };
     ClientPlan::Producer(plan, config)

@@ -6,7 +6,10 @@
 mod admin;
 mod batch;
 mod duplicate_producer;
+mod final_producer;
 mod member;
+mod observer;
+mod operator;
 mod pipelined_producer;
 mod producer;
 mod quota_admin;
@@ -26,7 +29,10 @@ use super::random::Random;
 
 pub use admin::Admin;
 pub use duplicate_producer::DuplicateProducer;
+pub use final_producer::FinalProducer;
 pub use member::Member;
+pub use observer::{OBSERVED_GROUP, Observer};
+pub use operator::{Operation, Operator};
 pub use pipelined_producer::PipelinedProducer;
 pub use producer::{Producer, ProducerPlan};
 pub use quota_admin::QuotaAdmin;
@@ -77,6 +83,12 @@ pub enum Role {
     TimestampLookup(TimestampLookup),
     /// Sets quotas.
     QuotaAdmin(QuotaAdmin),
+    /// Administers a cluster.
+    Operator(Operator),
+    /// Checks the responses of a cluster's leaders, followers and coordinator.
+    Observer(Observer),
+    /// Writes to every partition once.
+    FinalProducer(FinalProducer),
 }
 
 impl Role {
@@ -95,6 +107,9 @@ impl Role {
             Self::TopicCreationRacer(role) => role.step(cx),
             Self::TimestampLookup(role) => role.step(cx),
             Self::QuotaAdmin(role) => role.step(cx),
+            Self::Operator(role) => role.step(cx),
+            Self::Observer(role) => role.step(cx),
+            Self::FinalProducer(role) => role.step(cx),
         }
     }
 
@@ -105,7 +120,9 @@ impl Role {
             Self::Reader(role) => role.next_at(),
             Self::Member(role) => role.next_at(),
             Self::Admin(role) => role.next_at(),
-            Self::TopicSetup(_) => None,
+            Self::TopicSetup(_) | Self::FinalProducer(_) => None,
+            Self::Operator(role) => role.next_at(),
+            Self::Observer(role) => role.next_at(),
             Self::DuplicateProducer(role) => role.next_at(),
             Self::PipelinedProducer(role) => role.next_at(),
             Self::SessionReader(role) => role.next_at(),
@@ -128,6 +145,8 @@ impl Role {
             Self::SingleMemberGroup(role) => role.finish(),
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
+            Self::Observer(role) => role.finish(),
+            Self::Operator(_) | Self::FinalProducer(_) => {}
         }
     }
 
@@ -142,7 +161,9 @@ impl Role {
     pub fn pending_work(&self, client: &Client, history: &History) -> Option<String> {
         match self {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),
-            Self::Producer(_) => None,
+            Self::Producer(_) | Self::Observer(_) => None,
+            Self::Operator(role) => role.pending_work(),
+            Self::FinalProducer(role) => role.pending_work(),
             Self::Reader(role) => role.pending_work(history),
             Self::Member(role) => role.pending_work(client, history),
             Self::Admin(role) => role.pending_work(),

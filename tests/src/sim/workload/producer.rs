@@ -22,6 +22,8 @@ pub struct ProducerPlan {
     pub keys: u32,
     /// Whether idempotence is enabled.
     pub is_idempotent: bool,
+    /// False for `acks=1` in a cluster, where acknowledged records may be lost.
+    pub is_committed_on_ack: bool,
 }
 
 /// Produces bursts of records at random intervals.
@@ -48,7 +50,10 @@ impl Producer {
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
-        take_deliveries(cx);
+        match self.plan.is_committed_on_ack {
+            true => take_deliveries(cx),
+            false => while cx.client.take_delivery().is_some() {},
+        }
         if self.next_at.is_some_and(|at| at <= cx.now) {
             for _ in 0..cx.random.within(&self.plan.burst) {
                 self.produce(cx);

@@ -14,6 +14,8 @@ pub struct TopicSpec {
     pub rules: TopicRules,
     /// Partition count.
     pub partitions: i32,
+    /// Replica count, or `None` for the default.
+    pub replication_factor: Option<i16>,
     /// Topic configuration.
     pub configs: Vec<(String, String)>,
 }
@@ -53,7 +55,7 @@ impl TopicSetup {
             let topic = NewTopic {
                 name: topic.rules.name.clone(),
                 partitions: Some(topic.partitions),
-                replication_factor: None,
+                replication_factor: topic.replication_factor,
                 configs: topic.configs.clone(),
             };
             self.call = Some(cx.client.call(cx.now, admin::create_topics(vec![topic], false)));

@@ -1,11 +1,13 @@
 //! Broker side of the simulation: recovery, event loop iterations, disk I/O and message delivery.
 
 use bytes::Bytes;
+use corelog_replication::ids::BrokerId;
 use corelog_shard::io::{Action, FileId, Piece, Pieces};
 use corelog_shard::metrics::ServerStats;
-use corelog_shard::recovery::{StartOptions, StartReport, start};
-use corelog_shard::shard::{Event, Shard, StartError, StartErrorKind};
-use corelog_shard::types::{ConnectionId, ShardId};
+use corelog_shard::node::Machine;
+use corelog_shard::recovery::{StartOptions, StartReport, start_node};
+use corelog_shard::shard::{Event, StartError, StartErrorKind};
+use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
 
 use super::super::disk::{Advance, FaultDisk};
 use super::super::history::ShutdownKind;
@@ -14,7 +16,7 @@ use super::super::plan::DiskPlan;
 use super::super::process::Process;
 use super::super::report::{INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
 use super::super::trace;
-use super::{HOST, SimEvent, World};
+use super::{SimEvent, World, host};
 
 /// The broker's advertised port.
 pub(super) const PORT: u16 = 9092;
@@ -39,20 +41,24 @@ fn core_of(shard: ShardId) -> usize {
 impl World {
     /// Recovers a node from its disk, injecting the planned power cuts.
     pub(super) fn start(&mut self, node: usize) {
+        if !self.nodes[node].is_enabled || self.nodes[node].process.is_some() {
+            return;
+        }
+        trace::record(self.now_us, || format!("node {node} starts with {} shards", self.nodes[node].shards));
         let mut disk = self.nodes[node].disk.take().expect("node has a disk");
         // Nothing is in flight; this only advances the disk's clock.
         let _ = disk.advance_to(self.now_us);
         let seed = self.random.next_u64();
         let mut options = self.start_options(node, seed);
         let mut disk = self.interrupt_recoveries(node, disk, &options);
-        let mut result = start(&mut disk, self.plan.config.clone(), &options);
+        let mut result = start_node(&mut disk, self.nodes[node].config.clone(), &options);
         if self.plan.disk == DiskPlan::SilentCorruption
             && result.as_ref().is_err_and(|error| error.kind == StartErrorKind::Corrupt)
         {
             self.report.increment("recovery: data loss accepted");
             options.accept_loss = true;
             disk = disk.kill(options.seed);
-            result = start(&mut disk, self.plan.config.clone(), &options);
+            result = start_node(&mut disk, self.nodes[node].config.clone(), &options);
         }
         match result {
             Ok((shards, report)) => self.launch_process(node, disk, shards, report),
@@ -60,22 +66,29 @@ impl World {
         }
     }
 
+    /// Returns the id of the node's current disk.
+    pub(super) fn directory_id(&self, node: usize) -> [u8; 16] {
+        let mut id = [8; 16];
+        (id[0], id[1]) = (8 + node as u8, 8 + self.nodes[node].wipes);
+        id
+    }
+
     pub(super) fn start_options(&self, node: usize, seed: u64) -> StartOptions {
         StartOptions {
-            now: self.now(),
+            now: self.now(node),
             seed,
             cluster_id: [7; 16],
-            directory_id: [8; 16],
-            advertised: [(HOST.to_owned(), PORT)].into(),
+            directory_id: self.directory_id(node),
+            advertised: [(host(node), PORT)].into(),
             shards: self.nodes[node].shards,
             accept_loss: false,
-            is_joining: false,
+            is_joining: node > 0 || self.nodes[node].wipes > 0,
             force_new_quorum: false,
         }
     }
 
     /// Installs a recovered process. Its cores start once the time that recovery took has passed.
-    fn launch_process(&mut self, node: usize, disk: FaultDisk, shards: Vec<Shard>, report: StartReport) {
+    fn launch_process(&mut self, node: usize, disk: FaultDisk, shards: Vec<Machine>, report: StartReport) {
         let ready_at = disk.now_us().max(self.now_us);
         let machine = &mut self.nodes[node];
         machine.incarnations += 1;
@@ -86,16 +99,19 @@ impl World {
         let cores = process.cores.len();
         machine.process = Some(process);
         // A faulty disk may have failed the write of the clean shutdown marker.
-        if !report.was_clean && last_shutdown == ShutdownKind::Stopped && self.plan.disk == DiskPlan::Healthy {
+        let is_healthy = self.plan.disk == DiskPlan::Healthy && (!self.plan.is_cluster() || machine.full_until == 0);
+        if !report.was_clean && last_shutdown == ShutdownKind::Stopped && is_healthy {
             self.history.fail("recovery did not detect a clean shutdown".to_owned());
         }
         for (level, line) in report.lines {
-            trace::record(self.now_us, || format!("{level:?}: {line}"));
+            trace::record(self.now_us, || format!("node {node}: {level:?}: {line}"));
         }
         for event in report.events {
             self.report.increment(&format!("recovery: {event}"));
         }
-        if let Err(message) = self.check_recovered_state(node, last_shutdown) {
+        if self.plan.is_cluster() {
+            (0..cores).for_each(|core| self.inspect(node, core));
+        } else if let Err(message) = self.check_recovered_state(node, last_shutdown) {
             self.history.fail(format!("{message} after {last_shutdown:?}"));
         }
         if last_shutdown == ShutdownKind::Killed {
@@ -112,7 +128,7 @@ impl World {
     fn handle_start_error(&mut self, node: usize, disk: FaultDisk, error: &StartError) {
         let is_full = self.now_us < self.nodes[node].full_until;
         if !is_full && !self.has_disk_faults() {
-            return self.history.fail(format!("recovery failed: {}", error.message));
+            return self.history.fail(format!("recovery of node {node} failed: {}", error.message));
         }
         self.report.increment(if is_full { "recovery failed: disk full" } else { "recovery failed: disk fault" });
         trace::record(self.now_us, || error.message.clone());
@@ -129,9 +145,9 @@ impl World {
         let full_until = self.nodes[node].full_until;
         let is_full = full_until > 0 && self.now_us < full_until + DISK_FULL_GRACE_US;
         if !is_full && !self.has_disk_faults() {
-            return self.history.fail(format!("fatal broker error: {message}"));
+            return self.history.fail(format!("fatal error on node {node}: {message}"));
         }
-        trace::record(self.now_us, || message);
+        trace::record(self.now_us, || format!("node {node}: fatal: {message}"));
         self.report.increment(if is_full { "fatal error: disk full" } else { "fatal error: disk fault" });
         self.nodes[node].downtime_us = RESTART_DELAY_US;
         self.end(node, if is_full { ShutdownKind::Killed } else { ShutdownKind::PowerCut });
@@ -142,10 +158,10 @@ impl World {
         for _ in 0..std::mem::take(&mut self.nodes[node].recovery_power_cuts) {
             let mut dry_run = disk.clone();
             // A dry run counts the steps.
-            let _ = start(&mut dry_run, self.plan.config.clone(), options);
+            let _ = start_node(&mut dry_run, self.nodes[node].config.clone(), options);
             disk.cut_at(self.random.below(dry_run.boundaries() as usize + 1) as u64);
             let seed = self.random.next_u64();
-            if start(&mut disk, self.plan.config.clone(), options).is_ok() {
+            if start_node(&mut disk, self.nodes[node].config.clone(), options).is_ok() {
                 // Recovery finished before the cut.
                 disk = disk.kill(seed);
                 self.nodes[node].last_shutdown = ShutdownKind::Killed.max(self.nodes[node].last_shutdown);
@@ -161,7 +177,7 @@ impl World {
     /// Checks a recovered node against the history.
     fn check_recovered_state(&mut self, node: usize, last_shutdown: ShutdownKind) -> Result<(), String> {
         let process = self.nodes[node].process.as_ref().expect("process is running");
-        let first = &process.cores[0].shard;
+        let first = process.shard(METADATA_SHARD);
         let mut found = Vec::new();
         for (rules, partitions) in self.history.topics() {
             let name = &rules.name;
@@ -169,7 +185,7 @@ impl World {
                 first.metadata().image().topic_by_name(name).ok_or_else(|| format!("topic {name} is missing"))?;
             for partition in 0..partitions {
                 let owner = first.topology().owner(topic.id(), partition);
-                let logs = process.cores[core_of(owner)].shard.logs();
+                let logs = process.shard(owner).logs();
                 let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is missing"))?;
                 let offsets = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
                 found.push((name.clone(), partition, offsets, logs.leader_epoch(id).0));
@@ -184,10 +200,10 @@ impl World {
     /// Checks that every shard reflects an acknowledged topic change. Zero `partitions` means deleted.
     pub(super) fn check_metadata(&mut self, topic: &str, partitions: usize) {
         let may_be_gone = self.history.may_be_deleted(topic);
-        for core in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.cores) {
-            let found = core.shard.metadata().image().topic_by_name(topic).map_or(0, |topic| topic.partitions().len());
+        for shard in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(Process::shards) {
+            let found = shard.metadata().image().topic_by_name(topic).map_or(0, |topic| topic.partitions().len());
             if (partitions == 0 && found > 0) || (found < partitions && !may_be_gone) {
-                let shard = core.shard.topology().shard_id.0;
+                let shard = shard.topology().shard_id.0;
                 let message =
                     format!("{topic}: {partitions} partitions were acknowledged, but shard {shard} has {found}");
                 return self.history.fail(message);
@@ -198,9 +214,9 @@ impl World {
     /// Checks that the high watermark covers the records acknowledged below `end`.
     pub(super) fn check_acknowledged(&mut self, topic: &str, partition: i32, end: i64) {
         let Some(process) = &self.nodes[0].process else { return };
-        let first = &process.cores[0].shard;
+        let first = process.shard(METADATA_SHARD);
         let Some(id) = first.metadata().image().topic_by_name(topic).map(|topic| topic.id()) else { return };
-        let logs = process.cores[core_of(first.topology().owner(id, partition))].shard.logs();
+        let logs = process.shard(first.topology().owner(id, partition)).logs();
         let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found).0);
         if high_watermark < end {
             let message = format!("{topic}-{partition}: records up to {end} are acknowledged");
@@ -244,7 +260,7 @@ impl World {
     }
 
     pub(super) fn poll_core(&mut self, node: usize, incarnation: u32, core: usize) {
-        let (now, now_us) = (self.now(), self.now_us);
+        let (now, now_us) = (self.now(node), self.now_us);
         let process = self.nodes[node].process.as_mut();
         let Some(process) = process.filter(|process| process.incarnation == incarnation && !process.has_stopped())
         else {
@@ -260,14 +276,27 @@ impl World {
             return;
         }
         let next = this.poll(now, &mut self.actions);
+        if self.plan.is_cluster() {
+            self.inspect(node, core);
+        }
         let mut actions = std::mem::take(&mut self.actions);
         self.apply_actions(node, incarnation, core, &mut actions);
         self.actions = actions;
         self.probe_sometimes(node);
         match next {
             // An iteration takes some time, as on a real core.
-            Ok(next) => next.into_iter().for_each(|at| self.wake(node, core, at.max(now_us + 5))),
-            Err(message) => self.history.fail(message),
+            Ok(next) => next
+                .into_iter()
+                .for_each(|at| self.wake(node, core, self.nodes[node].clock.time_of(at).max(now_us + 5))),
+            Err(message) => self.history.fail(format!("node {node}.{core}: {message}")),
+        }
+    }
+
+    /// Passes the state of a core's shard to the replica checker.
+    fn inspect(&mut self, node: usize, core: usize) {
+        let process = self.nodes[node].process.as_ref().expect("process is running");
+        if let Some(shard) = process.cores[core].machine.as_shard() {
+            self.checker.inspect(self.now_us, BrokerId(node as i32), process.incarnation, shard, &mut self.history);
         }
     }
 
@@ -275,7 +304,7 @@ impl World {
         for action in actions.drain(..) {
             match action {
                 Action::Io { op, steps } => {
-                    self.check_crash_trigger(&steps);
+                    self.check_crash_trigger(node, &steps);
                     self.probe_ab_file_write(node, &steps[0]);
                     let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
                     disk.submit_at(self.now_us, op, steps);
@@ -289,7 +318,7 @@ impl World {
                         .shard_messages
                         .entry((from, to))
                         .or_default()
-                        .push_back(process.cores[core].shard.take_message());
+                        .push_back(process.cores[core].machine.take_message());
                     let us = self.random.below(self.plan.message_delay_us) as u64;
                     self.schedule_in(us, SimEvent::ShardMessage { node, incarnation, from: from.0, to: to.0 });
                 }
@@ -301,9 +330,15 @@ impl World {
                 }
                 Action::ResumeInput(connection) => self.resume(connection),
                 Action::Close(connection) => self.close_from_broker(connection),
-                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Connect { attempt, address } => self.connect_peer(node, core, attempt, *address),
+                Action::Ready => {
+                    trace::record(self.now_us, || format!("node {node} is ready"));
+                    self.process(node, incarnation).into_iter().for_each(|process| process.is_ready = true);
+                }
                 Action::LimitConnections(_) => {}
-                Action::Log { level, message } => trace::record(self.now_us, || format!("{level:?}: {message}")),
+                Action::Log { level, message } => {
+                    trace::record(self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
+                }
                 Action::Fatal { message } => return self.handle_fatal(node, message),
                 Action::Stopped => {
                     let Some(process) = self.process(node, incarnation) else { return };
@@ -370,25 +405,29 @@ impl World {
 
     /// Checks the offsets that clients could observe now, and the memory bound of the log tails.
     pub(super) fn check_visible_state(&mut self, node: usize) {
+        self.check_coordinated_groups(node);
         let Some(process) = &self.nodes[node].process else { return };
-        let config = self.plan.config.clone().for_shard(process.cores.len() as u32);
+        let config = self.nodes[node].config.clone().for_shard(process.shards().count() as u32);
         // Recovery loads the whole journal, and one iteration's batches and chunks may overshoot the budget.
         let journal = &config.journal;
         let at_start = journal.files_max as u64 * journal.file_bytes;
         let tail_bytes_max = (config.memory.tail.max(at_start) + 2 * journal.file_bytes) as usize;
-        for core in &process.cores {
-            let used = queues(&core.shard.server_stats()).into_iter().filter(|(_, waiting)| *waiting > 0);
+        for shard in process.shards() {
+            let used = queues(&shard.server_stats()).into_iter().filter(|(_, waiting)| *waiting > 0);
             used.for_each(|(label, _)| self.report.increment(label));
-            let logs = core.shard.logs();
+            let logs = shard.logs();
             if logs.tail_memory() > tail_bytes_max {
                 let bytes = logs.tail_memory();
                 self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
+            }
+            if self.history.is_cluster {
+                continue;
             }
             for partition in logs.iter() {
                 let (log_start, high_watermark) = (partition.log_start.0, partition.durable_end.0);
                 self.history.observe_offsets(&partition.topic, partition.index, log_start, high_watermark);
             }
-            for group in core.shard.groups() {
+            for group in shard.groups() {
                 for offset in group.offsets() {
                     self.history.committed(group.group(), offset.topic, offset.partition, offset.offset.0);
                 }
@@ -396,14 +435,11 @@ impl World {
         }
     }
 
-    /// Checks that no delayed operations or response memory remain after all clients have disconnected.
-    pub(super) fn check_no_request_state(&mut self) {
-        for core in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.cores) {
-            let stats = core.shard.server_stats();
-            if stats != ServerStats::default() {
-                return self.history.fail(format!("request state leaked after all clients disconnected: {stats:?}"));
-            }
-        }
+    /// Describes delayed operations or response memory, which must not remain after all clients have disconnected.
+    pub(super) fn request_state(&self) -> Option<String> {
+        let shards = self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(Process::shards);
+        let stats = shards.map(|shard| shard.server_stats()).find(|stats| *stats != ServerStats::default())?;
+        Some(format!("request state leaked after all clients disconnected: {stats:?}"))
     }
 
     fn reply(&mut self, node: usize, connection: ConnectionId, pieces: Pieces) {
@@ -418,9 +454,16 @@ impl World {
             Ok(pieces) => pieces,
             Err(file) => {
                 self.deliver(node, core_of(connection.shard()), Event::ReplyFailed { connection, file });
-                return self.close_link(link);
+                return if self.peers.has_connection(connection) {
+                    self.close_peer(link)
+                } else {
+                    self.close_link(link)
+                };
             }
         };
+        if self.peers.has_connection(connection) {
+            return self.send_to_peer(connection, pieces);
+        }
         let Some(found) = self.links.get_mut(&link) else { return };
         self.report.mix(pieces.iter().map(|piece| piece.len() as u64).sum());
         found.to_client.push_back(pieces);
@@ -439,6 +482,9 @@ impl World {
 
     fn close_from_broker(&mut self, connection: ConnectionId) {
         let link = super::link_of(connection);
+        if self.peers.has_connection(connection) {
+            return self.close_peer(link);
+        }
         let Some(found) = self.links.get_mut(&link) else { return };
         if found.to_client.is_empty() || found.state == State::Blackholed {
             return self.close_link(link);

@@ -15,15 +15,15 @@ use corelog_shard::types::{ConnectionId, ListenerId};
 use corelog_wire::api_key::ApiKey;
 
 use super::super::network::{Link, State};
-use super::super::plan::{ClientPlan, LONG_TIMEOUT};
+use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    Admin, DuplicateProducer, Member, PipelinedProducer, Producer, QuotaAdmin, Reader, Role, SessionReader,
-    SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, WorkloadContext,
+    Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PipelinedProducer, Producer, QuotaAdmin,
+    Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, WorkloadContext,
 };
 use super::broker::PORT;
-use super::{HOST, SimEvent, World};
+use super::{SimEvent, World, host, node_of};
 
 /// How long the broker keeps a half-open connection.
 const HALF_OPEN_US: u64 = 30_000_000;
@@ -50,7 +50,9 @@ pub(super) struct Actor {
 
 impl World {
     fn client_config(&self) -> ClientConfig {
-        let mut config = ClientConfig::new(vec![Address::new(HOST, PORT)]);
+        let is_broker = |node: &NodePlan| node.is_initial && node.config.cluster.as_ref().is_none_or(|it| it.is_broker);
+        let brokers = self.plan.nodes.iter().enumerate().filter(|(_, node)| is_broker(node));
+        let mut config = ClientConfig::new(brokers.map(|(node, _)| Address::new(&host(node), PORT)).collect());
         config.request_timeout = self.plan.request_timeout;
         config.producer.delivery_timeout = 4 * self.plan.request_timeout;
         config
@@ -111,6 +113,10 @@ impl World {
                 PipelinedProducer::new(topic, *partition, *interval, *requests_max, self.senders),
             ),
             ClientPlan::SessionReader(topic, count) => Role::SessionReader(SessionReader::new(topic, *count)),
+            ClientPlan::Operator(operations, pinned, interval) => {
+                Role::Operator(Operator::new(operations.clone(), pinned.clone(), *interval))
+            }
+            ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),
             ClientPlan::SingleMemberGroup(topic) => {
@@ -121,6 +127,12 @@ impl World {
             }
         };
         (config, role)
+    }
+
+    /// Starts a producer that writes to every partition.
+    pub(super) fn spawn_final_producer(&mut self) {
+        self.senders += 1;
+        self.spawn_client(None, None, self.client_config(), Role::FinalProducer(FinalProducer::new(self.senders)));
     }
 
     /// Starts a reader for each topic that must exist.
@@ -209,11 +221,12 @@ impl World {
             }
         }
         self.actors[client].actions = actions;
-        for (topic, partitions) in self.history.take_topic_changes() {
-            self.check_metadata(&topic, partitions);
-        }
-        for (topic, partition, end) in self.history.take_acknowledged() {
-            self.check_acknowledged(&topic, partition, end);
+        let (changes, acknowledged) = (self.history.take_topic_changes(), self.history.take_acknowledged());
+        if !self.plan.is_cluster() {
+            changes.into_iter().for_each(|(topic, partitions)| self.check_metadata(&topic, partitions));
+            acknowledged
+                .into_iter()
+                .for_each(|(topic, partition, end)| self.check_acknowledged(&topic, partition, end));
         }
         if self.history.take_new_creation() {
             let is_racer = |index: &usize| matches!(self.actors[*index].role, Role::TopicCreationRacer(_));
@@ -232,8 +245,8 @@ impl World {
     fn apply_client_action(&mut self, client: usize, action: cluster::Action) {
         match action {
             cluster::Action::Connect(client_connection, address) => {
-                assert_eq!((address.host.as_str(), address.port), (HOST, PORT), "there is one node");
-                self.connect(client, client_connection, 0);
+                assert_eq!(address.port, PORT, "not a client listener");
+                self.connect(client, client_connection, node_of(&address.host));
             }
             cluster::Action::Send(client_connection, pieces) => {
                 let Some(&link) = self.actors[client].links.get(&client_connection) else { return };
@@ -267,13 +280,13 @@ impl World {
 
     fn connect(&mut self, client: usize, client_connection: cluster::ConnectionId, node: usize) {
         let us = 2 * self.latency();
-        let cores = self.nodes[node].process.as_ref().filter(|process| !process.has_stopped()).map(|it| &it.cores);
+        let process = self.nodes[node].process.as_ref().filter(|process| process.is_ready && !process.has_stopped());
         // Pick the core with the fewest connections.
-        let Some(core) = cores.and_then(|cores| (0..cores.len()).min_by_key(|core| cores[*core].connections)) else {
+        let Some(core) = process.and_then(|it| (0..it.shards().count()).min_by_key(|core| it.cores[*core].connections))
+        else {
             return self.schedule_in(us, SimEvent::Disconnected { client, client_connection: client_connection.0 });
         };
-        let link = self.next_link;
-        self.next_link += 1;
+        let link = self.new_link();
         let broker_connection = ConnectionId((core as u64) << 48 | link);
         self.links.insert(link, Link::new(client, client_connection, node, broker_connection));
         self.actors[client].links.insert(client_connection, link);

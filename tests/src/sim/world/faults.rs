@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corelog_replication::ids::BrokerId;
 use corelog_shard::config::SegmentReads;
 use corelog_shard::io::Step;
 use corelog_shard::shard::Event;
@@ -9,9 +10,8 @@ use corelog_shard::shard::Event;
 use super::super::disk::StepKind;
 use super::super::history::ShutdownKind;
 use super::super::plan::{DiskPlan, Fault, Trigger};
-use super::super::process::Process;
-use super::super::{indexes, snapshots};
-use super::{SimEvent, World};
+use super::super::{indexes, snapshots, trace};
+use super::{SimEvent, World, new_disk};
 
 /// Maximum delay between opening a trigger file and the crash.
 const CRASH_DELAY_US_MAX: usize = 3_000;
@@ -22,39 +22,63 @@ const CAPACITY: u64 = 2 << 40;
 impl World {
     /// Injects the plan's fault at `index`.
     pub(super) fn fault(&mut self, index: usize) {
-        let fault = self.plan.faults[index].2.clone();
-        if self.nodes[0].is_stopping || self.nodes[0].process.as_ref().is_none_or(Process::has_stopped) {
-            return; // Faults apply only to a running broker.
+        let (number, _, target, fault) = self.plan.faults[index].clone();
+        let mut nodes = self.resolve(target);
+        trace::record(self.now_us, || format!("FAULT {number}: {fault:?} on {target:?} = {nodes:?}"));
+        match fault {
+            Fault::Partition(others, direction, duration) => {
+                self.partition(&nodes, others, direction, self.now_us + duration.as_micros() as u64)
+            }
+            Fault::Join => nodes.iter().for_each(|node| self.join(*node)),
+            Fault::ExpectCommits(duration) => self.expect_commits(duration),
+            // All other faults apply only to a running process.
+            _ => {
+                nodes.retain(|node| self.is_running(*node));
+                return nodes.into_iter().for_each(|node| self.fault_node(node, index));
+            }
         }
+        self.report.increment(fault.label());
+    }
+
+    fn is_running(&self, node: usize) -> bool {
+        !self.nodes[node].is_stopping && self.nodes[node].process.as_ref().is_some_and(|it| !it.has_stopped())
+    }
+
+    fn fault_node(&mut self, node: usize, index: usize) {
+        let fault = self.plan.faults[index].3.clone();
         if let Fault::Restart { trigger, .. } = fault {
-            return self.schedule_shutdown(trigger, index);
+            return self.schedule_shutdown(node, trigger, index);
         }
         self.report.increment(fault.label());
         let until = |duration: Duration| self.now_us + duration.as_micros() as u64;
+        let cores = self.nodes[node].process.as_ref().map_or(0, |process| process.cores.len());
         match fault {
-            Fault::Restart { .. } => unreachable!("handled above"),
-            Fault::Reset(percent) => self.break_links(percent, false),
+            Fault::Restart { .. } | Fault::Partition(..) | Fault::Join | Fault::ExpectCommits(_) => {
+                unreachable!("handled earlier")
+            }
+            Fault::Reset(percent) => {
+                self.break_links(percent, false);
+                self.reset_peers(percent);
+            }
             Fault::Blackhole(percent) => self.break_links(percent, true),
             Fault::SlowNetwork(by, duration) => self.network_delay = (until(duration), by.as_micros() as u64),
-            Fault::StallCore(core, duration) => {
+            Fault::StallCore(core, duration) => self.stall_core(node, core as usize % cores, until(duration)),
+            Fault::Pause(duration) => {
                 let until = until(duration);
-                let process = self.nodes[0].process.as_mut().expect("checked above");
-                let core = core as usize % process.cores.len();
-                process.cores[core].stalled_until = until;
-                process.cores[core].poll_timer.cancel();
-                self.wake(0, core, until);
+                (0..cores).for_each(|core| self.stall_core(node, core, until));
             }
             Fault::StallDisk(duration) => {
                 let until = until(duration);
-                self.nodes[0].disk.as_mut().expect("a process has a disk").stall("", until);
+                self.nodes[node].disk.as_mut().expect("a process has a disk").stall("", until);
             }
             Fault::DiskFull(duration) => {
                 let until = until(duration);
-                let disk = self.nodes[0].disk.as_mut().expect("a process has a disk");
+                let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
                 disk.set_capacity(disk.total_bytes() - disk.free_bytes());
-                self.nodes[0].full_until = until;
-                self.schedule_at(until, SimEvent::SpaceRestored { node: 0 });
+                self.nodes[node].full_until = until;
+                self.schedule_at(until, SimEvent::SpaceRestored { node });
             }
+            Fault::Clock(ms) if self.plan.is_cluster() => self.nodes[node].clock.skew_ms = ms,
             Fault::Clock(ms) => self.clock_skew_ms = ms,
             Fault::ClientCrash(number) => {
                 if let Some(client) = self.actor_index(number) {
@@ -67,57 +91,71 @@ impl World {
                     self.actors[client].reads_paused_until = until;
                 }
             }
+            Fault::Wipe(downtime) => self.wipe(node, downtime),
+            Fault::Corrupt => self.corrupt_segment(node),
+            Fault::Retire => {
+                self.history.retiring = Some(BrokerId(node as i32));
+                self.retire_if_drained(node);
+            }
         }
     }
 
+    fn stall_core(&mut self, node: usize, core: usize, until: u64) {
+        let this = &mut self.nodes[node].process.as_mut().expect("process is running").cores[core];
+        this.stalled_until = until;
+        this.poll_timer.cancel();
+        self.wake(node, core, until);
+    }
+
     /// Arms the trigger of a restart fault.
-    fn schedule_shutdown(&mut self, trigger: Trigger, index: usize) {
+    fn schedule_shutdown(&mut self, node: usize, trigger: Trigger, index: usize) {
         match trigger {
-            Trigger::Now => self.restart(index),
-            Trigger::Writing(path) => self.nodes[0].crash_trigger = Some((path, index)),
+            Trigger::Now => self.restart(node, index),
+            Trigger::Writing(path) => self.nodes[node].crash_trigger = Some((path, index)),
             Trigger::AfterDiskStall(duration) => {
-                let (us, incarnation) = (duration.as_micros() as u64, self.nodes[0].incarnations);
-                self.nodes[0].disk.as_mut().expect("a process has a disk").stall("", self.now_us + us);
-                self.schedule_in(us.saturating_sub(1), SimEvent::Shutdown { incarnation, index });
+                let (us, incarnation) = (duration.as_micros() as u64, self.nodes[node].incarnations);
+                self.nodes[node].disk.as_mut().expect("a process has a disk").stall("", self.now_us + us);
+                self.schedule_in(us.saturating_sub(1), SimEvent::Shutdown { node, incarnation, index });
             }
         }
     }
 
     /// Executes the restart fault at `index`.
-    fn restart(&mut self, index: usize) {
-        let Fault::Restart { end, shards, downtime, recovery_power_cuts: cuts, .. } = self.plan.faults[index].2 else {
+    fn restart(&mut self, node: usize, index: usize) {
+        let Fault::Restart { end, shards, downtime, recovery_power_cuts: cuts, .. } = self.plan.faults[index].3 else {
             unreachable!("not a restart fault")
         };
-        self.report.increment(self.plan.faults[index].2.label());
-        (self.nodes[0].shards, self.nodes[0].recovery_power_cuts) = (shards, cuts);
-        self.nodes[0].downtime_us = downtime.as_micros() as u64;
+        self.report.increment(self.plan.faults[index].3.label());
+        (self.nodes[node].shards, self.nodes[node].recovery_power_cuts) = (shards, cuts);
+        self.nodes[node].downtime_us = downtime.as_micros() as u64;
         match end {
-            ShutdownKind::Stopped => self.request_stop(0),
-            ShutdownKind::Killed | ShutdownKind::PowerCut => self.end(0, end),
+            ShutdownKind::Stopped => self.request_stop(node),
+            ShutdownKind::Killed | ShutdownKind::PowerCut => self.end(node, end),
         }
     }
 
     /// Schedules the armed crash if `steps` open its trigger file.
-    pub(super) fn check_crash_trigger(&mut self, steps: &[Step]) {
-        let Some((path, index)) = self.nodes[0].crash_trigger else { return };
+    pub(super) fn check_crash_trigger(&mut self, node: usize, steps: &[Step]) {
+        let Some((path, index)) = self.nodes[node].crash_trigger else { return };
         if steps.iter().any(|step| opens(step, path)) {
-            self.nodes[0].crash_trigger = None;
-            let incarnation = self.nodes[0].incarnations;
+            self.nodes[node].crash_trigger = None;
+            let incarnation = self.nodes[node].incarnations;
             let us = self.random.below(CRASH_DELAY_US_MAX) as u64;
-            self.schedule_in(us, SimEvent::Shutdown { incarnation, index });
+            self.schedule_in(us, SimEvent::Shutdown { node, incarnation, index });
         }
     }
 
     /// Executes a delayed restart fault if its target process is still running.
-    pub(super) fn handle_delayed_shutdown(&mut self, incarnation: u32, index: usize) {
-        if !self.nodes[0].is_stopping && self.process(0, incarnation).is_some_and(|process| !process.has_stopped()) {
-            self.restart(index);
+    pub(super) fn handle_delayed_shutdown(&mut self, node: usize, incarnation: u32, index: usize) {
+        let is_too_late = self.history.is_healed && self.plan.is_cluster();
+        if self.is_running(node) && self.nodes[node].incarnations == incarnation && !is_too_late {
+            self.restart(node, index);
         }
     }
 
     /// Requests a clean shutdown of all shards.
     pub(super) fn request_stop(&mut self, node: usize) {
-        self.nodes[node].is_stopping = true;
+        self.nodes[node].is_stopping = self.nodes[node].process.is_some();
         let cores = self.nodes[node].process.as_ref().map_or(0, |process| process.cores.len());
         for core in 0..cores {
             self.deliver(node, core, Event::Stop);
@@ -134,11 +172,22 @@ impl World {
         (machine.is_stopping, machine.crash_trigger) = (false, None);
         machine.last_shutdown = end;
         let disk = machine.disk.take().expect("a process has a disk");
+        let is_wiped = std::mem::take(&mut machine.is_wiped);
+        machine.wipes += u8::from(is_wiped);
         machine.disk = Some(match end {
+            _ if is_wiped => new_disk(&self.plan.nodes[node], seed),
             ShutdownKind::PowerCut => disk.restart(seed),
             ShutdownKind::Killed | ShutdownKind::Stopped => disk.kill(seed),
         });
         let downtime_us = machine.downtime_us;
+        trace::record(self.now_us, || format!("node {node} ends: {end:?}"));
+        if end == ShutdownKind::PowerCut {
+            machine.powered_off_until = self.now_us + downtime_us;
+        }
+        // A power cut during the next recovery loses what this process has not synced.
+        let worst = if machine.recovery_power_cuts > 0 { ShutdownKind::PowerCut } else { end };
+        self.checker.end_process(self.now_us, BrokerId(node as i32), worst, is_wiped, &mut self.history);
+        self.drop_peers(node, end == ShutdownKind::PowerCut);
         for link in self.links_to(node) {
             self.close_link(link);
         }
@@ -164,7 +213,9 @@ impl World {
         }
         if self.plan.disk != DiskPlan::SilentCorruption {
             indexes::check(disk);
-            snapshots::check(disk, |path| path.contains("/keyed-"));
+            snapshots::check(disk, |path| {
+                path.contains("/keyed-") || path.contains("/__consumer_offsets-") && self.plan.is_cluster()
+            });
         }
     }
 
@@ -182,15 +233,15 @@ impl World {
     /// Enables the plan's random disk faults.
     pub(super) fn enable_disk_faults(&mut self) {
         self.history.allows_data_loss = self.plan.disk == DiskPlan::SilentCorruption;
-        self.history.is_zero_copy = self.plan.config.segment_reads == SegmentReads::Splice;
-        if let Some(disk) = &mut self.nodes[0].disk {
+        self.history.is_zero_copy = self.nodes[0].config.segment_reads == SegmentReads::Splice;
+        for disk in self.nodes.iter_mut().filter_map(|node| node.disk.as_mut()) {
             self.plan.fault_rates.iter().for_each(|rate| disk.add_fault_rate(rate.clone()));
         }
     }
 
     /// Returns true while random disk faults are enabled.
     pub(super) fn has_disk_faults(&self) -> bool {
-        self.plan.disk != DiskPlan::Healthy && !self.is_healed
+        self.plan.disk != DiskPlan::Healthy && !self.history.is_healed
     }
 
     /// Ends an expired disk-full fault.
@@ -204,17 +255,21 @@ impl World {
 
     /// Stops all fault injection.
     pub(super) fn heal(&mut self) {
-        self.is_healed = true;
+        trace::record(self.now_us, || "faults end".to_owned());
+        self.history.is_healed = true;
         self.network_delay = (0, 0);
-        self.nodes[0].recovery_power_cuts = 0;
-        (self.nodes[0].full_until, self.nodes[0].crash_trigger) = (self.nodes[0].full_until.min(self.now_us), None);
-        if let Some(disk) = &mut self.nodes[0].disk {
-            disk.heal();
-            for (label, times) in disk.counts() {
-                self.report.count(&format!("disk: {label}"), *times);
+        for node in 0..self.nodes.len() {
+            let machine = &mut self.nodes[node];
+            machine.recovery_power_cuts = 0;
+            (machine.full_until, machine.crash_trigger) = (machine.full_until.min(self.now_us), None);
+            if let Some(disk) = &mut machine.disk {
+                disk.heal();
+                for (label, times) in disk.counts() {
+                    self.report.count(&format!("disk: {label}"), *times);
+                }
             }
+            self.restore_disk_space(node);
         }
-        self.restore_disk_space(0);
     }
 }
 

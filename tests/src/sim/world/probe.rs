@@ -40,7 +40,7 @@ impl World {
     /// Schedules a probe if `first` starts a checkpoint or snapshot and the journal is slow. These files take effect
     /// once written, so they must wait for the journal entries that they depend on.
     pub(super) fn probe_ab_file_write(&mut self, node: usize, first: &Step) {
-        if self.plan.disk_slowdown.0 == "/journal-"
+        if self.plan.nodes[node].disk_slowdown.0 == "/journal-"
             && (opens(first, "/snapshot-")
                 || opens(first, "/checkpoint-") && self.random.chance(CHECKPOINT_PROBE_PERCENT))
         {
@@ -73,7 +73,7 @@ impl World {
         // Keep each partition on its current shard.
         options.shards = process.cores.len() as u32;
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
-        let running = process.cores.iter().map(|core| &core.shard);
+        let running = process.shards();
         if !is_killed_first {
             return self.check_preserved(running, &self.start_copy(&mut disk.restart(seed), &options)?);
         }
@@ -87,7 +87,7 @@ impl World {
     }
 
     fn start_copy(&self, disk: &mut FaultDisk, options: &StartOptions) -> Result<Vec<Shard>, String> {
-        let started = start(disk, self.plan.config.clone(), options);
+        let started = start(disk, self.nodes[0].config.clone(), options);
         started.map(|(shards, _)| shards).map_err(|error| format!("recovery would fail: {}", error.message))
     }
 

@@ -1,0 +1,138 @@
+//! Directed cluster plans for failures that replicated logs have had. The seed varies timing and settings.
+
+use std::time::Duration;
+
+use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
+use super::super::random::Random;
+use super::super::workload::Operation;
+use super::cluster::{ALL, Roles, member, producer, topic};
+use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
+
+/// A fixed sequence of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scenario {
+    /// The leader is cut off while clients still reach it, then loses power
+    IsolatedLeader,
+    /// The ISR shrinks to the leader, which then loses its unsynced records (KIP-966)
+    LastReplicaStanding,
+    /// Each node in turn loses its unsynced records
+    UnsyncedLoss,
+    /// Leaders are paused and killed while producers retry
+    PauseAndKill,
+    /// The leader is deposed while a sync is in flight
+    DeposedWhileSyncing,
+    /// Leadership changes repeatedly while followers lag (KIP-101, KIP-279)
+    RepeatedFailover,
+    /// The group coordinator moves away and back
+    MovingCoordinator,
+    /// All replicas but one fail while the metadata quorum lives
+    OneSurvivor,
+    /// All nodes lose power at once
+    PowerLoss,
+    /// The leader returns with an empty disk
+    EmptyDisk,
+    /// The nodes are restarted one after another
+    RollingRestart,
+}
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn restart(end: ShutdownKind, downtime_ms: u64, stall_ms: u64) -> Fault {
+    let trigger = if stall_ms == 0 { Trigger::Now } else { Trigger::AfterDiskStall(ms(stall_ms)) };
+    Fault::Restart { end, shards: 2, downtime: ms(downtime_ms), recovery_power_cuts: 0, trigger }
+}
+
+fn isolate(duration_ms: u64) -> Fault {
+    Fault::Partition(ALL, Direction::Both, ms(duration_ms))
+}
+
+impl Scenario {
+    /// Returns the faults with their times in milliseconds.
+    fn faults(self) -> Vec<(u64, Target, Fault)> {
+        let repeat = |count: u64, period: u64, faults: &[(u64, Target, Fault)]| {
+            let round =
+                |round: u64| faults.iter().map(move |(at, to, fault)| (at + round * period, *to, fault.clone()));
+            (0..count).flat_map(round).collect()
+        };
+        let broker = |index: u64| Target::Node(3 + index as usize);
+        match self {
+            Self::IsolatedLeader => {
+                vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
+            }
+            Self::LastReplicaStanding => vec![
+                (1_000, Target::Follower(0), isolate(4_500)),
+                (2_500, Target::Follower(1), isolate(3_000)),
+                (4_500, Target::Leader, restart(PowerCut, 200, 500)),
+            ],
+            Self::UnsyncedLoss => (0..3).map(|n| (1_000 + 2_500 * n, broker(n), restart(PowerCut, 100, 300))).collect(),
+            Self::PauseAndKill => repeat(
+                2,
+                4_000,
+                &[(1_000, Target::Leader, Fault::Pause(ms(2_000))), (3_500, Target::Leader, restart(Killed, 300, 0))],
+            ),
+            Self::DeposedWhileSyncing => repeat(
+                2,
+                3_500,
+                &[(1_000, Target::Leader, Fault::StallDisk(ms(2_500))), (1_100, Target::Leader, isolate(2_000))],
+            ),
+            Self::RepeatedFailover => repeat(
+                5,
+                1_500,
+                &[
+                    (1_000, Target::Leader, Fault::Partition(Target::Follower(0), Direction::Outbound, ms(400))),
+                    (1_300, Target::Leader, restart(Killed, 700, 0)),
+                ],
+            ),
+            Self::MovingCoordinator => repeat(3, 3_000, &[(1_500, Target::Coordinator, isolate(1_800))]),
+            Self::OneSurvivor => vec![
+                (2_000, Target::AllButOneFollower, restart(PowerCut, 6_000, 0)),
+                (4_000, ALL, Fault::ExpectCommits(ms(3_900))),
+            ],
+            Self::PowerLoss => vec![(2_000, ALL, restart(PowerCut, 500, 0)), (6_000, ALL, restart(PowerCut, 500, 200))],
+            Self::EmptyDisk => vec![(2_000, Target::Leader, Fault::Wipe(ms(50)))],
+            Self::RollingRestart => {
+                (0..6).map(|n| (1_000 + 1_500 * n, Target::Node(n as usize), restart(Stopped, 200, 0))).collect()
+            }
+        }
+    }
+}
+
+impl Plan {
+    /// Returns the plan of a scenario: three controllers and three brokers. No partition may lose committed records.
+    pub fn scenario(scenario: Scenario, seed: u64) -> Self {
+        let mut random = Random::for_stream(seed, 0);
+        let roles = [[Roles::Controller; 3], [Roles::Broker; 3]].concat();
+        let mut plan = Self::with_nodes(seed, &mut random, &roles);
+        for node in &mut plan.nodes {
+            node.disk_slowdown = ("", 1);
+            let replication = &mut node.config.replication;
+            (replication.session_timeout_ms, replication.replica_lag_time_max_ms) = (1_000, 500);
+            replication.leader_imbalance_check_ms = 1_000;
+        }
+        let configs: &[_] = match scenario {
+            Scenario::LastReplicaStanding | Scenario::UnsyncedLoss => {
+                &[("min.insync.replicas", "2"), ("corelog.durability", "write")]
+            }
+            _ => &[("min.insync.replicas", "1")],
+        };
+        let topic = topic("plain", 3, configs);
+        let operator = ClientPlan::Operator(vec![Operation::ElectPreferred], None, ms(2_000));
+        let reader = ClientPlan::Reader(topic.rules.name.clone());
+        let clients = vec![
+            ClientPlan::Observer,
+            producer(&topic, 50, true),
+            producer(&topic, 100, false),
+            reader,
+            member(),
+            operator,
+        ];
+        let faults = scenario.faults();
+        let last_ms = faults.iter().map(|(at, ..)| *at).max().unwrap_or(0);
+        (plan.topics, plan.length, plan.scenario) = (vec![topic], ms(last_ms + 4_500), Some(scenario));
+        plan.request_timeout = ms(2_000);
+        plan.set_workload(clients, faults.into_iter().map(|(at, target, fault)| (ms(at), target, fault)).collect());
+        plan
+    }
+}

@@ -1,0 +1,359 @@
+//! Online checker for the replicas and metadata of a cluster. It inspects each shard after every iteration.
+//!
+//! - Metadata images with the same offset are identical, and a leader epoch has one leader.
+//! - Only that leader appends in an epoch, in one process, and it never assigns an offset twice.
+//! - All replicas agree below their high watermarks.
+//! - Every member of the ISR and ELR durably holds all committed records.
+//!
+//! A partition may lose committed records in two cases: all members of its ISR and ELR have lost data, or its topic
+//! allows an unclean election. From then on it is *lossy*, and the last two invariants are checked only at the end.
+
+mod files;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionIndex};
+use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage};
+use corelog_shard::shard::Shard;
+use corelog_shard::storage::log::partition_log::PartitionLog;
+use corelog_shard::types::{Durability, Offset};
+use corelog_wire::ids::TopicId;
+
+use super::history::{History, ShutdownKind};
+use super::trace::{self, Level};
+pub(super) use files::compare_files;
+
+/// A topic id and partition index.
+type Key = (TopicId, i32);
+
+/// The offsets of a replica when it was last inspected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Replica {
+    assigned_at: u64,
+    log_start: Offset,
+    high_watermark: Offset,
+    durable_end: Offset,
+    log_end: Offset,
+}
+
+/// The cluster-wide state of a partition.
+#[derive(Default)]
+struct Partition {
+    /// The leader epoch of each committed offset, if known. The length is the highest high watermark.
+    committed: Vec<Option<LeaderEpoch>>,
+    /// The leader of each epoch, and the process of it that has appended.
+    leaders: BTreeMap<LeaderEpoch, (BrokerId, Option<u32>)>,
+    /// The CRC of each batch, by leader epoch and base offset.
+    batches: BTreeMap<(LeaderEpoch, Offset), u32>,
+    /// The replicas whose process has started, by node.
+    replicas: BTreeMap<BrokerId, Replica>,
+    /// Nodes that may have lost records and have not registered since.
+    damaged: BTreeSet<BrokerId>,
+    level: Durability,
+    is_lossy: bool,
+}
+
+/// The state of the checker.
+#[derive(Default)]
+pub(super) struct ReplicaChecker {
+    /// Every image that a shard has had, by offset.
+    images: BTreeMap<u64, MetadataImage>,
+    /// The offset of each shard's image, by node and shard.
+    offsets: BTreeMap<(BrokerId, u16), u64>,
+    partitions: BTreeMap<Key, Partition>,
+    /// Nodes that have not registered since they lost their disk.
+    wiped: BTreeSet<BrokerId>,
+}
+
+/// Returns the members of the ISR and ELR.
+fn candidates(assignment: &PartitionAssignment) -> impl Iterator<Item = BrokerId> {
+    assignment.isr.iter().chain(assignment.elr.iter()).copied()
+}
+
+/// Formats a partition's state for traces and violations.
+pub(super) fn describe(topic: &str, it: &PartitionAssignment) -> String {
+    let ids = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let leader = it.leader.map_or("none".to_owned(), |id| id.to_string());
+    let mut text = format!("{topic}-{}: leader {leader}, epochs {}/{}", it.index, it.leader_epoch, it.partition_epoch);
+    for (name, list) in [
+        ("replicas", &it.replicas[..]),
+        ("ISR", &it.isr[..]),
+        ("ELR", &it.elr[..]),
+        ("last known ELR", &it.last_known_elr[..]),
+        ("adding", &it.adding[..]),
+        ("removing", &it.removing[..]),
+    ] {
+        if !list.is_empty() {
+            text += &format!(", {name} {:?}", ids(list));
+        }
+    }
+    text
+}
+
+impl ReplicaChecker {
+    /// Checks a shard of process number `incarnation` of `node`.
+    pub(super) fn inspect(
+        &mut self,
+        now_us: u64,
+        node: BrokerId,
+        incarnation: u32,
+        shard: &Shard,
+        history: &mut History,
+    ) {
+        let image = shard.metadata().image();
+        let offset = image.offset().0;
+        if self.offsets.insert((node, shard.topology().shard_id.0), offset) != Some(offset) {
+            match self.images.get(&offset) {
+                Some(known) if known != image => {
+                    history.fail(format!("node {node} has different metadata at offset {offset}"))
+                }
+                Some(_) => {}
+                None => self.add_image(now_us, image, history),
+            }
+            if true
+            /*EPOCH*/
+            {
+                self.wiped.remove(&node);
+                self.partitions.values_mut().for_each(|partition| partition.damaged.retain(|id| *id != node));
+            }
+        }
+        for log in shard.logs().iter() {
+            if let Err(message) = self.inspect_log(now_us, node, incarnation, log, history) {
+                history.fail(format!("{}-{} on node {node}: {message}", log.topic, log.index));
+            }
+        }
+    }
+
+    fn add_image(&mut self, now_us: u64, image: &MetadataImage, history: &mut History) {
+        self.images.insert(image.offset().0, image.clone());
+        for topic in image.topics() {
+            for assignment in topic.partitions() {
+                let partition = self.partitions.entry((topic.id(), assignment.index.0));
+                let partition =
+                    partition.or_insert_with(|| Partition { damaged: self.wiped.clone(), ..Partition::default() });
+                let Some(leader) = assignment.leader else { continue };
+                let (known, _) = *partition.leaders.entry(assignment.leader_epoch).or_insert((leader, None));
+                if known != leader {
+                    history.fail(format!("{}, but node {known} led in that epoch", describe(topic.name(), assignment)));
+                }
+            }
+        }
+        if image.offset() <= history.metadata.offset() {
+            return;
+        }
+        let previous = std::mem::replace(&mut history.metadata, image.clone());
+        if trace::is_enabled(Level::Summary) {
+            trace_changes(now_us, &previous, image);
+        }
+        let deleted = previous.topics().filter(|topic| image.topic_by_id(topic.id()).is_none());
+        deleted.for_each(|topic| history.clear_lossy(topic.name()));
+        for topic in image.topics() {
+            for assignment in topic.partitions() {
+                let key = (topic.id(), assignment.index.0);
+                let partition = self.partitions.get_mut(&key).expect("added above");
+                let before = previous.partition(topic.id(), assignment.index);
+                let is_intact = |id: BrokerId| !partition.damaged.contains(&id);
+                let was_candidate = |id| before.is_none_or(|before| candidates(before).any(|other| other == id));
+                let allows_unclean =
+                    topic.configs().get("unclean.leader.election.enable").is_some_and(|it| it == "true");
+                let is_unclean = assignment.leader.is_some_and(|id| !was_candidate(id) || !is_intact(id));
+                let is_lossy = allows_unclean && is_unclean;
+                // A damaged node's registration may have removed it already, so the previous state counts too.
+                let is_exhausted = before.is_some_and(|before| !candidates(before).any(is_intact))
+                    || !candidates(assignment).any(is_intact) && !partition.damaged.is_empty();
+                if is_lossy || is_exhausted {
+                    partition.set_lossy(now_us, topic, assignment.index, history);
+                }
+                if let Err(message) = partition.check_candidates(assignment) {
+                    history.fail(format!("{}: {message}", describe(topic.name(), assignment)));
+                }
+            }
+        }
+    }
+
+    fn inspect_log(
+        &mut self,
+        now_us: u64,
+        node: BrokerId,
+        incarnation: u32,
+        log: &PartitionLog,
+        history: &mut History,
+    ) -> Result<(), String> {
+        let Some(partition) = self.partitions.get_mut(&(log.topic_id, log.index)) else { return Ok(()) };
+        let PartitionLog { assigned_at, log_start, durable_end, log_end, .. } = *log;
+        let high_watermark = Shard::high_watermark(log);
+        let replica = Replica { assigned_at, log_start, high_watermark, durable_end, log_end };
+        let before = partition.replicas.insert(node, replica);
+        if before == Some(replica) {
+            return Ok(());
+        }
+        trace::record_at(Level::Replicas, now_us, || {
+            let (topic, index, epoch) = (&log.topic, log.index, log.epochs.latest().map_or(-1, |epoch| epoch.0));
+            format!(
+                "node {node}: {topic}-{index}: start {log_start}, high watermark {high_watermark}, durable \
+                 {durable_end}, end {log_end}, last epoch {epoch}, assigned at {assigned_at}"
+            )
+        });
+        partition.level = log.config.durability;
+        let before = before.filter(|before| before.assigned_at == assigned_at);
+        // A process leads only after its first inspection, so earlier batches were recovered.
+        if let Some(before) = before {
+            partition.check_appended(node, incarnation, log, before.log_end)?;
+        }
+        let Some(assignment) = history.metadata.partition(log.topic_id, PartitionIndex(log.index)) else {
+            return Ok(());
+        };
+        if !partition.is_lossy {
+            partition.check_committed(log, before.map_or(log_start, |before| before.high_watermark.max(log_start)))?;
+            let checked = partition.check_candidates(assignment);
+            checked.map_err(|message| format!("{message}; {}", describe(&log.topic, assignment)))?;
+            history.set_committed(&log.topic, log.index, partition.committed.len() as i64);
+        }
+        Ok(())
+    }
+
+    /// Records the end of a node's process. With `is_wiped`, its disk is lost as well.
+    pub(super) fn end_process(
+        &mut self,
+        now_us: u64,
+        node: BrokerId,
+        end: ShutdownKind,
+        is_wiped: bool,
+        history: &mut History,
+    ) {
+        self.offsets.retain(|(id, _), _| *id != node);
+        self.wiped.extend(is_wiped.then_some(node));
+        let image = history.metadata.clone();
+        for (&(id, index), partition) in &mut self.partitions {
+            partition.replicas.remove(&node);
+            if is_wiped || !end.preserves(partition.level) {
+                partition.damaged.insert(node);
+                let (Some(topic), index) = (image.topic_by_id(id), PartitionIndex(index)) else { continue };
+                if topic.partition(index).is_some_and(|it| candidates(it).all(|id| partition.damaged.contains(&id))) {
+                    partition.set_lossy(now_us, topic, index, history);
+                }
+            }
+        }
+    }
+
+    /// Returns the lowest high watermark of the replicas of a partition, or zero if one is not running.
+    pub(super) fn replicated(&self, topic: TopicId, assignment: &PartitionAssignment) -> Offset {
+        let partition = &self.partitions[&(topic, assignment.index.0)];
+        let high_watermark = |id| partition.replicas.get(id).map_or(Offset(0), |replica| replica.high_watermark);
+        assignment.replicas.iter().map(high_watermark).min().unwrap_or_default()
+    }
+
+    /// Describes a partition that is not fully replicated. With `is_idle`, all replicas must end at the same offset.
+    pub(super) fn pending_work(&self, image: &MetadataImage, is_idle: bool) -> Option<String> {
+        image.topics().find_map(|topic| {
+            topic.partitions().iter().find_map(|it| {
+                let is_reassigning = !it.adding.is_empty() || !it.removing.is_empty();
+                if it.leader.is_none() || it.isr.len() < it.replicas.len() || is_reassigning {
+                    return Some(describe(topic.name(), it));
+                }
+                let replicas = &self.partitions[&(topic.id(), it.index.0)].replicas;
+                let end = it.leader.and_then(|leader| replicas.get(&leader)).map(|leader| leader.log_end);
+                let is_behind = |id: &&BrokerId| {
+                    replicas.get(id).is_none_or(|it| Some(it.log_end) != end || it.high_watermark != it.log_end)
+                };
+                let id = it.replicas.iter().find(is_behind).filter(|_| is_idle)?;
+                Some(format!(
+                    "{}; node {id} has {:?}, the leader ends at {end:?}",
+                    describe(topic.name(), it),
+                    replicas.get(id)
+                ))
+            })
+        })
+    }
+}
+
+impl Partition {
+    fn set_lossy(&mut self, now_us: u64, topic: &TopicImage, index: PartitionIndex, history: &mut History) {
+        if !std::mem::replace(&mut self.is_lossy, true) {
+            trace::record(now_us, || format!("checker: {}-{index} may lose committed records", topic.name()));
+            history.set_lossy(topic.name(), index.0);
+        }
+    }
+
+    /// Checks the batches that `node` has appended at or after `from`.
+    fn check_appended(
+        &mut self,
+        node: BrokerId,
+        incarnation: u32,
+        log: &PartitionLog,
+        from: Offset,
+    ) -> Result<(), String> {
+        let is_compacted = log.config.cleanup_policy.compact;
+        for batch in log.tail.batches().iter().rev().take_while(|batch| batch.base_offset >= from) {
+            let (epoch, offset) = (batch.leader_epoch, batch.base_offset);
+            let known = self.batches.insert((epoch, offset), batch.crc);
+            if known.is_some_and(|crc| crc != batch.crc) && !is_compacted {
+                return Err(format!("offset {offset} was assigned twice in leader epoch {epoch}"));
+            }
+            match self.leaders.get_mut(&epoch) {
+                _ if known.is_some() => {}
+                Some((leader, process)) if *leader == node => {
+                    // A sole replica keeps its epoch over a clean restart.
+                    if process.replace(incarnation).is_some_and(|it| it != incarnation) && self.replicas.len() > 1 {
+                        return Err(format!("appended in leader epoch {epoch} both before and after a restart"));
+                    }
+                }
+                leader => return Err(format!("appended offset {offset} in leader epoch {epoch} of {leader:?}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the offsets between `from` and the high watermark with those that other replicas have committed.
+    fn check_committed(&mut self, log: &PartitionLog, from: Offset) -> Result<(), String> {
+        let end = Shard::high_watermark(log);
+        self.committed.resize(self.committed.len().max(end.0 as usize), None);
+        let mut compare = |offset: Offset, epoch: LeaderEpoch| match self.committed[offset.0 as usize].replace(epoch) {
+            Some(other) if other != epoch => {
+                Err(format!("offset {offset} is committed in leader epoch {epoch}, but elsewhere in {other}"))
+            }
+            _ => Ok(()),
+        };
+        if log.config.cleanup_policy.compact {
+            // A follower cannot know the epochs of removed records.
+            let batches = log.tail.batches().iter().rev().take_while(|batch| batch.last_offset >= from);
+            batches.filter(|it| it.last_offset < end).try_for_each(|it| compare(it.last_offset, it.leader_epoch))
+        } else {
+            (from.0..end.0).map(Offset).try_for_each(|offset| {
+                compare(offset, log.epochs.epoch_at(offset).ok_or(format!("offset {offset} has no leader epoch"))?)
+            })
+        }
+    }
+
+    /// Checks that the running members of the ISR and ELR hold all committed records.
+    fn check_candidates(&self, assignment: &PartitionAssignment) -> Result<(), String> {
+        let committed = Offset(self.committed.len() as i64);
+        for id in candidates(assignment).filter(|id| !self.is_lossy && !self.damaged.contains(id)) {
+            if let Some(replica) = self.replicas.get(&id).filter(|replica| replica.durable_end < committed) {
+                let end = replica.durable_end;
+                return Err(format!("records up to {committed} are committed, but node {id} is durable up to {end}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Traces the differences between two images.
+fn trace_changes(now_us: u64, old: &MetadataImage, new: &MetadataImage) {
+    let record = |line: String| trace::record(now_us, || format!("metadata {}: {line}", new.offset()));
+    for (id, broker) in new.brokers().iter().filter(|(id, broker)| old.brokers().get(id) != Some(broker)) {
+        let state = if broker.is_fenced { "fenced" } else { "unfenced" };
+        record(format!("broker {id} is {state}, {:?}, {} shards", broker.epoch, broker.shard_count));
+    }
+    if old.nodes() != new.nodes() || old.brokers().len() > new.brokers().len() {
+        let ids = |ids: &mut dyn Iterator<Item = &BrokerId>| ids.map(|id| id.0).collect::<Vec<_>>();
+        record(format!("nodes {:?}, brokers {:?}", ids(&mut new.nodes().keys()), ids(&mut new.brokers().keys())));
+    }
+    for topic in old.topics().filter(|topic| new.topic_by_id(topic.id()).is_none()) {
+        record(format!("{} is deleted", topic.name()));
+    }
+    for topic in new.topics() {
+        let changed = topic.partitions().iter().filter(|it| old.partition(topic.id(), it.index) != Some(it));
+        changed.for_each(|assignment| record(describe(topic.name(), assignment)));
+    }
+}

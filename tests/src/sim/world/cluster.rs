@@ -1,0 +1,269 @@
+//! The phases of a cluster simulation, and the faults that only a cluster has.
+
+use std::time::Duration;
+
+use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_shard::storage::paths;
+
+use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
+use super::super::plan::{Direction, Target};
+use super::super::replicas::compare_files;
+use super::super::snapshots::batches_of;
+use super::super::trace;
+use super::super::workload::OBSERVED_GROUP;
+use super::{SimEvent, World};
+
+/// Time that the cluster has for each phase without faults.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Interval between checks whether a retiring node is drained.
+const RETIRE_CHECK_US: u64 = 200_000;
+
+/// The topic whose first partition the [`Target`]s refer to.
+const TARGET_TOPIC: &str = "plain";
+
+impl World {
+    /// Runs a cluster plan.
+    pub(super) fn run_cluster(&mut self) {
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].is_enabled {
+                // The first node founds the cluster.
+                let us = if node == 0 { 0 } else { 1 + self.random.below(50_000) as u64 };
+                self.schedule_in(us, SimEvent::Start { node });
+            }
+        }
+        self.run_phase("forming the cluster", |world| world.pending_membership().or_else(|| world.pending_voters()));
+        self.create_topics();
+        self.run_faults();
+        self.run_phase("healing", |world| world.pending_membership().or_else(|| world.pending_replication(false)));
+        self.finish_clients();
+        self.run_phase("finishing the clients", |world| world.pending_work());
+        self.run_phase("completing admin requests", |world| {
+            world.pending_membership().or_else(|| world.pending_replication(false)).or_else(|| world.pending_voters())
+        });
+        self.spawn_final_producer();
+        self.run_phase("the final write", |world| world.pending_work());
+        self.spawn_auditors();
+        self.run_phase("the final read", |world| world.pending_work());
+        self.audit();
+        self.disconnect_clients(Duration::from_secs(1));
+        self.run_phase("converging", |world| {
+            world.pending_replication(true).or_else(|| world.stray_replica()).or_else(|| world.request_state())
+        });
+        if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
+            self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
+        }
+        self.stop_and_compare();
+    }
+
+    /// Runs until `pending` reports no work. A timeout is a liveness violation.
+    fn run_phase(&mut self, name: &str, pending: impl FnMut(&mut Self) -> Option<String>) {
+        if self.history.violation().is_none() {
+            trace::record(self.now_us, || format!("phase: {name}"));
+            self.run_while_pending(PHASE_TIMEOUT, &format!("the start of {name}"), pending);
+        }
+    }
+
+    /// Describes a node that should be running but is not a registered, unfenced member with current metadata.
+    fn pending_membership(&mut self) -> Option<String> {
+        for node in 0..self.nodes.len() {
+            if !self.nodes[node].is_enabled && self.hosts_replica(node) {
+                // A request that was in flight assigned a replica to a retired node.
+                self.history.retiring = None;
+                self.join(node);
+            }
+        }
+        let image = &self.history.metadata;
+        self.nodes.iter().enumerate().filter(|(_, node)| node.is_enabled).find_map(|(index, node)| {
+            let is_broker = node.config.cluster.as_ref().is_some_and(|cluster| cluster.is_broker);
+            let broker = image.brokers().get(&BrokerId(index as i32));
+            let state = match &node.process {
+                None => "is not running",
+                Some(_) if node.is_stopping => "is still stopping",
+                Some(process) if !process.is_ready => "is not ready",
+                Some(_) if is_broker && broker.is_none_or(|broker| broker.is_fenced) => "is fenced",
+                Some(process) if process.shards().any(|it| it.metadata().image().offset() < image.offset()) => {
+                    "has old metadata"
+                }
+                Some(_) => return None,
+            };
+            Some(format!("node {index} {state}"))
+        })
+    }
+
+    /// Describes a running controller-role node that has not become a voter.
+    fn pending_voters(&self) -> Option<String> {
+        let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
+        let voters = self.nodes[controller].process.as_ref()?.voters();
+        let is_missing = |(id, directory): &(BrokerId, _)| {
+            let is_eligible =
+                self.history.metadata.nodes().get(id).is_none_or(|it| it.is_controller && !it.is_voter_excluded);
+            is_eligible && !voters.contains(&(*id, *directory))
+        };
+        let enabled = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled);
+        let (id, _) = enabled.map(|node| (BrokerId(node as i32), self.directory_id(node))).find(is_missing)?;
+        Some(format!("node {id} is not a voter"))
+    }
+
+    fn pending_replication(&self, is_idle: bool) -> Option<String> {
+        self.checker.pending_work(&self.history.metadata, is_idle)
+    }
+
+    /// Describes a log that its node should have dropped.
+    fn stray_replica(&self) -> Option<String> {
+        self.nodes.iter().zip(0..).find_map(|(node, id)| {
+            let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
+            let stray = logs.find(|log| {
+                let assignment = self.history.metadata.partition(log.topic_id, PartitionIndex(log.index));
+                assignment.is_none_or(|it| !it.replicas.contains(&BrokerId(id)))
+            })?;
+            Some(format!("node {id} still has {}-{}", stray.topic, stray.index))
+        })
+    }
+
+    /// Stops all nodes at once and compares their files.
+    fn stop_and_compare(&mut self) {
+        let log_starts = self.checker.log_starts();
+        let image = self.history.metadata.clone();
+        for node in 0..self.nodes.len() {
+            self.nodes[node].is_enabled = false;
+            self.request_stop(node);
+        }
+        self.run_phase("the final shutdown", |world| {
+            world.nodes.iter().position(|node| node.process.is_some()).map(|node| format!("node {node} is running"))
+        });
+        let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
+        if self.history.violation().is_none()
+            && let Err(message) = compare_files(&image, &log_starts, disk, self.history.corrupt_replica.as_ref())
+        {
+            self.history.fail(message);
+        }
+    }
+
+    /// Returns the running node that leads the metadata quorum in the highest term.
+    fn controller(&self) -> Option<usize> {
+        let term = |node: usize| Some((self.nodes[node].process.as_ref()?.leader_term()?, node));
+        (0..self.nodes.len()).filter_map(term).max().map(|(_, node)| node)
+    }
+
+    fn hosts_replica(&self, node: usize) -> bool {
+        let mut partitions = self.history.metadata.topics().flat_map(|topic| topic.partitions());
+        partitions.any(|it| it.replicas.contains(&BrokerId(node as i32)))
+    }
+
+    /// Returns the nodes that `target` currently refers to.
+    pub(super) fn resolve(&self, target: Target) -> Vec<usize> {
+        let assignment = self.history.metadata.topic_by_name(TARGET_TOPIC).and_then(|topic| topic.partitions().first());
+        let leader = assignment.and_then(|it| it.leader).map(|id| id.0 as usize);
+        let replicas = assignment.into_iter().flat_map(|it| it.replicas.iter()).map(|id| id.0 as usize);
+        let followers: Vec<usize> = replicas.filter(|node| Some(*node) != leader).collect();
+        match target {
+            Target::Node(node) => vec![node],
+            Target::Leader => leader.into_iter().collect(),
+            Target::Follower(index) => followers.iter().copied().cycle().nth(index).into_iter().collect(),
+            Target::Followers => followers,
+            Target::AllButOneFollower => leader.into_iter().chain(followers.into_iter().skip(1)).collect(),
+            Target::Coordinator => {
+                let leader = self.history.offsets_partition(OBSERVED_GROUP).and_then(|it| it.leader);
+                leader.map(|id| id.0 as usize).into_iter().collect()
+            }
+            Target::Controller => self.controller().into_iter().collect(),
+            Target::Nodes(mask) => (0..self.nodes.len()).filter(|node| mask >> node & 1 == 1).collect(),
+        }
+    }
+
+    /// Cuts the network between `side` and the nodes in `others`.
+    pub(super) fn partition(&mut self, side: &[usize], others: Target, direction: Direction, until_us: u64) {
+        for other in self.resolve(others).into_iter().filter(|other| !side.contains(other)) {
+            for node in side {
+                if direction != Direction::Inbound {
+                    self.peers.cut(*node, other, until_us);
+                }
+                if direction != Direction::Outbound {
+                    self.peers.cut(other, *node, until_us);
+                }
+            }
+        }
+    }
+
+    /// Schedules a check that the target partition commits records within `duration`.
+    pub(super) fn expect_commits(&mut self, duration: Duration) {
+        let offset = self.history.committed_end(TARGET_TOPIC, 0);
+        self.schedule_in(duration.as_micros() as u64, SimEvent::ExpectCommits { offset });
+    }
+
+    pub(super) fn check_commits(&mut self, offset: i64) {
+        if self.history.committed_end(TARGET_TOPIC, 0) <= offset {
+            self.history
+                .fail(format!("{TARGET_TOPIC}-0 should be available, but its high watermark stays at {offset}"));
+        }
+    }
+
+    /// Checks the committed offsets of the groups that a node currently coordinates.
+    pub(super) fn check_coordinated_groups(&mut self, node: usize) {
+        for shard in self.nodes[node].process.iter().flat_map(|process| process.shards()) {
+            for group in shard.groups().filter(|group| group.group() != OBSERVED_GROUP) {
+                let Some(assignment) = self.history.offsets_partition(group.group()) else { continue };
+                let is_current = shard.metadata().image().offset() == self.history.metadata.offset();
+                if is_current && !self.history.is_lossy(OFFSETS_TOPIC, assignment.index.0) {
+                    for offset in group.offsets() {
+                        self.history.committed(group.group(), offset.topic, offset.partition, offset.offset.0);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts a node that is not part of the cluster.
+    pub(super) fn join(&mut self, node: usize) {
+        if !std::mem::replace(&mut self.nodes[node].is_enabled, true) {
+            self.schedule_in(0, SimEvent::Start { node });
+        }
+    }
+
+    /// Stops a retiring node for good once the operator has moved its replicas away.
+    pub(super) fn retire_if_drained(&mut self, node: usize) {
+        if self.history.is_healed {
+            self.history.retiring = None;
+        } else if self.hosts_replica(node) || self.nodes[node].process.is_none() {
+            self.schedule_in(RETIRE_CHECK_US, SimEvent::Retire { node });
+        } else {
+            trace::record(self.now_us, || format!("node {node} is drained and stops for good"));
+            self.report.increment("node retired");
+            self.nodes[node].is_enabled = false;
+            self.request_stop(node);
+        }
+    }
+
+    /// Kills a node and replaces its disk with an empty one.
+    pub(super) fn wipe(&mut self, node: usize, downtime: Duration) {
+        let machine = &mut self.nodes[node];
+        (machine.downtime_us, machine.is_wiped) = (downtime.as_micros() as u64, true);
+        self.end(node, ShutdownKind::Killed);
+    }
+
+    /// Flips a bit in a sealed segment of the target partition that all replicas have.
+    pub(super) fn corrupt_segment(&mut self, node: usize) {
+        let Some(topic) = self.history.metadata.topic_by_name(TARGET_TOPIC) else { return };
+        let replicated = self.checker.replicated(topic.id(), &topic.partitions()[0]);
+        let machine = &mut self.nodes[node];
+        let mut logs = machine.process.iter().flat_map(|it| it.shards()).flat_map(|shard| shard.logs().iter());
+        let Some(log) = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0)) else { return };
+        let sealed =
+            log.segments.iter().filter(|it| it.next_offset <= replicated && it.base_offset < log.flushed.segment);
+        let sealed: Vec<_> = sealed.filter(|it| it.len > 0).map(|it| it.base_offset).collect();
+        drop(logs);
+        if sealed.is_empty() {
+            return;
+        }
+        let dir = paths::partition_dir(TARGET_TOPIC, 0);
+        let path = paths::file(&dir, *self.random.one_of(&sealed), "log");
+        trace::record(self.now_us, || format!("node {node}: {path} is corrupt"));
+        self.report.increment("segment corrupted");
+        machine.disk.as_mut().expect("a process has a disk").corrupt(&path, |bytes| {
+            let last = batches_of(bytes)[0].size() - 1;
+            bytes[last] ^= 1;
+        });
+        self.history.corrupt_replica = Some((BrokerId(node as i32), dir));
+    }
+}
