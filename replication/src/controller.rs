@@ -12,6 +12,7 @@ mod assignment;
 mod create_partitions;
 mod create_topics;
 mod delete_topics;
+mod partitions;
 mod periodic;
 
 use alloc::format;
@@ -34,6 +35,7 @@ pub use self::create_topics::{
     CheckConfigs, CreatedTopic, NewAssignment, NewTopic, TopicDefaults, TopicResult, create_topics,
 };
 pub use self::delete_topics::{DeletionResult, TopicToDelete, delete_topics};
+pub use self::partitions::{elect_leader, reassign};
 pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topics};
 use crate::ids::{BrokerId, ProducerId, TopicId};
 use crate::metadata::encoding::EncodeError;

@@ -15,8 +15,8 @@ pub const REPLICAS_PER_PARTITION_MAX: usize = 15;
 /// Maximum replicas of a partition during a reassignment, when it has both the old and the new ones.
 pub const REPLICAS_WHILE_REASSIGNING_MAX: usize = 2 * REPLICAS_PER_PARTITION_MAX;
 
-/// Maximum partitions that one run of a periodic controller task changes.
-pub const PARTITIONS_PER_TASK_MAX: usize = 1000;
+/// Maximum partitions that one entry of elections or reassignments changes.
+pub const PARTITION_CHANGES_PER_ENTRY_MAX: usize = 1000;
 
 /// Maximum length of a string in a record, the same as in the wire protocol.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;

@@ -16,12 +16,14 @@ pub mod topic_name;
 
 pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
 pub use delta::{MetadataChange, MetadataDelta};
-pub use image::{MIN_INSYNC_REPLICAS, MetadataImage};
+pub use image::{CORDONED_LOG_DIRS, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use partition::{BrokerList, PartitionAssignment};
 pub use record::{BrokerEndpoint, IsrChange, MetadataRecord};
 pub use replay::ApplyError;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;
 
+#[cfg(test)]
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;

@@ -30,6 +30,7 @@ use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncRespo
 use self::offsets::expiration::Expiration;
 use self::partition::{GroupEntry, Partition};
 use self::runtime::loading::Loader;
+pub(crate) use self::runtime::routing::partition_of;
 pub(crate) use self::runtime::writes::Waiter;
 use self::runtime::writes::{Change, ChangeSet, Write, WriteQueue};
 use crate::config::BrokerConfig;

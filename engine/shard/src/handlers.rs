@@ -87,6 +87,7 @@ pub(crate) mod topics {
     pub(crate) mod elect_leaders;
     pub(crate) mod list_partition_reassignments;
     pub(crate) mod metadata;
+    pub(crate) mod partition_changes;
 }
 
 use alloc::string::String;
@@ -196,7 +197,7 @@ handlers! {
     DescribeCluster => cluster::describe_cluster;
     DescribeLogDirs => cluster::describe_log_dirs;
     DescribeQuorum => cluster::describe_quorum, routing: Routing::MetadataShard;
-    UnregisterBroker => cluster::unregister_broker;
+    UnregisterBroker => cluster::unregister_broker, routing: Routing::MetadataShard;
     UpdateFeatures => cluster::update_features;
     AlterClientQuotas => configs::alter_client_quotas, routing: Routing::MetadataShard;
     AlterConfigs => configs::alter_configs, routing: Routing::MetadataShard;
@@ -229,13 +230,13 @@ handlers! {
     DescribeUserScramCredentials => security::describe_user_scram_credentials, has_large_response: true;
     GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions;
     PushTelemetry => telemetry::push_telemetry;
-    AlterPartitionReassignments => topics::alter_partition_reassignments;
+    AlterPartitionReassignments => topics::alter_partition_reassignments, routing: Routing::MetadataShard;
     CreatePartitions => topics::create_partitions, routing: Routing::MetadataShard;
     CreateTopics => topics::create_topics, routing: Routing::MetadataShard;
     DeleteTopics => topics::delete_topics, routing: Routing::MetadataShard;
     DescribeTopicPartitions => topics::describe_topic_partitions;
-    ElectLeaders => topics::elect_leaders;
-    ListPartitionReassignments => topics::list_partition_reassignments;
+    ElectLeaders => topics::elect_leaders, routing: Routing::MetadataShard;
+    ListPartitionReassignments => topics::list_partition_reassignments, has_large_response: true;
     Metadata => topics::metadata, has_large_response: true;
 }
 
@@ -244,13 +245,14 @@ delayed_operations! {
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
     DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
+    UnregisterBroker(cluster::unregister_broker::DelayedUnregisterBroker): [Decided];
     AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
     ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;
     DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
         gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
-    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided];
+    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided, Expired];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
     ListGroups(groups::list_groups::DelayedListGroups): [] gathers Result<Vec<GroupListing>, ErrorCode>;
     OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
@@ -274,7 +276,8 @@ delayed_operations! {
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
-    Metadata(topics::metadata::DelayedMetadata): [Decided];
+    Metadata(topics::metadata::DelayedMetadata): [Decided, Expired];
+    PartitionChanges(topics::partition_changes::DelayedPartitionChanges): [Decided, Expired];
 }
 
 /// Converts a client's timeout into a monotonic deadline, clamping it to `0..=WAIT_MS_MAX`.

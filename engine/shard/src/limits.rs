@@ -37,6 +37,9 @@ pub const PRODUCE_WAIT_MS_MIN: u64 = 1_000;
 /// Lower bound on the timeout for creating topics, deleting topics and deleting records.
 pub const CREATION_WAIT_MS_MIN: u64 = 1_000;
 
+/// Longest wait of a Metadata or FindCoordinator request for the creation of a topic in a cluster.
+pub(crate) const AUTO_CREATION_WAIT_MS_MAX: i64 = 1_000;
+
 /// Upper bound on client-supplied timeouts (one day), so that deadlines cannot overflow.
 pub const WAIT_MS_MAX: u64 = 86_400_000;
 

@@ -12,13 +12,10 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::Rejection;
-use super::assignment::{
-    check_partition_limit, check_replica_count, check_replicas, check_replication_factor, first_broker, new_partitions,
-};
-use crate::ids::BrokerId;
+use super::assignment::{check_new_replicas, check_partition_limit, check_replica_count, new_partitions, place};
 use crate::limits;
-use crate::metadata::{MetadataImage, MetadataRecord, TopicImage, encoding};
-use crate::placement;
+use crate::metadata::{BrokerList, MetadataImage, MetadataRecord, TopicImage, encoding};
+use crate::placement::Placement;
 
 /// One topic of a CreatePartitions request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,8 +49,7 @@ pub fn create_partitions(
     for topic in topics {
         *occurrences.entry(topic.name).or_insert(0) += 1;
     }
-    let brokers = image.brokers().keys().copied().collect();
-    let mut request = Request { image, brokers, partitions_max, added: 0 };
+    let mut request = Request { image, placement: Placement::new(image), partitions_max, added: 0 };
     let mut results = Vec::with_capacity(occurrences.len());
     for topic in topics {
         let outcome = match occurrences.remove(topic.name) {
@@ -69,7 +65,7 @@ pub fn create_partitions(
 /// Validation state of one request.
 struct Request<'a> {
     image: &'a MetadataImage,
-    brokers: Vec<BrokerId>,
+    placement: Placement,
     partitions_max: usize,
     /// Partitions added by earlier topics in the request.
     added: usize,
@@ -95,7 +91,7 @@ impl Request<'_> {
         self.check_bounds(existing, additional)?;
         let replicas = match &requested.assignments {
             Some(assignments) => self.validate_assignments(topic, assignments)?,
-            None => self.place(topic, additional)?,
+            None => place(&self.placement, topic.id(), existing..existing + additional, replication_factor(topic))?,
         };
         let first = i32::try_from(existing).expect("a topic's partitions are bounded");
         let partitions = new_partitions(first, replicas);
@@ -117,32 +113,20 @@ impl Request<'_> {
         check_partition_limit(self.image.partition_count() + self.added, additional, self.partitions_max)
     }
 
-    fn validate_assignments(
-        &self,
-        topic: &TopicImage,
-        assignments: &[Vec<i32>],
-    ) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn validate_assignments(&self, topic: &TopicImage, assignments: &[Vec<i32>]) -> Result<Vec<BrokerList>, Rejection> {
         let factor = replication_factor(topic);
         let mut all = Vec::with_capacity(assignments.len());
         for (index, broker_ids) in (topic.partitions().len()..).zip(assignments) {
             let index = i32::try_from(index).expect("a topic's partitions are bounded");
-            let replicas = check_replicas(&self.brokers, index, broker_ids)?;
+            let replicas = check_new_replicas(self.image, index, broker_ids)?;
             check_replica_count(index, replicas.len(), factor)?;
             all.push(replicas);
         }
         Ok(all)
     }
-
-    /// Continues the topic's round-robin placement.
-    fn place(&self, topic: &TopicImage, additional: usize) -> Result<Vec<Vec<BrokerId>>, Rejection> {
-        let factor = replication_factor(topic);
-        check_replication_factor(factor, self.brokers.len())?;
-        let start = first_broker(topic.id()) % self.brokers.len() as u64 + topic.partitions().len() as u64;
-        Ok(placement::place(&self.brokers, start, additional, factor))
-    }
 }
 
 /// New partitions inherit the replica count of partition 0.
 fn replication_factor(topic: &TopicImage) -> usize {
-    topic.partitions()[0].replicas.len()
+    topic.partitions()[0].target().count()
 }

@@ -10,14 +10,12 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::assignment::{
-    check_partition_limit, check_replica_count, check_replicas, check_replication_factor, first_broker, new_partitions,
-};
+use super::assignment::{check_new_replicas, check_partition_limit, check_replica_count, new_partitions, place};
 use super::{InvalidConfig, Rejection};
-use crate::ids::{BrokerId, TopicId};
+use crate::ids::TopicId;
 use crate::limits;
-use crate::metadata::{ApplyError, MetadataImage, MetadataRecord, encoding, topic_name};
-use crate::placement;
+use crate::metadata::{ApplyError, BrokerList, MetadataImage, MetadataRecord, encoding, topic_name};
+use crate::placement::Placement;
 
 /// Reserved name of Kafka's metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -103,11 +101,10 @@ pub fn create_topics(
         *occurrences.entry(topic.name).or_insert(0) += 1;
     }
     let too_many = requested_partitions(topics, defaults) > limits::PARTITIONS_PER_REQUEST_MAX;
-    let brokers: Vec<BrokerId> = image.brokers().keys().copied().collect();
     let mut request = Request {
         image,
         defaults,
-        brokers,
+        placement: Placement::new(image),
         check_configs,
         names: BTreeSet::new(),
         ids: BTreeSet::new(),
@@ -149,7 +146,7 @@ fn requested_partitions(topics: &[NewTopic<'_>], defaults: &TopicDefaults) -> us
 struct Request<'a> {
     image: &'a MetadataImage,
     defaults: &'a TopicDefaults,
-    brokers: Vec<BrokerId>,
+    placement: Placement,
     check_configs: CheckConfigs<'a>,
     /// Collision keys of the topics accepted so far.
     names: BTreeSet<String>,
@@ -228,7 +225,7 @@ impl Request<'_> {
         panic!("the source of topic ids is not random");
     }
 
-    fn place(&self, topic: &NewTopic<'_>, topic_id: TopicId) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn place(&self, topic: &NewTopic<'_>, topic_id: TopicId) -> Result<Vec<BrokerList>, Rejection> {
         let factor = match topic.replication_factor {
             -1 => self.defaults.replication_factor,
             factor => factor,
@@ -251,11 +248,10 @@ impl Request<'_> {
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
-        check_replication_factor(factor, self.brokers.len())?;
-        Ok(placement::place(&self.brokers, first_broker(topic_id), count, factor))
+        place(&self.placement, topic_id, 0..count, factor)
     }
 
-    fn validate_assignments(&self, topic: &NewTopic<'_>) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn validate_assignments(&self, topic: &NewTopic<'_>) -> Result<Vec<BrokerList>, Rejection> {
         if topic.replication_factor != -1 || topic.num_partitions != USE_DEFAULT {
             let message = "A manual partition assignment requires replication factor and numPartitions set to -1.";
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
@@ -263,7 +259,7 @@ impl Request<'_> {
         let reject = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let mut by_index = BTreeMap::new();
         for NewAssignment { partition_index, broker_ids } in &topic.assignments {
-            let replicas = check_replicas(&self.brokers, *partition_index, broker_ids)?;
+            let replicas = check_new_replicas(self.image, *partition_index, broker_ids)?;
             if by_index.insert(*partition_index, replicas).is_some() {
                 return Err(reject(format!(
                     "Found multiple manual partition assignments for partition {partition_index}"
@@ -288,7 +284,7 @@ fn is_reserved(id: TopicId) -> bool {
 fn records(
     name: &str,
     topic_id: TopicId,
-    replicas: Vec<Vec<BrokerId>>,
+    replicas: Vec<BrokerList>,
     configs: &BTreeMap<&str, Option<&str>>,
 ) -> Vec<MetadataRecord> {
     let mut records = Vec::with_capacity(1 + configs.len());

@@ -2,9 +2,10 @@
 
 use alloc::vec::Vec;
 
-use crate::ids::{BrokerId, PartitionIndex, TopicId};
+use crate::ids::{PartitionIndex, TopicId};
 use crate::limits;
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use crate::placement::Placement;
 
 /// The topics whose replication factor grows with the cluster.
 const INTERNAL_TOPICS: [&str; 1] = ["__consumer_offsets"];
@@ -41,24 +42,31 @@ pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) ->
     elect(true, image.topics().filter(|topic| is_enabled(topic)).flat_map(|topic| select(topic, is_needed)))
 }
 
-/// Adds replicas to partitions of internal topics that have fewer than `factor`, as far as brokers are available.
+/// Adds replicas to partitions of internal topics that have fewer than `factor`, as far as unfenced brokers are
+/// available. Also spreads their preferred leaders.
 #[must_use]
 pub fn grow_internal_topics(image: &MetadataImage, factor: usize) -> Vec<MetadataRecord> {
     let factor = factor.min(limits::REPLICAS_PER_PARTITION_MAX);
-    let brokers: Vec<BrokerId> = image.brokers().keys().copied().filter(|id| image.is_unfenced(*id)).collect();
+    let placement = Placement::new(image);
     let mut records = Vec::new();
     for topic in INTERNAL_TOPICS.iter().filter_map(|name| image.topic_by_name(name)) {
-        for partition in topic.partitions().iter().filter(|it| !it.is_reassigning() && it.leader.is_some()) {
-            let mut target = partition.replicas.to_vec();
-            let missing = factor.saturating_sub(target.len());
-            target.extend(brokers.iter().filter(|id| !partition.replicas.contains(id)).take(missing));
-            if target.len() > partition.replicas.len() && target.iter().all(|id| image.brokers().contains_key(id)) {
+        for (index, partition) in topic.partitions().iter().enumerate() {
+            let is_stable = partition.leader.is_some() && !partition.is_reassigning();
+            if !is_stable || !partition.replicas.iter().all(|id| image.brokers().contains_key(id)) {
+                continue;
+            }
+            let mut target = partition.replicas.clone();
+            placement.grow(index, &mut target, factor);
+            let count = target.len();
+            if count > partition.replicas.len() {
+                target.sort_unstable();
+                target.rotate_left(index % count);
                 let (topic_id, partition) = (topic.id(), partition.index);
-                records.push(MetadataRecord::Reassign { topic_id, partition, target: Some(target) });
+                records.push(MetadataRecord::Reassign { topic_id, partition, target: Some(target.into_vec()) });
             }
         }
     }
-    records.truncate(limits::PARTITIONS_PER_TASK_MAX);
+    records.truncate(limits::PARTITION_CHANGES_PER_ENTRY_MAX);
     records
 }
 
@@ -70,6 +78,6 @@ fn select(
 }
 
 fn elect(is_unclean: bool, partitions: impl Iterator<Item = (TopicId, PartitionIndex)>) -> Vec<MetadataRecord> {
-    let partitions: Vec<_> = partitions.take(limits::PARTITIONS_PER_TASK_MAX).collect();
+    let partitions: Vec<_> = partitions.take(limits::PARTITION_CHANGES_PER_ENTRY_MAX).collect();
     (!partitions.is_empty()).then_some(MetadataRecord::ElectLeaders { is_unclean, partitions }).into_iter().collect()
 }

@@ -329,7 +329,11 @@ fn create_partitions_continues_round_robin() {
     assert_eq!(topic.partitions().len(), 9);
     for [one, next] in topic.partitions().windows(2).map(|pair| [&pair[0], &pair[1]]) {
         assert_eq!((one.leader, one.leader_epoch), (Some(one.replicas[0]), LeaderEpoch(0)));
-        assert_eq!(next.leader, Some(one.replicas[1]), "the next leader is the next broker");
+        assert_ne!(next.leader, one.leader);
+    }
+    for id in [1, 2, 3].map(BrokerId) {
+        assert_eq!(topic.partitions().iter().filter(|partition| partition.leader == Some(id)).count(), 3);
+        assert_eq!(topic.partitions().iter().filter(|partition| partition.replicas.contains(&id)).count(), 6);
     }
 }
 
@@ -507,7 +511,7 @@ fn producer_id_blocks_do_not_overlap() {
 #[test]
 fn unclean_start_bumps_leader_epochs() {
     let mut image = image(&[1, 2], &[]);
-    let both = create(&image, &[assigned("a", &[(0, &[1, 2]), (1, &[2, 1])])]);
+    let both = create(&image, &[assigned("a", &[(0, &[1]), (1, &[2])])]);
     apply(&mut image, &both[0].outcome.as_ref().unwrap().records);
     let again = BrokerImage { incarnation: Incarnation(2), ..broker(1) };
     assert_eq!(start_broker(&again, true).len(), 1);

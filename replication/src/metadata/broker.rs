@@ -22,7 +22,7 @@ pub struct BrokerImage {
     pub directory_id: DirectoryId,
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// The number of shards, or 0 if the registration predates this field.
+    /// The number of shards. At least 1 in an image.
     pub shard_count: u32,
     /// The offset of the entry that registered this incarnation.
     pub epoch: BrokerEpoch,
@@ -55,6 +55,9 @@ impl BrokerImage {
     pub(super) fn check(&self) -> Result<(), ApplyError> {
         if self.id.0 < 0 {
             return Err(ApplyError::Malformed("a broker id is negative"));
+        }
+        if self.shard_count == 0 || u16::try_from(self.shard_count - 1).is_err() {
+            return Err(ApplyError::Malformed("a shard count is out of range"));
         }
         let names: BTreeSet<_> = self.endpoints.iter().map(|endpoint| &endpoint.listener).collect();
         if names.is_empty() || names.len() != self.endpoints.len() {

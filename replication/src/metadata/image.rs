@@ -24,6 +24,9 @@ use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, Producer
 /// The topic config and cluster-wide broker config that sets the minimum ISR size.
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
+/// The per-broker config that excludes a broker from new assignments (KIP-1066).
+pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetadataImage {
@@ -151,6 +154,13 @@ impl MetadataImage {
         self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
     }
 
+    /// Returns whether a broker must not receive new replicas. A broker has one log directory, so any entry cordons it.
+    #[must_use]
+    pub fn is_cordoned(&self, id: BrokerId) -> bool {
+        let dirs = self.per_broker_configs.get(&(id, CORDONED_LOG_DIRS.to_string()));
+        dirs.is_some_and(|dirs| !dirs.trim().is_empty())
+    }
+
     /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.
     pub fn endpoints<'a>(&'a self, listener: &'a str) -> impl Iterator<Item = (BrokerId, &'a BrokerEndpoint)> {
         let unfenced = self.brokers.values().filter(|broker| !broker.is_fenced);
@@ -161,6 +171,12 @@ impl MetadataImage {
     #[must_use]
     pub fn nodes(&self) -> &BTreeMap<BrokerId, NodeImage> {
         &self.nodes
+    }
+
+    /// Returns whether this is the metadata of a cluster, rather than of a standalone broker.
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        !self.nodes.is_empty()
     }
 
     /// Returns a partition's effective `min.insync.replicas`, which is capped at its replication factor. Replicas that

@@ -239,7 +239,7 @@ impl<'a> Transition<'a> {
         }
         let has_other_candidate = self.new.isr.iter().chain(&self.new.elr).any(|other| *other != id);
         match loss {
-            _ if is_sole => self.expand_isr(id),
+            _ if is_sole => {}
             Loss::Unsynced if has_other_candidate => self.disqualify(id),
             Loss::None | Loss::Uncommitted | Loss::Unsynced => {}
             Loss::Unbounded => {

@@ -125,7 +125,7 @@ pub enum MetadataRecord {
         directory_id: DirectoryId,
         /// `broker.rack`.
         rack: Option<String>,
-        /// The number of shards.
+        /// The number of shards. A standalone broker records 0, which counts as 1.
         shard_count: u32,
         /// Decides whether the broker's replicas stay eligible to lead. A new directory id implies data loss.
         previous: PreviousShutdown,
@@ -169,7 +169,7 @@ pub enum MetadataRecord {
         /// The partitions.
         partitions: Vec<(TopicId, PartitionIndex)>,
     },
-    /// Starts, replaces or cancels a reassignment (KIP-455).
+    /// Starts, replaces or cancels a reassignment (KIP-455). Skipped if the partition does not exist.
     Reassign {
         /// The topic.
         topic_id: TopicId,

@@ -185,7 +185,7 @@ impl MetadataImage {
                     endpoints: endpoints.clone(),
                     directory_id: *directory_id,
                     rack: rack.clone(),
-                    shard_count: *shard_count,
+                    shard_count: (*shard_count).max(1),
                     epoch: BrokerEpoch(self.offset.0),
                     is_fenced: false,
                 };

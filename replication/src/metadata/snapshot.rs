@@ -183,7 +183,7 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
         ENDPOINTS_FORMAT => {
             rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), _>(&aligned).map(|(it, brokers)| {
                 let upgrade =
-                    |broker| StoredRegistration { broker, rack: None, shard_count: 0, epoch: 0, is_fenced: false };
+                    |broker| StoredRegistration { broker, rack: None, shard_count: 1, epoch: 0, is_fenced: false };
                 (it, ClusterState { brokers: brokers.into_iter().map(upgrade).collect(), ..ClusterState::default() })
             })
         }
@@ -370,6 +370,7 @@ impl StoredBroker {
             incarnation: Incarnation(self.incarnation),
             endpoints: [BrokerEndpoint::plaintext(self.host, self.port)].into(),
             directory_id: DirectoryId(self.directory_id),
+            shard_count: 1,
             ..BrokerImage::default()
         }
     }

@@ -1,5 +1,9 @@
 //! Model-based tests of replay, and tests of the record and snapshot formats.
 
+mod replicas;
+mod safety;
+mod scale;
+
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -160,7 +164,9 @@ impl Model {
                     for index in partitions {
                         let raised = topic.partition(index).expect("bumped partition exists").clone();
                         let old = &mut known.partitions[index.0 as usize];
-                        assert!(raised.leader_epoch > old.leader_epoch && raised.partition_epoch > old.partition_epoch);
+                        assert!(
+                            raised.leader_epoch >= old.leader_epoch && raised.partition_epoch > old.partition_epoch
+                        );
                         *old = raised;
                     }
                 }

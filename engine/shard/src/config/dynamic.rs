@@ -130,6 +130,7 @@ const DYNAMIC: &[&str] = &[
     "compression.type",
     "compression.zstd.level",
     "config.providers",
+    "cordoned.log.dirs",
     "corelog.durability",
     "errors.deadletterqueue.auto.create.topics.enable",
     "errors.deadletterqueue.topic.name.prefix",

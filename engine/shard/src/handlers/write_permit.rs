@@ -57,6 +57,12 @@ impl RequestContext<'_> {
     pub(super) fn write_deadline(&self, timeout_ms: i32) -> Instant {
         deadline(self.attempt.since, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
     }
+
+    /// Returns the deadline for creating a topic on demand. Only a cluster has one: without a quorum, clients must
+    /// still learn about the existing topics.
+    pub(super) fn auto_creation_deadline(&self, cx: &Context<'_>) -> Option<Instant> {
+        cx.metadata.image().is_cluster().then(|| deadline(self.attempt.since, limits::AUTO_CREATION_WAIT_MS_MAX))
+    }
 }
 
 /// Returns the error for [`WritePermit::TimedOut`].

@@ -32,6 +32,7 @@ impl Recovery<'_> {
             incarnation: Incarnation(contents.incarnation),
             endpoints: names.zip(self.options.advertised.clone()).map(endpoint).collect(),
             directory_id: DirectoryId(contents.directory_id),
+            rack: config.replication.rack.clone(),
             ..BrokerImage::default()
         };
         self.drive_metadata(metadata)?;

@@ -84,8 +84,6 @@ impl MetadataImage {
         target: Option<&[BrokerId]>,
         undo: &mut UndoLog,
     ) -> Result<(), ApplyError> {
-        let topic = self.topics.get(&id).ok_or(ApplyError::UnknownTopicId(id))?;
-        topic.partition(index).ok_or(ApplyError::InvalidReassignment(index, "it does not exist"))?;
         let Some(target) = target else {
             return self.try_update_partition(id, index, undo, |_, transition| transition.cancel_reassignment());
         };

@@ -368,6 +368,14 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "cordoned.log.dirs",
+        Kind::List(&[]),
+        Some(""),
+        "`*` or the data directory excludes the broker from new replicas. Takes effect only as a dynamic per-broker value.",
+        // The controller reads the value from the metadata image.
+        |_, _| Ok(()),
+    ),
+    field(
         "offsets.topic.replication.factor",
         Kind::Short(1, i16::MAX as i64),
         Some("3"),

@@ -35,8 +35,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Retry backoff for quorum requests.";
     "controller.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
         "Timeout for a request to the controller.";
-    "cordoned.log.dirs", List(&[]) => Some(""),
-        "Directories that get no new partitions.";
     "create.topic.policy.class.name", Class => None,
         "Policy class that validates topic creation.";
     "delete.records.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1"),

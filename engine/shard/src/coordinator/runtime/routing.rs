@@ -34,7 +34,7 @@ pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
 }
 
 /// Returns the same partition as Kafka does.
-fn partition_of(group: &str, partitions: i32) -> i32 {
+pub(crate) fn partition_of(group: &str, partitions: i32) -> i32 {
     // Kafka's `Utils.abs` maps `i32::MIN` to 0.
     let hash = java_hash(group);
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };

@@ -1,7 +1,7 @@
 //! DescribeCluster handler.
 //!
-//! Requests for controller endpoints are rejected (KIP-919). Brokers are never fenced yet, so `include_fenced_brokers`
-//! (KIP-1073) has no effect.
+//! As on a Kafka broker's listener, requests for controller endpoints are rejected (KIP-919). Fenced brokers are listed
+//! on request (KIP-1073).
 
 use alloc::format;
 use alloc::string::String;
@@ -14,11 +14,8 @@ use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::topics::metadata::CLUSTER_OPERATIONS;
+use crate::handlers::topics::metadata::{CLUSTER_OPERATIONS, controller_id};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-
-/// Controller ID reported when no listed broker is the controller.
-const NO_CONTROLLER: i32 = -1;
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -31,23 +28,22 @@ pub(crate) fn handle(
         let error_message = Some(&*message);
         return Ok(request_cx.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
     }
-    let brokers: Vec<_> = cx
-        .metadata
-        .image()
-        .endpoints(request_cx.to.listener_name(cx.config))
-        .map(|(id, endpoint)| DescribeClusterBroker {
-            broker_id: id.0,
+    let (image, listener) = (cx.metadata.image(), request_cx.to.listener_name(cx.config));
+    let listed = image.brokers().values().filter(|broker| request.include_fenced_brokers || !broker.is_fenced);
+    let brokers: Vec<_> = listed
+        .filter_map(|broker| Some((broker, broker.endpoint(listener)?)))
+        .map(|(broker, endpoint)| DescribeClusterBroker {
+            broker_id: broker.id.0,
             host: &endpoint.host,
             port: i32::from(endpoint.port),
-            rack: cx.config.replication.rack.as_deref().filter(|_| id.0 == identity.node_id),
-            is_fenced: false,
+            rack: broker.rack.as_deref(),
+            is_fenced: broker.is_fenced,
         })
         .collect();
-    let is_controller = |broker: &DescribeClusterBroker<'_>| broker.broker_id == identity.node_id;
     Ok(request_cx.to.respond(&DescribeClusterResponse {
         endpoint_type: BROKER_ENDPOINTS,
         cluster_id: &identity.cluster_id,
-        controller_id: brokers.iter().find(|broker| is_controller(broker)).map_or(NO_CONTROLLER, |it| it.broker_id),
+        controller_id: controller_id(image, listener),
         brokers: (&brokers).into(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => CLUSTER_OPERATIONS,

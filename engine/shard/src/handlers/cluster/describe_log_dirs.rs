@@ -7,6 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_replication::ids::BrokerId;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -89,7 +90,7 @@ impl DelayedOperation for DelayedDescribeLogDirs {
             topics: (&topics).into(),
             total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
             usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
-            is_cordoned: false,
+            is_cordoned: cx.metadata.image().is_cordoned(BrokerId(cx.config.node_id)),
         }];
         self.to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
     }

@@ -1,29 +1,69 @@
-//! UnregisterBroker handler (KIP-631). Always fails, because the cluster's only broker cannot be removed.
+//! UnregisterBroker handler (KIP-631). The broker's replicas remain assigned to it. A standalone broker cannot be
+//! removed.
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::format;
 
+use corelog_replication::controller::Rejection;
 use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::MetadataRecord;
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use corelog_wire::error_code::ErrorCode;
 
+use crate::context::Context;
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+
+/// A request waiting for its metadata proposal.
+#[derive(Debug)]
+pub(crate) struct DelayedUnregisterBroker {
+    to: ReplyTo,
+    rejection: Option<Rejection>,
+}
+
 pub(crate) fn handle(
-    _: &mut Services,
+    services: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: UnregisterBrokerRequest = request_cx.decode()?;
-    let id = request.broker_id;
-    let (error_code, message) = match cx.metadata.image().brokers().contains_key(&BrokerId(id)) {
-        true => (ErrorCode::INVALID_REQUEST, format!("Broker ID {id} is active and cannot be unregistered")),
-        false => (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("Broker ID {id} is not currently registered")),
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(None));
+    }
+    let (image, id) = (cx.metadata.image(), BrokerId(request.broker_id));
+    let proposal = if !image.brokers().contains_key(&id) {
+        let message = format!("Broker ID {id} is not currently registered");
+        Err(Rejection { code: ErrorCode::BROKER_ID_NOT_REGISTERED, message })
+    } else if !image.is_cluster() {
+        let message = format!("Broker ID {id} is active and cannot be unregistered");
+        Err(Rejection { code: ErrorCode::INVALID_REQUEST, message })
+    } else {
+        cx.metadata.propose(&[MetadataRecord::UnregisterBroker { broker_id: id }]).map_err(Rejection::from)
     };
-    Ok(request_cx.to.respond(&UnregisterBrokerResponse {
-        error_code,
-        error_message: Some(&message),
-        ..Default::default()
-    }))
+    let to = request_cx.to;
+    Ok(match proposal {
+        Ok(proposal) => {
+            Wait::new(0).proposals([proposal].into()).delay(DelayedUnregisterBroker { to, rejection: None })
+        }
+        Err(rejection) => DelayedUnregisterBroker { to, rejection: Some(rejection) }.on_complete(services, cx),
+    })
+}
+
+impl DelayedOperation for DelayedUnregisterBroker {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        self.to.respond(&UnregisterBrokerResponse {
+            error_code: self.rejection.as_ref().map_or(ErrorCode::NONE, |rejection| rejection.code),
+            error_message: self.rejection.as_ref().map(|rejection| rejection.message.as_str()),
+            ..Default::default()
+        })
+    }
+}
+
+impl TryComplete<Decided> for DelayedUnregisterBroker {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+        self.rejection = outcome.err();
+        Status::Complete
+    }
 }
 
 #[cfg(test)]
@@ -34,7 +74,7 @@ mod tests {
     use crate::server::testing::{NODE_ID, TestBroker, decode};
 
     #[test]
-    fn always_fails() {
+    fn fails_on_a_standalone_broker() {
         let mut host = TestBroker::new();
         let id = host.open(1);
         for (broker_id, expected) in [

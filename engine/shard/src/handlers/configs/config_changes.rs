@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{ConfigResource, MetadataRecord};
+use corelog_replication::metadata::{CORDONED_LOG_DIRS, ConfigResource, MIN_INSYNC_REPLICAS, MetadataRecord};
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
@@ -123,7 +123,7 @@ fn alter_resource(
         BROKER_RESOURCE => {
             let broker = match resource.name {
                 "" => None,
-                name => Some(check_broker_id(cx, name)?),
+                name => Some(registered_broker(cx, name)?),
             };
             alter_brokers(cx, broker, change, validate_only, &mut staged.broker_overrides)
         }
@@ -165,7 +165,7 @@ fn alter_brokers(
     validate_only: bool,
     broker_overrides: &mut BrokerOverrides,
 ) -> Result<Option<ProposalId>, Rejection> {
-    let node = BrokerId(cx.config.node_id);
+    let node = broker.unwrap_or(BrokerId(cx.config.node_id));
     let image = cx.metadata.image();
     let configs = |target, applied| broker_overrides.get(&target).cloned().unwrap_or(applied);
     let cluster_wide = configs(None, image.broker_configs().clone());
@@ -173,9 +173,50 @@ fn alter_brokers(
     let (before, other) = if broker.is_some() { (per_broker, cluster_wide) } else { (cluster_wide, per_broker) };
     let rules = BrokerRules { config: cx.config, other, is_per_broker: broker.is_some() };
     let altered = controller::alter_broker_configs(broker, &before, change, &rules)?;
+    altered.records.iter().try_for_each(|record| check_scope(cx, record))?;
     let proposal = propose(cx, &altered.records, validate_only)?;
     broker_overrides.insert(broker, altered.configs);
     Ok(proposal)
+}
+
+/// Parses the name of a broker resource. Any broker can alter the configs of a registered one.
+fn registered_broker(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
+    let registered = name.parse().ok().map(BrokerId).filter(|id| cx.metadata.image().brokers().contains_key(id));
+    registered.map_or_else(|| check_broker_id(cx, name), Ok)
+}
+
+/// Checks the broker configs that are valid only per broker or only cluster-wide.
+fn check_scope(cx: &Context<'_>, record: &MetadataRecord) -> Result<(), Rejection> {
+    // Eligible leader replicas are safe only if all nodes use the same minimum (KIP-966).
+    let is_min_isr = |key: &str| key == MIN_INSYNC_REPLICAS && cx.metadata.image().is_cluster();
+    match record {
+        MetadataRecord::BrokerConfig { key, value: None } if is_min_isr(key) => {
+            Err(invalid_config(format!("Cluster-level {key} cannot be removed while ELR is enabled.")))
+        }
+        MetadataRecord::PerBrokerConfig { key, value: Some(_), .. } if is_min_isr(key) => {
+            Err(invalid_config(format!("Broker-level {key} cannot be altered while ELR is enabled.")))
+        }
+        MetadataRecord::BrokerConfig { key, value: Some(_) } if key == CORDONED_LOG_DIRS => {
+            Err(invalid_request(format!("{key} cannot be a cluster default; a broker id must be specified")))
+        }
+        MetadataRecord::PerBrokerConfig { broker_id, key, value: Some(dirs) } if key == CORDONED_LOG_DIRS => {
+            check_cordoned(cx, *broker_id, dirs.trim())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Only a broker knows its own directory. A fenced one cannot be asked, so any broker may cordon it with `*`.
+fn check_cordoned(cx: &Context<'_>, broker: BrokerId, dirs: &str) -> Result<(), Rejection> {
+    let is_wildcard = matches!(dirs, "" | "*");
+    if broker.0 != cx.config.node_id && (!is_wildcard || cx.metadata.image().is_unfenced(broker)) {
+        return Err(invalid_request(format!("{CORDONED_LOG_DIRS} must be sent to broker {broker}")));
+    }
+    if !is_wildcard && dirs.trim_end_matches('/') != cx.config.data_dir.trim_end_matches('/') {
+        let own = &cx.config.data_dir;
+        return Err(invalid_request(format!("{CORDONED_LOG_DIRS} must be * or the broker's log directory, {own}")));
+    }
+    Ok(())
 }
 
 fn alter_group_or_subscription(

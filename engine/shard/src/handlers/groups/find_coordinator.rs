@@ -1,4 +1,5 @@
-//! FindCoordinator handler: returns this broker for every valid key.
+//! FindCoordinator handler: returns the leader of a group's `__consumer_offsets` partition. Other valid keys map to
+//! this broker.
 //!
 //! The first group lookup creates `__consumer_offsets` and waits for it, whereas Kafka returns a retriable error.
 
@@ -6,7 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::BrokerEndpoint;
+use corelog_replication::metadata::{BrokerEndpoint, MetadataImage};
 use corelog_wire::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY, SHARE_KEY, TRANSACTION_KEY,
 };
@@ -14,8 +15,8 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
-use crate::coordinator::OFFSETS_TOPIC;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::coordinator::{OFFSETS_TOPIC, partition_of};
+use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::types::METADATA_SHARD;
@@ -55,26 +56,21 @@ pub(crate) fn handle(
     if !cx.topology.is_metadata_shard() {
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
-    if request_cx.attempt.permit == WritePermit::Deferred {
-        return Ok(request_cx.queue_for_metadata(None));
-    }
-    Ok(match services.topic_creator.create_offsets_topic(cx) {
-        Ok(proposal) => {
-            let wait = Wait::new(request_cx.body.remaining() * 2).proposals([proposal].into());
-            wait.delay(pending)
-        }
-        Err(_) => pending.on_complete(services, cx),
-    })
+    let deadline = request_cx.auto_creation_deadline(cx);
+    let proposal = match request_cx.attempt.permit {
+        WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
+        WritePermit::Granted => services.topic_creator.create_offsets_topic(cx).ok(),
+        WritePermit::TimedOut => None,
+    };
+    let Some(proposal) = proposal else { return Ok(pending.on_complete(services, cx)) };
+    Ok(Wait::new(request_cx.body.remaining() * 2).deadline(deadline).proposals([proposal].into()).delay(pending))
 }
 
 impl DelayedOperation for DelayedFindCoordinator {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
-        let image = cx.metadata.image();
-        let broker =
-            image.endpoints(self.to.listener_name(cx.config)).find(|(id, _)| id.0 == services.identity.node_id);
-        let has_topic = image.topic_by_name(OFFSETS_TOPIC).is_some();
-        let find = |key| coordinator(broker, has_topic, version, self.key_type, key);
+        let (node, listener) = (BrokerId(services.identity.node_id), self.to.listener_name(cx.config));
+        let find = |key| coordinator(cx.metadata.image(), node, listener, version, self.key_type, key);
         if version >= FIRST_WITH_KEYS {
             let coordinators: Vec<_> = self.keys.iter().map(|key| find(key)).collect();
             return self
@@ -100,10 +96,26 @@ impl TryComplete<Decided> for DelayedFindCoordinator {
     }
 }
 
+impl TryComplete<Expired> for DelayedFindCoordinator {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
+    }
+}
+
+/// Returns the leader of a group's partition of the offsets topic.
+fn group_coordinator(image: &MetadataImage, group: &str) -> Result<BrokerId, &'static str> {
+    let topic = image.topic_by_name(OFFSETS_TOPIC);
+    let partitions =
+        topic.ok_or("The coordinator is not available: __consumer_offsets is not created yet")?.partitions();
+    let leader = partitions[partition_of(group, partitions.len() as i32) as usize].leader;
+    leader.ok_or("The coordinator is not available: its partition of __consumer_offsets has no leader")
+}
+
 /// Builds the response entry for `key`.
 fn coordinator<'a>(
-    broker: Option<(BrokerId, &'a BrokerEndpoint)>,
-    has_topic: bool,
+    image: &'a MetadataImage,
+    node: BrokerId,
+    listener: &str,
     version: i16,
     key_type: i8,
     key: &'a str,
@@ -116,25 +128,23 @@ fn coordinator<'a>(
         error_code,
         error_message: Some(message),
     };
-    match key_type {
-        GROUP_KEY if !has_topic => {
-            return failure(
-                ErrorCode::COORDINATOR_NOT_AVAILABLE,
-                "The coordinator is not available: failed to create __consumer_offsets",
-            );
-        }
-        GROUP_KEY | TRANSACTION_KEY => {}
+    let id = match key_type {
+        GROUP_KEY => match group_coordinator(image, key) {
+            Ok(leader) => leader,
+            Err(message) => return failure(ErrorCode::COORDINATOR_NOT_AVAILABLE, message),
+        },
+        TRANSACTION_KEY => node,
         SHARE_KEY if version < FIRST_WITH_SHARE_KEYS => {
             return failure(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
-        SHARE_KEY if is_share_partition(key) => {}
+        SHARE_KEY if is_share_partition(key) => node,
         SHARE_KEY => {
             return failure(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
         }
         _ => return failure(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
-    }
-    match broker {
-        Some((id, BrokerEndpoint { host, port, .. })) => Coordinator {
+    };
+    match image.brokers().get(&id).and_then(|broker| broker.endpoint(listener)) {
+        Some(BrokerEndpoint { host, port, .. }) => Coordinator {
             key,
             node_id: id.0,
             host,
@@ -144,7 +154,7 @@ fn coordinator<'a>(
         },
         None => failure(
             ErrorCode::COORDINATOR_NOT_AVAILABLE,
-            "The coordinator is not available: the broker is not registered yet",
+            "The coordinator is not available: its broker is not registered on this listener",
         ),
     }
 }

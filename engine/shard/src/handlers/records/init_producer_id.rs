@@ -5,6 +5,7 @@
 
 use corelog_replication::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
 use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::ApplyError;
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::error_code::ErrorCode;
@@ -21,6 +22,8 @@ const NO_PRODUCER_EPOCH: i16 = -1;
 #[derive(Debug)]
 pub(crate) struct DelayedInitProducerId {
     to: ReplyTo,
+    /// The awaited block could not be committed.
+    has_failed: bool,
 }
 
 /// Producer ID allocator.
@@ -44,7 +47,7 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: InitProducerIdRequest<'_> = request_cx.decode()?;
-    let pending = DelayedInitProducerId { to: request_cx.to };
+    let pending = DelayedInitProducerId { to: request_cx.to, has_failed: false };
     let is_inconsistent = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
     Ok(match request.transactional_id {
         _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),
@@ -69,6 +72,9 @@ impl DelayedInitProducerId {
 
 impl DelayedOperation for DelayedInitProducerId {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        if self.has_failed {
+            return self.error_response(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
         let node = BrokerId(services.identity.node_id);
         match services.producer_ids.take(cx, node) {
             Ok(Ok(producer_id)) => {
@@ -79,7 +85,9 @@ impl DelayedOperation for DelayedInitProducerId {
                 wait.delay(self)
             }
             // For compatibility with Java producers before 3.3, which do not retry other codes here.
-            Err(rejection) if rejection.code.is_retriable() => {
+            Err(rejection)
+                if rejection.code.is_retriable() || rejection.code == ErrorCode::BROKER_ID_NOT_REGISTERED =>
+            {
                 self.error_response(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
             }
             Err(rejection) => self.error_response(rejection.code),
@@ -88,7 +96,9 @@ impl DelayedOperation for DelayedInitProducerId {
 }
 
 impl TryComplete<Decided> for DelayedInitProducerId {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+        // If another broker took the block, the next one is requested at once. Other failures are left to the client.
+        self.has_failed = outcome.is_err_and(|rejection| rejection != Rejection::from(&ApplyError::ProducerIdConflict));
         Status::Complete
     }
 }

@@ -7,7 +7,8 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::{MetadataImage, TopicImage};
+use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::{PartitionAssignment, TopicImage};
 use corelog_wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
@@ -15,7 +16,9 @@ use corelog_wire::api::describe_topic_partitions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::topics::metadata::{PartitionInfo, TOPIC_OPERATIONS, is_internal, unknown_topic_error};
+use crate::handlers::topics::metadata::{
+    NodeIds, PartitionInfo, TOPIC_OPERATIONS, is_internal, node_ids, online_brokers, unknown_topic_error,
+};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
@@ -41,11 +44,12 @@ pub(crate) fn handle(
         topics: Vec::new(),
         next: None,
     };
+    let online = online_brokers(image, request_cx.to.listener_name(cx.config));
     if request.topics.is_empty() {
-        page.fill(image, image.topics().skip_while(|topic| topic.name() < first).map(TopicLookup::Topic));
+        page.fill(&online, image.topics().skip_while(|topic| topic.name() < first).map(TopicLookup::Topic));
     } else {
         let find = |name| image.topic_by_name(name).map_or(TopicLookup::Unknown(name), TopicLookup::Topic);
-        page.fill(image, named.into_iter().map(find));
+        page.fill(&online, named.into_iter().map(find));
     }
     Ok(page.respond(&request_cx.to))
 }
@@ -76,26 +80,40 @@ impl<'a> TopicLookup<'a> {
     }
 }
 
+/// Owns the arrays that the response for one partition borrows.
+struct Row<'a> {
+    info: PartitionInfo<'a>,
+    elr: NodeIds,
+    last_known_elr: NodeIds,
+}
+
+impl<'a> Row<'a> {
+    fn of(online: &[BrokerId], partition: &'a PartitionAssignment) -> Self {
+        let (elr, last_known_elr) = (node_ids(&partition.elr), node_ids(&partition.last_known_elr));
+        Self { info: PartitionInfo::of(online, partition), elr, last_known_elr }
+    }
+}
+
 /// The contents of one response.
 struct Page<'a> {
     /// The request's cursor.
     begin: Option<Cursor<'a>>,
     /// Number of partitions that still fit.
     remaining: usize,
-    topics: Vec<(TopicLookup<'a>, Vec<PartitionInfo>)>,
+    topics: Vec<(TopicLookup<'a>, Vec<Row<'a>>)>,
     /// Cursor of the next page.
     next: Option<Cursor<'a>>,
 }
 
 impl<'a> Page<'a> {
-    fn fill(&mut self, image: &MetadataImage, topics: impl Iterator<Item = TopicLookup<'a>>) {
+    fn fill(&mut self, online: &[BrokerId], topics: impl Iterator<Item = TopicLookup<'a>>) {
         for found in topics {
             let topic_name = found.name();
             if self.remaining == 0 {
                 self.next = Some(Cursor { topic_name, partition_index: 0 });
                 return;
             }
-            let TopicLookup::Topic(topic) = &found else {
+            let TopicLookup::Topic(topic) = found else {
                 self.topics.push((found, Vec::new()));
                 continue;
             };
@@ -103,8 +121,8 @@ impl<'a> Page<'a> {
             let begin = begin.map_or(0, |cursor| usize::try_from(cursor.partition_index).unwrap_or(0));
             let partitions = topic.partitions();
             let rest = partitions.get(begin..).unwrap_or_default();
-            let rows: Vec<PartitionInfo> =
-                rest.iter().take(self.remaining).map(|partition| PartitionInfo::of(image, partition)).collect();
+            let rows: Vec<Row<'a>> =
+                rest.iter().take(self.remaining).map(|partition| Row::of(online, partition)).collect();
             self.remaining -= rows.len();
             let next = rest.get(rows.len()).map(|partition| partition.index.0);
             self.topics.push((found, rows));
@@ -150,17 +168,17 @@ fn topic<'r>(
 }
 
 /// Unlike in Metadata, a missing leader is not an error.
-fn partition(row: &PartitionInfo) -> DescribeTopicPartitionsResponsePartition<'_> {
+fn partition<'r>(Row { info, elr, last_known_elr }: &'r Row<'_>) -> DescribeTopicPartitionsResponsePartition<'r> {
     DescribeTopicPartitionsResponsePartition {
         error_code: ErrorCode::NONE,
-        partition_index: row.index,
-        leader_id: row.leader,
-        leader_epoch: row.leader_epoch,
-        replica_nodes: (&row.replicas).into(),
-        isr_nodes: (&row.in_sync).into(),
-        eligible_leader_replicas: Some([].as_slice().into()),
-        last_known_elr: Some([].as_slice().into()),
-        offline_replicas: (&row.offline).into(),
+        partition_index: info.partition.index.0,
+        leader_id: info.leader,
+        leader_epoch: info.partition.leader_epoch.0,
+        replica_nodes: info.replicas.as_slice().into(),
+        isr_nodes: info.in_sync.as_slice().into(),
+        eligible_leader_replicas: Some(elr.as_slice().into()),
+        last_known_elr: Some(last_known_elr.as_slice().into()),
+        offline_replicas: info.offline.as_slice().into(),
     }
 }
 

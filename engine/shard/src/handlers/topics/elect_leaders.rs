@@ -1,22 +1,22 @@
-//! ElectLeaders handler (KIP-183, KIP-460). On a single node each partition is led by its only replica, so no election
-//! is needed.
+//! ElectLeaders handler (KIP-183, KIP-460).
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::ToString;
+use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::PartitionAssignment;
+use corelog_replication::controller::{self, Rejection};
+use corelog_replication::metadata::{MetadataImage, MetadataRecord};
 use corelog_wire::api::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PREFERRED_ELECTION, PartitionResult, ReplicaElectionResult,
     UNCLEAN_ELECTION,
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// Error code and message for one partition.
-type ElectionError = (ErrorCode, String);
+use super::partition_changes::{self, Outcomes, error_of};
+use crate::context::Context;
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -26,80 +26,65 @@ pub(crate) fn handle(
     let request: ElectLeadersRequest<'_> = request_cx.decode()?;
     let topics = || request.topic_partitions.into_iter().flatten();
     request_cx.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
-    let is_known = matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION);
-    let unknown = || (ErrorCode::INVALID_REQUEST, format!("Unknown election type {}", request.election_type));
-    let found: Vec<(&str, Vec<(i32, ElectionError)>)> = match request.topic_partitions {
-        Some(topics) => {
-            let elect = |topic: &str, index| match is_known {
-                true => elect(cx, request.election_type, topic, index),
-                false => unknown(),
-            };
-            let rows = topics.iter().map(|topic| {
-                (topic.topic, topic.partitions.iter().map(|index| (index, elect(topic.topic, index))).collect())
-            });
-            rows.collect()
-        }
-        // A request for all partitions reports only those that need an election.
-        None if is_known => cx
-            .metadata
-            .image()
-            .topics()
-            .map(|topic| {
-                let needing_election =
-                    topic.partitions().iter().filter(|it| !has_desired_leader(request.election_type, it));
-                let row =
-                    |it: &PartitionAssignment| (it.index.0, elect(cx, request.election_type, topic.name(), it.index.0));
-                (topic.name(), needing_election.map(row).collect())
-            })
-            .collect(),
-        None => Vec::new(),
-    };
-    let rows: Vec<(&str, Vec<PartitionResult<'_>>)> = found
-        .iter()
-        .map(|(topic, partitions)| {
-            let rows = partitions.iter().map(|(partition_id, (error_code, message))| PartitionResult {
-                partition_id: *partition_id,
-                error_code: *error_code,
-                error_message: Some(message),
-            });
-            (*topic, rows.collect())
-        })
-        .collect();
-    let results: Vec<_> = rows
-        .iter()
-        .map(|(topic, partitions)| ReplicaElectionResult { topic, partition_result: partitions.into() })
-        .collect();
-    Ok(request_cx.to.respond(&ElectLeadersResponse {
-        // Version 0 has no top-level error code.
-        error_code: if is_known || request_cx.to.version == 0 { ErrorCode::NONE } else { ErrorCode::INVALID_REQUEST },
-        replica_election_results: (&results).into(),
-        ..Default::default()
-    }))
-}
-
-fn has_desired_leader(election_type: i8, partition: &PartitionAssignment) -> bool {
-    // A partition always has a leader here.
-    election_type == UNCLEAN_ELECTION || partition.replicas.first() == partition.leader.as_ref()
-}
-
-/// Error messages omit the topic name, which would inflate the response once per partition.
-fn elect(cx: &Context<'_>, election_type: i8, topic: &str, index: i32) -> ElectionError {
-    let unknown = |message: String| (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
-    let Some(found) = cx.metadata.image().topic_by_name(topic) else {
-        return unknown(String::from("No such topic"));
-    };
-    match found.partition(PartitionIndex(index)) {
-        None => unknown(format!("No such partition as {index}")),
-        Some(partition) if has_desired_leader(election_type, partition) => {
-            (ErrorCode::ELECTION_NOT_NEEDED, String::from("Leader election not needed for topic partition."))
-        }
-        Some(_) => (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, String::from("The preferred leader was not available.")),
+    if !matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION) {
+        let message = format!("Unknown election type {}", request.election_type);
+        let row = |index| (index, Err(Rejection { code: ErrorCode::INVALID_REQUEST, message: message.clone() }));
+        let outcomes = topics().map(|it| (it.topic.to_string(), it.partitions.iter().map(row).collect())).collect();
+        return Ok(encode(&request_cx.to, ErrorCode::INVALID_REQUEST, &outcomes));
     }
+    let deadline = request_cx.write_deadline(request.timeout_ms);
+    if request_cx.attempt.permit == WritePermit::Deferred {
+        return Ok(request_cx.queue_for_metadata(Some(deadline)));
+    }
+    let (image, is_unclean) = (cx.metadata.image(), request.election_type == UNCLEAN_ELECTION);
+    let elect = |topic: &str, index| (index, controller::elect_leader(image, topic, index, is_unclean).map(Some));
+    let mut validated = Outcomes::new();
+    for topic in topics() {
+        validated.push((topic.topic.to_string(), topic.partitions.iter().map(|it| elect(topic.topic, it)).collect()));
+    }
+    // A request for all partitions lists every topic, but only the partitions that need an election.
+    for topic in image.topics().take_while(|_| request.topic_partitions.is_none()) {
+        let rows = topic.partitions().iter().map(|partition| elect(topic.name(), partition.index.0));
+        let needed = rows.filter(|(_, outcome)| !outcome.as_ref().is_err_and(is_not_needed));
+        validated.push((topic.name().to_string(), needed.collect()));
+    }
+    let to_records = |partitions| vec![MetadataRecord::ElectLeaders { is_unclean, partitions }];
+    Ok(partition_changes::propose(cx, request_cx, deadline, validated, to_records, (respond, is_unclean)))
+}
+
+fn is_not_needed(rejection: &Rejection) -> bool {
+    rejection.code == ErrorCode::ELECTION_NOT_NEEDED
+}
+
+fn respond(to: &ReplyTo, image: &MetadataImage, is_unclean: bool, mut outcomes: Outcomes) -> HandlerResult {
+    // An election is skipped if its candidate became unavailable before it was applied.
+    for (topic, partitions) in &mut outcomes {
+        for (index, outcome) in partitions.iter_mut().filter(|(_, outcome)| outcome.is_ok()) {
+            let again = controller::elect_leader(image, topic, *index, is_unclean);
+            *outcome = again.err().filter(|rejection| !is_not_needed(rejection)).map_or(Ok(()), Err);
+        }
+    }
+    encode(to, ErrorCode::NONE, &outcomes)
+}
+
+fn encode(to: &ReplyTo, error_code: ErrorCode, outcomes: &Outcomes) -> HandlerResult {
+    let rows = outcomes.iter().map(|(_, partitions)| {
+        let rows = partitions.iter().map(|(partition_id, outcome)| {
+            let (error_code, error_message) = error_of(outcome);
+            PartitionResult { partition_id: *partition_id, error_code, error_message }
+        });
+        rows.collect()
+    });
+    let rows: Vec<Vec<_>> = rows.collect();
+    let results: Vec<_> = (outcomes.iter().zip(&rows))
+        .map(|((topic, _), rows)| ReplicaElectionResult { topic, partition_result: rows.into() })
+        .collect();
+    to.respond(&ElectLeadersResponse { error_code, replica_election_results: (&results).into(), ..Default::default() })
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec;
+    use alloc::string::String;
 
     use corelog_wire::api::elect_leaders::TopicPartitions;
     use corelog_wire::api_key::ApiKey;

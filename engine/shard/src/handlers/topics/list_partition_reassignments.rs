@@ -1,20 +1,67 @@
-//! ListPartitionReassignments handler (KIP-455). The list is always empty on a single node. As in Kafka, unknown
-//! partitions are not an error.
+//! ListPartitionReassignments handler (KIP-455). As in Kafka, unknown partitions are not an error.
 
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use corelog_replication::metadata::PartitionAssignment;
+use corelog_wire::api::list_partition_reassignments::{
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, OngoingPartitionReassignment,
+    OngoingTopicReassignment,
+};
+
+use super::metadata::{NodeIds, node_ids};
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use corelog_wire::api::list_partition_reassignments::{
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
-};
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    // No entry limit, because tools list every partition.
-    request_cx.decode::<ListPartitionReassignmentsRequest<'_>>()?;
-    Ok(request_cx.to.respond(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() }))
+    // No entry limit, because tools list every partition. Memory use is bounded by the ongoing reassignments.
+    let request: ListPartitionReassignmentsRequest<'_> = request_cx.decode()?;
+    let mut ongoing: BTreeMap<&str, BTreeMap<i32, [NodeIds; 3]>> = BTreeMap::new();
+    for topic in cx.metadata.image().topics() {
+        for partition in topic.partitions().iter().filter(|partition| partition.is_reassigning()) {
+            let PartitionAssignment { index, replicas, adding, removing, .. } = partition;
+            ongoing
+                .entry(topic.name())
+                .or_default()
+                .insert(index.0, [replicas, adding, removing].map(|it| node_ids(it)));
+        }
+    }
+    if let Some(topics) = request.topics {
+        let mut requested = BTreeSet::new();
+        for topic in topics {
+            let Some(partitions) = ongoing.get(topic.name) else { continue };
+            let indexes = topic.partition_indexes.iter().filter(|index| partitions.contains_key(index));
+            requested.extend(indexes.map(|index| (topic.name, index)));
+        }
+        ongoing.retain(|name, partitions| {
+            partitions.retain(|index, _| requested.contains(&(*name, *index)));
+            !partitions.is_empty()
+        });
+    }
+    let rows: Vec<Vec<_>> = ongoing.values().map(|partitions| partitions.iter().map(row).collect()).collect();
+    let topics: Vec<_> = ongoing
+        .keys()
+        .zip(&rows)
+        .map(|(name, rows)| OngoingTopicReassignment { name, partitions: rows.into() })
+        .collect();
+    Ok(request_cx.to.respond(&ListPartitionReassignmentsResponse {
+        error_message: None,
+        topics: (&topics).into(),
+        ..Default::default()
+    }))
+}
+
+fn row<'a>((index, [replicas, adding, removing]): (&i32, &'a [NodeIds; 3])) -> OngoingPartitionReassignment<'a> {
+    OngoingPartitionReassignment {
+        partition_index: *index,
+        replicas: replicas.as_slice().into(),
+        adding_replicas: adding.as_slice().into(),
+        removing_replicas: removing.as_slice().into(),
+    }
 }
 
 #[cfg(test)]

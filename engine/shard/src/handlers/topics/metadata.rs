@@ -1,6 +1,7 @@
 //! Metadata handler, including automatic topic creation.
 //!
-//! The response is delayed until auto-created topics are durable and applied. Kafka instead returns a retriable error.
+//! The response is delayed until auto-created topics are durable and applied. Kafka instead returns a retriable error,
+//! as a cluster does if the creation takes long.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -10,8 +11,9 @@ use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, NewTopic, Rejection, TopicDefaults, TopicResult};
 use corelog_replication::ids::BrokerId;
-use corelog_replication::limits::PARTITIONS_PER_REQUEST_MAX;
+use corelog_replication::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITION_MAX};
 use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
+use corelog_replication::placement::Placement;
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::metadata::{
     AUTHORIZED_OPERATIONS_OMITTED, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
@@ -20,11 +22,12 @@ use corelog_wire::api::metadata::{
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use smallvec::SmallVec;
 
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::coordinator::OFFSETS_TOPIC;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::check_configs;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -33,6 +36,8 @@ use crate::types::METADATA_SHARD;
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
 const FIRST_WITH_TOPIC_IDS: i16 = 12;
+/// First version that supports `LISTENER_NOT_FOUND`.
+const FIRST_WITH_LISTENER_ERROR: i16 = 6;
 /// Authorized topic operations without an authorizer, one bit per `AclOperation` code: read, write, create, delete,
 /// alter, describe, describe configs, alter configs.
 pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
@@ -45,6 +50,14 @@ const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, "__transaction_state", "__sha
 /// Returns whether `name` is an internal topic.
 pub(crate) fn is_internal(name: &str) -> bool {
     INTERNAL_TOPICS.contains(&name)
+}
+
+/// Returns the broker to which clients should send admin requests, or -1 if there is none.
+///
+/// Any broker accepts them. All brokers name the same one, so that a client's request is validated against metadata
+/// that includes its earlier changes.
+pub(crate) fn controller_id(image: &MetadataImage, listener: &str) -> i32 {
+    image.endpoints(listener).next().map_or(-1, |(id, _)| id.0)
 }
 
 /// A Metadata request waiting for automatic topic creation.
@@ -97,21 +110,23 @@ pub(crate) fn handle(
         waiting: 0,
     };
     let mut proposals = Vec::new();
+    let deadline = request_cx.auto_creation_deadline(cx);
     if request.allow_auto_topic_creation && cx.config.auto_create_topics && pending.needs_auto_creation(cx) {
         if !cx.topology.is_metadata_shard() {
             return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
-        if request_cx.attempt.permit == WritePermit::Deferred {
-            return Ok(request_cx.queue_for_metadata(None));
+        match request_cx.attempt.permit {
+            WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
+            WritePermit::Granted => proposals = pending.create_missing(services, cx),
+            WritePermit::TimedOut => {}
         }
-        proposals = pending.create_missing(services, cx);
     }
     if proposals.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
     pending.waiting = proposals.len();
     let weight = request_cx.body.remaining() * 2;
-    Ok(Wait::new(weight).proposals(proposals).delay(pending))
+    Ok(Wait::new(weight).deadline(deadline).proposals(proposals).delay(pending))
 }
 
 /// Validates and deduplicates the requested topics.
@@ -144,7 +159,8 @@ impl TopicCreator {
     /// Fails if the controller rejects the topic or the proposal cannot be queued.
     pub(crate) fn create_offsets_topic(&mut self, cx: &mut Context<'_>) -> Result<ProposalId, Rejection> {
         let groups = &cx.config.groups;
-        let brokers = i16::try_from(cx.metadata.image().brokers().len()).unwrap_or(i16::MAX);
+        // The controller adds the missing replicas when more brokers join.
+        let brokers = Placement::new(cx.metadata.image()).capacity().clamp(1, REPLICAS_PER_PARTITION_MAX);
         // Clamp instead of failing: as in Kafka, these configs are not checked against topic limits at startup.
         let segment_bytes =
             groups.topic_segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
@@ -152,7 +168,7 @@ impl TopicCreator {
         let topic = NewTopic {
             name: OFFSETS_TOPIC,
             num_partitions: groups.topic_partitions.min(partitions_max),
-            replication_factor: (cx.config.replication.internal_replication_factor as i16).min(brokers.max(1)),
+            replication_factor: cx.config.replication.internal_replication_factor.min(brokers) as i16,
             configs: vec![
                 ("cleanup.policy", Some("compact")),
                 ("compression.type", Some("producer")),
@@ -273,8 +289,13 @@ impl DelayedOperation for DelayedMetadata {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let image = cx.metadata.image();
         let found = self.found(image);
-        let rows: Vec<PartitionInfos> = found.iter().map(|topic| PartitionInfos::of(image, topic)).collect();
-        let partitions: Vec<Vec<MetadataResponsePartition<'_>>> = rows.iter().map(PartitionInfos::responses).collect();
+        let listener = self.to.listener_name(cx.config);
+        let online = online_brokers(image, listener);
+        let rows: Vec<Vec<PartitionInfo<'_>>> = (found.iter().map(TopicLookup::partitions))
+            .map(|partitions| partitions.iter().map(|partition| PartitionInfo::of(&online, partition)).collect())
+            .collect();
+        let partitions: Vec<Vec<MetadataResponsePartition<'_>>> =
+            rows.iter().map(|rows| rows.iter().map(|row| row.response(self.to.version)).collect()).collect();
         let topics: Vec<_> = found
             .iter()
             .zip(&partitions)
@@ -291,18 +312,18 @@ impl DelayedOperation for DelayedMetadata {
             })
             .collect();
         let brokers: Vec<_> = image
-            .endpoints(self.to.listener_name(cx.config))
+            .endpoints(listener)
             .map(|(id, endpoint)| MetadataResponseBroker {
                 node_id: id.0,
                 host: &endpoint.host,
                 port: i32::from(endpoint.port),
-                rack: cx.config.replication.rack.as_deref().filter(|_| id.0 == services.identity.node_id),
+                rack: image.brokers()[&id].rack.as_deref(),
             })
             .collect();
         self.to.respond(&MetadataResponse {
             brokers: (&brokers).into(),
             cluster_id: Some(&services.identity.cluster_id),
-            controller_id: services.identity.node_id,
+            controller_id: controller_id(image, listener),
             topics: (&topics).into(),
             cluster_authorized_operations: match self.with_cluster_operations {
                 true => CLUSTER_OPERATIONS,
@@ -321,6 +342,12 @@ impl TryComplete<Decided> for DelayedMetadata {
     fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
         self.waiting -= 1;
         Status::complete_if(self.waiting == 0)
+    }
+}
+
+impl TryComplete<Expired> for DelayedMetadata {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
     }
 }
 
@@ -350,6 +377,13 @@ impl TopicLookup<'_> {
         }
     }
 
+    fn partitions(&self) -> &[PartitionAssignment] {
+        match self {
+            Self::Topic(topic) => topic.partitions(),
+            Self::UnknownName(..) | Self::UnknownId(_) | Self::Malformed(..) => &[],
+        }
+    }
+
     fn id(&self) -> TopicId {
         match self {
             Self::Topic(topic) => topic.id(),
@@ -359,59 +393,55 @@ impl TopicLookup<'_> {
     }
 }
 
-/// Owns the per-partition arrays that the response for one topic borrows.
-struct PartitionInfos {
-    rows: Vec<PartitionInfo>,
+/// Broker ids as in a response.
+pub(super) type NodeIds = SmallVec<[i32; 4]>;
+
+pub(super) fn node_ids(brokers: &[BrokerId]) -> NodeIds {
+    brokers.iter().map(|id| id.0).collect()
 }
 
-/// Leader and replica state of a partition.
-pub(super) struct PartitionInfo {
-    error: ErrorCode,
-    pub(super) index: i32,
-    /// -1 if the leader is offline.
+/// Returns the brokers that a client of this listener can reach, sorted.
+pub(super) fn online_brokers(image: &MetadataImage, listener: &str) -> Vec<BrokerId> {
+    image.endpoints(listener).map(|(id, _)| id).collect()
+}
+
+/// Leader and replica state of a partition. Owns the arrays that a response borrows.
+pub(super) struct PartitionInfo<'a> {
+    pub(super) partition: &'a PartitionAssignment,
+    /// -1 if there is no leader or the client cannot reach it.
     pub(super) leader: i32,
-    pub(super) leader_epoch: i32,
-    pub(super) replicas: Vec<i32>,
-    pub(super) in_sync: Vec<i32>,
-    pub(super) offline: Vec<i32>,
+    pub(super) replicas: NodeIds,
+    pub(super) in_sync: NodeIds,
+    pub(super) offline: NodeIds,
 }
 
-impl PartitionInfo {
-    pub(super) fn of(image: &MetadataImage, partition: &PartitionAssignment) -> Self {
-        let replicas: Vec<i32> = partition.replicas.iter().map(|broker| broker.0).collect();
-        let is_online = |id: &&i32| image.brokers().contains_key(&BrokerId(**id));
-        let has_leader = partition.leader.is_some();
+impl<'a> PartitionInfo<'a> {
+    /// `online` is the result of [`online_brokers`].
+    pub(super) fn of(online: &[BrokerId], partition: &'a PartitionAssignment) -> Self {
+        let is_online = |id: &BrokerId| online.binary_search(id).is_ok();
         Self {
-            error: if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
-            index: partition.index.0,
-            leader: partition.leader.map_or(-1, |id| id.0),
-            leader_epoch: partition.leader_epoch.0,
-            in_sync: replicas.iter().filter(is_online).copied().collect(),
-            offline: replicas.iter().filter(|id| !is_online(id)).copied().collect(),
-            replicas,
+            partition,
+            leader: partition.leader.filter(is_online).map_or(-1, |id| id.0),
+            replicas: node_ids(&partition.replicas),
+            in_sync: node_ids(&partition.isr),
+            offline: partition.replicas.iter().filter(|id| !is_online(id)).map(|id| id.0).collect(),
         }
     }
-}
 
-impl PartitionInfos {
-    fn of(image: &MetadataImage, found: &TopicLookup<'_>) -> Self {
-        let TopicLookup::Topic(topic) = found else { return Self { rows: vec![] } };
-        Self { rows: topic.partitions().iter().map(|partition| PartitionInfo::of(image, partition)).collect() }
-    }
-
-    fn responses(&self) -> Vec<MetadataResponsePartition<'_>> {
-        self.rows
-            .iter()
-            .map(|row| MetadataResponsePartition {
-                error_code: row.error,
-                partition_index: row.index,
-                leader_id: row.leader,
-                leader_epoch: row.leader_epoch,
-                replica_nodes: (&row.replicas).into(),
-                isr_nodes: (&row.in_sync).into(),
-                offline_replicas: (&row.offline).into(),
-            })
-            .collect()
+    fn response(&self, version: i16) -> MetadataResponsePartition<'_> {
+        MetadataResponsePartition {
+            error_code: match self.partition.leader {
+                _ if self.leader >= 0 => ErrorCode::NONE,
+                Some(_) if version >= FIRST_WITH_LISTENER_ERROR => ErrorCode::LISTENER_NOT_FOUND,
+                _ => ErrorCode::LEADER_NOT_AVAILABLE,
+            },
+            partition_index: self.partition.index.0,
+            leader_id: self.leader,
+            leader_epoch: self.partition.leader_epoch.0,
+            replica_nodes: self.replicas.as_slice().into(),
+            isr_nodes: self.in_sync.as_slice().into(),
+            offline_replicas: self.offline.as_slice().into(),
+        }
     }
 }
 
