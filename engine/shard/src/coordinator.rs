@@ -1,17 +1,19 @@
-//! Group coordinator for the `__consumer_offsets` partitions that this shard owns.
+//! Group coordinator for the `__consumer_offsets` partitions that this shard leads.
 //!
 //! [`runtime`] loads the partitions and appends changes to them as Kafka-format [`records`]. [`group`] implements
 //! membership, [`offsets`] holds committed offsets, and [`requests`] is the interface for the API handlers.
 //!
 //! Invariants:
-//! - Offset commits and group creations and deletions become visible only once they are durable.
+//! - Offset commits and group creations and deletions become visible only once the high watermark has passed them.
 //! - Every delayed request gets exactly one response, even if its partition is unloaded or the broker shuts down.
 //! - State and the work per call are bounded by [`crate::limits`]. Leftover work sets an immediate deadline.
 
+mod changes;
 pub(crate) mod group;
 pub(crate) mod offsets;
 mod partition;
 mod records;
+mod replay;
 pub(crate) mod requests;
 mod runtime;
 pub(crate) mod stats;
@@ -21,23 +23,22 @@ use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::ids::TopicId;
 
 use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncResponse};
 use self::offsets::expiration::Expiration;
 use self::partition::{GroupEntry, Partition};
-use self::runtime::loading::Loader;
+use self::changes::{Change, ChangeSet};
+pub(crate) use self::runtime::Waiter;
 pub(crate) use self::runtime::routing::partition_of;
-pub(crate) use self::runtime::writes::Waiter;
-use self::runtime::writes::{Change, ChangeSet, Write, WriteQueue};
+use self::runtime::{Event, Runtime, Write};
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::types::{Instant, RequestId};
+use crate::storage::{Fetched, PartitionId, ReadId};
+use crate::types::{Instant, Micros, RequestId};
 
 /// The internal topic that stores group metadata and committed offsets.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -47,7 +48,7 @@ pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub(crate) enum Reply {
     Join(RequestId, JoinResponse),
     Sync(RequestId, SyncResponse),
-    /// A write became durable or failed.
+    /// A write was committed or failed.
     Written(Waiter, Result<(), ErrorCode>),
 }
 
@@ -63,14 +64,11 @@ impl Reply {
 /// The group coordinator of one shard.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
-    /// Id of the offsets topic at the last refresh.
-    topic: Option<TopicId>,
-    /// Metadata offset at the last refresh.
-    metadata_offset: Option<u64>,
-    /// Owned partitions, by index.
+    runtime: Runtime<Change>,
+    /// Assigned partitions, by index.
     partitions: BTreeMap<i32, Partition>,
-    writes: WriteQueue,
-    loader: Loader,
+    /// Replayed partitions whose groups are being rebuilt, with the last group done.
+    restoring: VecDeque<(i32, Option<Arc<str>>)>,
     expiration: Expiration,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
@@ -90,11 +88,9 @@ impl Coordinator {
     /// Creates an empty coordinator. `seed` is used to generate member ids.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            topic: None,
-            metadata_offset: None,
+            runtime: Runtime::new(OFFSETS_TOPIC),
             partitions: BTreeMap::new(),
-            writes: WriteQueue::default(),
-            loader: Loader::default(),
+            restoring: VecDeque::new(),
             expiration: Expiration::default(),
             deadlines: BTreeSet::new(),
             replies: VecDeque::new(),
@@ -107,49 +103,50 @@ impl Coordinator {
         }
     }
 
-    /// Loads and unloads partitions to match the current metadata.
-    pub(crate) fn refresh(&mut self, cx: &mut Context<'_>) {
-        let image = cx.metadata.image();
-        let offset = image.offset().0;
-        if self.metadata_offset == Some(offset) {
-            return;
+    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
+    pub(crate) fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        if self.runtime.handle_leadership_change(cx, id) {
+            self.refresh(cx);
         }
-        self.metadata_offset = Some(offset);
-        let topic = image.topic_by_name(OFFSETS_TOPIC).cloned();
-        let id = topic.as_ref().map(|topic| topic.id());
-        if id != self.topic {
-            for index in self.partitions.keys().copied().collect::<Vec<_>>() {
-                self.unload(cx, index);
-            }
-            self.topic = id;
-        }
-        let Some(topic) = topic else { return };
-        for assignment in topic.partitions() {
-            let index = assignment.index.0;
-            let is_owned =
-                assignment.leader == Some(BrokerId(cx.config.node_id)) && cx.topology.owns(topic.id(), index);
-            if !is_owned || self.partitions.contains_key(&index) {
-                continue;
-            }
-            let Some(log) = cx.logs.find(topic.id(), index).filter(|log| cx.replicas.is_leader(*log)) else {
-                // The log has not been created yet; retry on the next call.
-                self.metadata_offset = None;
-                continue;
-            };
-            self.partitions.insert(index, Partition::new(log, cx.logs.log_start_offset(log)));
-            self.loader.begin(index);
-        }
-        // Empty partitions finish loading immediately.
-        self.load(cx);
     }
 
-    /// Unloads the partition stored in `log`, if any. It is loaded again if this shard leads it.
-    pub(crate) fn handle_leadership_change(&mut self, cx: &mut Context<'_>, log: crate::storage::PartitionId) {
-        if let Some(index) = self.partitions.iter().find(|(_, partition)| partition.log == log).map(|(index, _)| *index)
-        {
-            self.unload(cx, index);
+    /// Loads and unloads partitions to match the replicas' roles.
+    fn refresh(&mut self, cx: &mut Context<'_>) {
+        if self.runtime.refresh(cx) {
+            // Empty partitions finish loading immediately.
+            self.load(cx);
         }
-        self.metadata_offset = None;
+    }
+
+    fn load(&mut self, cx: &mut Context<'_>) {
+        self.runtime.load(cx);
+        self.handle_events(cx);
+        self.restore(cx);
+    }
+
+    /// Handles a completed read. Ignores reads that the coordinator did not start.
+    pub(crate) fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+        self.runtime.handle_read(cx, read, result);
+        self.handle_events(cx);
+    }
+
+    fn handle_events(&mut self, cx: &mut Context<'_>) {
+        while let Some(event) = self.runtime.poll_event() {
+            match event {
+                Event::Assigned(index) => drop(self.partitions.insert(index, Partition::default())),
+                Event::Replay(index, records) => self.replay(cx, index, &records),
+                Event::Replayed(index) => self.restoring.push_back((index, None)),
+                Event::Committed(Write { partition, changes, waiters }) => {
+                    changes.into_iter().for_each(|change| self.apply(cx, partition, change));
+                    self.reply_to(&waiters, Ok(()));
+                }
+                Event::Failed(write, error) => self.handle_write_error(cx, write, error),
+                Event::Unassigned(index, waiters) => {
+                    self.reply_to(&waiters, Err(ErrorCode::NOT_COORDINATOR));
+                    self.unload(cx, index);
+                }
+            }
+        }
     }
 
     /// Schedules removal of a deleted topic's offsets.
@@ -159,11 +156,8 @@ impl Coordinator {
 
     /// Unloads a partition, failing its delayed requests with `NOT_COORDINATOR`.
     fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
-        for write in self.writes.cancel(index) {
-            self.reply_to(&write.waiters, Err(ErrorCode::NOT_COORDINATOR));
-        }
         let Some(mut partition) = self.partitions.remove(&index) else { return };
-        self.loader.cancel(index);
+        self.restoring.retain(|(partition, _)| *partition != index);
         let mut effects = Vec::new();
         for (_, mut entry) in partition.take_groups() {
             self.groups -= 1;
@@ -197,6 +191,7 @@ impl Coordinator {
         self.refresh(cx);
         self.load(cx);
         self.expire(cx);
+        self.expire_writes(cx);
         self.expire_offsets(cx);
         self.flush(cx);
         self.apply_committed(cx);
@@ -205,21 +200,33 @@ impl Coordinator {
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
-        [self.loader.next_deadline(), self.expiration.next_deadline(), timer].into_iter().flatten().min()
+        let restoring = self.restoring.front().map(|_| Instant::ZERO);
+        [self.runtime.next_deadline(), restoring, self.expiration.next_deadline(), timer].into_iter().flatten().min()
     }
 
     pub(crate) fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
     }
 
-    /// Applies the writes that have become durable and completes their requests.
+    /// Applies the writes that have been committed and completes their requests.
     pub(crate) fn apply_committed(&mut self, cx: &mut Context<'_>) {
-        while let Some(write) = self.writes.next_durable(cx) {
-            let Write { partition, changes, waiters } = write;
-            for change in changes {
-                self.apply(cx, partition, change);
+        self.runtime.poll_committed(cx);
+        self.handle_events(cx);
+    }
+
+    /// Fails the rebalances whose metadata is not committed in time. Other requests have their own timeouts.
+    fn expire_writes(&mut self, cx: &mut Context<'_>) {
+        while let Some(write) = self.runtime.poll_overdue(cx.now.monotonic) {
+            let stored = write.changes.iter().filter_map(|change| match change {
+                Change::Stored { group, ticket } => Some((write.partition, Arc::clone(group), *ticket)),
+                Change::Offset { .. } | Change::Created { .. } | Change::Deleted { .. } => None,
+            });
+            for (index, name, ticket) in stored.collect::<Vec<_>>() {
+                let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(&name)) else { continue };
+                let mut effects = Vec::new();
+                entry.group.persisted(cx.now, ticket, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE), &mut effects);
+                self.apply_effects(cx, index, &name, effects);
             }
-            self.reply_to(&waiters, Ok(()));
         }
     }
 
@@ -250,7 +257,7 @@ impl Coordinator {
     }
 
     /// Rolls back a failed write and fails its requests.
-    fn handle_write_error(&mut self, cx: &mut Context<'_>, write: Write, error: ErrorCode) {
+    fn handle_write_error(&mut self, cx: &mut Context<'_>, write: Write<Change>, error: ErrorCode) {
         let Write { partition: index, changes, waiters } = write;
         for change in changes {
             let Some(partition) = self.partitions.get_mut(&index) else { continue };
@@ -331,14 +338,9 @@ impl Coordinator {
         set: ChangeSet,
         waiter: Option<Waiter>,
     ) -> Result<(), ErrorCode> {
-        let partition = self.partitions.get(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
-        if !cx.logs.exists(partition.log) {
-            return Err(ErrorCode::NOT_COORDINATOR);
-        }
-        let size_max = self.batch_bytes_max(cx, index);
-        let partition = self.partitions.get_mut(&index).expect("checked above");
-        let groups: Vec<Arc<str>> = set.changes.iter().map(|change| Arc::clone(change.group())).collect();
-        self.writes.add(index, set, waiter, cx.now.wall_ms, size_max)?;
+        let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        let groups: Vec<Arc<str>> = set.changes().iter().map(|change| Arc::clone(change.group())).collect();
+        self.runtime.write(cx, index, set, waiter)?;
         for group in groups {
             partition.entry_mut(&group).expect("changed group exists").pending += 1;
         }
@@ -347,10 +349,9 @@ impl Coordinator {
 
     /// Appends queued batches while the log has capacity.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
-        let partitions = &self.partitions;
-        for (write, error) in self.writes.flush(cx, |index| partitions.get(&index).map(|it| it.log)) {
-            self.handle_write_error(cx, write, error);
-        }
+        let timeout = Micros::from_millis(cx.config.groups.commit_timeout_ms.unsigned_abs());
+        self.runtime.flush(cx, cx.now.monotonic.saturating_add(timeout));
+        self.handle_events(cx);
     }
 
     /// Fires due group timers.
@@ -453,15 +454,6 @@ impl Coordinator {
              --memory"
         );
         cx.actions.push(Action::Log { level: LogLevel::Warn, message });
-    }
-
-    /// Returns the partition's maximum batch size in bytes.
-    fn batch_bytes_max(&self, cx: &Context<'_>, index: i32) -> usize {
-        let log = self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.logs.exists(*log));
-        log.map_or(usize::MAX, |log| {
-            let config = &cx.logs.partition(log).config;
-            config.message_bytes_max().min(usize::try_from(config.segment_bytes).unwrap_or(usize::MAX))
-        })
     }
 }
 

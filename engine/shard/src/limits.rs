@@ -158,6 +158,9 @@ pub const GROUPS_FULL_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 /// Coordinator records that may wait for log capacity. Further writes get a retriable error.
 pub const UNWRITTEN_GROUP_BYTES_MAX: usize = 8 << 20;
 
+/// Uncommitted coordinator records per partition, beyond which writes get a retriable error.
+pub const UNCOMMITTED_GROUP_BYTES_MAX: usize = 4 << 20;
+
 /// Target size of a batch of coordinator records. A larger write gets its own batch.
 pub const GROUP_BATCH_BYTES: usize = 128 << 10;
 

@@ -7,8 +7,7 @@ use core::ops::Bound;
 
 use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
-use crate::storage::PartitionId;
-use crate::types::{Instant, Now, Offset, RequestId};
+use crate::types::{Instant, Now, RequestId};
 
 /// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
@@ -18,9 +17,9 @@ pub(super) struct GroupEntry {
     pub(super) offsets: Offsets,
     /// Latest metadata record. After loading it is kept only for empty groups, to undo a failed deletion.
     pub(super) stored: Option<StoredGroup>,
-    /// Whether the group has a durable record, which makes it visible to clients.
+    /// Whether the group has a committed record, which makes it visible to clients.
     pub(super) is_stored: bool,
-    /// Number of changes that are not durable yet.
+    /// Number of changes that are not committed yet.
     pub(super) pending: usize,
     /// The group's key in the coordinator's timer set.
     pub(super) timer: Option<Instant>,
@@ -51,7 +50,7 @@ impl GroupEntry {
         }
     }
 
-    /// Returns the client-visible state. A group is Empty until its deletion is durable.
+    /// Returns the client-visible state. A group is Empty until its deletion is committed.
     pub(super) fn state(&self) -> GroupState {
         match self.group.state() {
             GroupState::Dead => GroupState::Empty,
@@ -66,20 +65,13 @@ impl GroupEntry {
 }
 
 /// The groups that hash to one partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Partition {
-    pub(super) log: PartitionId,
     pub(super) is_loaded: bool,
-    /// Next offset to load.
-    pub(super) next_offset: Offset,
     groups: BTreeMap<Arc<str>, GroupEntry>,
 }
 
 impl Partition {
-    pub(super) fn new(log: PartitionId, log_start: Offset) -> Self {
-        Self { log, is_loaded: false, next_offset: log_start, groups: BTreeMap::new() }
-    }
-
     pub(super) fn entry(&self, group: &str) -> Option<&GroupEntry> {
         self.groups.get(group)
     }

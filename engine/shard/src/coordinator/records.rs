@@ -11,29 +11,10 @@ use corelog_wire::consumer_offsets::{
 };
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
-use corelog_wire::record_batch;
 
 use super::group::classic::{StoredGroup, StoredMember};
 use super::offsets::OffsetAndMetadata;
-
-/// An encoded record. A missing value is a tombstone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NewRecord {
-    pub(super) key: Vec<u8>,
-    pub(super) value: Option<Vec<u8>>,
-}
-
-impl NewRecord {
-    pub(super) fn timestamped(&self, now_ms: i64) -> record_batch::NewRecord<'_> {
-        record_batch::NewRecord { timestamp: now_ms, key: Some(&self.key), value: self.value.as_deref(), headers: &[] }
-    }
-
-    /// Returns an upper bound on the record's size in a batch.
-    pub(super) fn size_max(&self) -> usize {
-        const OVERHEAD: usize = 32;
-        self.key.len() + self.value.as_ref().map_or(0, Vec::len) + OVERHEAD
-    }
-}
+use super::runtime::NewRecord;
 
 /// Encodes an offset commit or its tombstone.
 pub(super) fn offset(

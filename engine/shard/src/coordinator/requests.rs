@@ -9,8 +9,8 @@ use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, Leavin
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
-use super::runtime::writes::{Change, ChangeSet};
-use super::{Coordinator, Waiter, settings};
+use super::changes::{Change, ChangeSet};
+use super::{Coordinator, OFFSETS_TOPIC, Waiter, settings};
 use crate::context::Context;
 use crate::ids::random_topic_id;
 use crate::limits;
@@ -58,7 +58,7 @@ impl Coordinator {
     /// Returns the group's partition if this shard owns it and has loaded it.
     pub(crate) fn locate(&mut self, cx: &mut Context<'_>, group: &str) -> Result<i32, LocateError> {
         self.refresh(cx);
-        let index = match route(cx, group) {
+        let index = match route(cx, OFFSETS_TOPIC, group) {
             Route::Local(index) => index,
             Route::OtherShard(shard) => return Err(LocateError::OtherShard(shard)),
             Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
@@ -103,7 +103,7 @@ impl Coordinator {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
         let metadata = params.protocols.iter().map(|(_, metadata)| metadata.len());
-        if metadata.clone().any(|bytes| bytes > self.batch_bytes_max(cx, index)) {
+        if metadata.clone().any(|bytes| bytes > self.runtime.batch_bytes_max(cx, index)) {
             // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
@@ -252,7 +252,7 @@ impl Coordinator {
 
     /// Registers `waiter` for the partition's pending writes. Returns false if there are none.
     pub(crate) fn wait_for_commits(&mut self, index: i32, waiter: Waiter) -> bool {
-        self.writes.wait_for_all(index, waiter)
+        self.runtime.wait_for_all(index, waiter)
     }
 
     /// Handles OffsetDelete, deleting all eligible offsets atomically. Returns an error code per partition, or a
@@ -306,7 +306,7 @@ impl Coordinator {
         let mut keys: Vec<(Arc<str>, i32)> =
             entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
         if entry.pending > 0 {
-            let pending_keys = self.writes.pending(index).filter_map(|change| match change {
+            let pending_keys = self.runtime.pending(index).filter_map(|change| match change {
                 Change::Offset { group, topic, partition, committed: Some(_) } if *group == name => {
                     Some((Arc::clone(topic), *partition))
                 }

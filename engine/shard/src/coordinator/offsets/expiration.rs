@@ -15,7 +15,7 @@ use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
 use crate::coordinator::offsets::OffsetAndMetadata;
 use crate::coordinator::partition::GroupEntry;
-use crate::coordinator::runtime::writes::{Change, ChangeSet};
+use crate::coordinator::changes::{Change, ChangeSet};
 use crate::limits;
 use crate::types::{Instant, Micros};
 
@@ -74,7 +74,7 @@ impl Coordinator {
             self.expiration = Expiration::default();
             return;
         }
-        if self.groups == 0 && self.loader.is_empty() {
+        if self.groups == 0 && self.partitions.values().all(|partition| partition.is_loaded) {
             // Nothing can expire. The next group restarts the timer.
             self.expiration = Expiration::default();
             return;
@@ -89,7 +89,7 @@ impl Coordinator {
         }
         let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
         self.expiration.is_blocked = false;
-        while budget > 0 && !self.writes.is_busy() {
+        while budget > 0 && !self.runtime.is_busy() {
             let Some(mut scan) = self.expiration.queue.pop_front() else { break };
             if let ExpirationKind::DeletedTopics { before_ms, .. } = &mut scan.kind {
                 before_ms.get_or_insert(cx.now.wall_ms);
@@ -99,12 +99,12 @@ impl Coordinator {
             }
             self.expiration.queue.push_front(scan);
         }
-        self.expiration.is_blocked |= self.writes.is_busy();
+        self.expiration.is_blocked |= self.runtime.is_busy();
     }
 
     /// Returns whether the scan has finished. A group costs one unit of `budget`, plus one per 16 entries examined.
     fn continue_scan(&mut self, cx: &mut Context<'_>, scan: &mut ExpirationScan, budget: &mut usize) -> bool {
-        while *budget > 0 && !self.writes.is_busy() {
+        while *budget > 0 && !self.runtime.is_busy() {
             *budget -= 1;
             let (index, name) = match &scan.after {
                 None => (i32::MIN, None),
@@ -151,7 +151,7 @@ impl Coordinator {
                 let mut visited = 0;
                 if entry.pending > 0 && !expired.is_empty() {
                     // Skip offsets with a pending commit.
-                    let all = self.writes.pending(index).inspect(|_| visited += 1);
+                    let all = self.runtime.pending(index).inspect(|_| visited += 1);
                     let pending: BTreeSet<_> = all.filter_map(|it| it.offset_of(name)).collect();
                     *budget = budget.saturating_sub(visited / 16);
                     expired.retain(|(topic, partition)| !pending.contains(&(&**topic, *partition)));
@@ -162,7 +162,7 @@ impl Coordinator {
                 *budget = budget.saturating_sub(topics.len().min(entry.offsets.topics().len()) / 16);
                 let mut orphaned = DeletedTopicOffsets::new(entry, topics, before_ms.unwrap_or(i64::MAX));
                 if entry.pending > 0 {
-                    let pending = self.writes.pending(index);
+                    let pending = self.runtime.pending(index);
                     *budget = budget.saturating_sub(orphaned.apply_pending(name, pending) / 16);
                 }
                 orphaned.keys.into_iter().collect()

@@ -1,13 +1,12 @@
-//! Maps a group id to its `__consumer_offsets` partition and the owning shard.
+//! Maps a coordinator key, such as a group id, to its partition of an internal topic and the owning shard.
 
 use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::OFFSETS_TOPIC;
 use crate::types::ShardId;
 
-/// The location of a group's coordinator.
+/// The location of a key's coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// On this shard, with the partition index.
@@ -18,11 +17,11 @@ pub(crate) enum Route {
     Unavailable(ErrorCode),
 }
 
-pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
+pub(crate) fn route(cx: &Context<'_>, topic: &str, key: &str) -> Route {
     let unavailable = Route::Unavailable(ErrorCode::NOT_COORDINATOR);
-    let Some(topic) = cx.metadata.image().topic_by_name(OFFSETS_TOPIC) else { return unavailable };
+    let Some(topic) = cx.metadata.image().topic_by_name(topic) else { return unavailable };
     let Ok(count) = i32::try_from(topic.partitions().len()) else { return unavailable };
-    let index = partition_of(group, count);
+    let index = partition_of(key, count);
     match topic.partition(PartitionIndex(index)) {
         Some(assignment) if assignment.leader.is_some_and(|id| id.0 == cx.config.node_id) => {}
         _ => return unavailable,
@@ -34,9 +33,9 @@ pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
 }
 
 /// Returns the same partition as Kafka does.
-pub(crate) fn partition_of(group: &str, partitions: i32) -> i32 {
+pub(crate) fn partition_of(key: &str, partitions: i32) -> i32 {
     // Kafka's `Utils.abs` maps `i32::MIN` to 0.
-    let hash = java_hash(group);
+    let hash = java_hash(key);
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     positive % partitions.max(1)
 }

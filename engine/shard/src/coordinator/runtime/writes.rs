@@ -1,69 +1,58 @@
-//! Coordinator write path: batches changes, appends them and tracks them until they are durable.
+//! Coordinator write path: batches changes, appends them and tracks them until they are committed.
 //!
 //! Changes from one iteration are batched per partition; a change set is never split. Batches wait in a bounded queue
-//! while the log has no capacity. A partition's change sets become durable in order, and each is applied or failed
-//! exactly once.
+//! while the log store has no capacity, and then per partition for the high watermark.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_wire::compression::Compression;
-use corelog_wire::encoder::EncodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{
     self, BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, RecordBatch, Validated,
 };
 
+use super::Event;
 use crate::context::Context;
-use crate::coordinator::group::classic::{PersistTicket, StoredGroup};
-use crate::coordinator::offsets::OffsetAndMetadata;
-use crate::coordinator::records::{self, NewRecord};
 use crate::limits;
-use crate::storage::{AckPoint, PartitionId};
-use crate::types::RequestId;
+use crate::partition::replica::{Commit, CommitPoint};
+use crate::storage::PartitionId;
+use crate::types::{Instant, RequestId};
 
-/// The state change that one record represents.
+/// An encoded record. A missing value is a tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NewRecord {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Option<Vec<u8>>,
+}
+
+impl NewRecord {
+    fn timestamped(&self, now_ms: i64) -> record_batch::NewRecord<'_> {
+        record_batch::NewRecord { timestamp: now_ms, key: Some(&self.key), value: self.value.as_deref(), headers: &[] }
+    }
+
+    /// Returns an upper bound on the record's size in a batch.
+    fn size_max(&self) -> usize {
+        const OVERHEAD: usize = 32;
+        self.key.len() + self.value.as_ref().map_or(0, Vec::len) + OVERHEAD
+    }
+}
+
+/// Changes that are written atomically, one per record.
 #[derive(Debug)]
-pub(crate) enum Change {
-    /// An offset commit, or a tombstone if `committed` is `None`.
-    Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<OffsetAndMetadata> },
-    /// Creation of an empty group.
-    Created { group: Arc<str> },
-    /// A metadata write requested by the group.
-    Stored { group: Arc<str>, ticket: PersistTicket },
-    /// Deletion of a group and its offsets.
-    Deleted { group: Arc<str> },
-}
-
-impl Change {
-    pub(crate) fn group(&self) -> &Arc<str> {
-        match self {
-            Self::Offset { group, .. }
-            | Self::Created { group }
-            | Self::Stored { group, .. }
-            | Self::Deleted { group } => group,
-        }
-    }
-
-    /// Returns the topic and partition if this is an offset change of the given group.
-    pub(crate) fn offset_of(&self, group_id: &str) -> Option<(&str, i32)> {
-        match self {
-            Self::Offset { group, topic, partition, .. } if **group == *group_id => Some((topic, *partition)),
-            _ => None,
-        }
-    }
-}
-
-/// Changes that are written atomically.
-#[derive(Debug, Default)]
-pub(crate) struct ChangeSet {
+pub(crate) struct ChangeSet<C> {
     records: Vec<NewRecord>,
-    pub(crate) changes: Vec<Change>,
+    changes: Vec<C>,
     bytes: usize,
 }
 
-impl ChangeSet {
+impl<C> Default for ChangeSet<C> {
+    fn default() -> Self {
+        Self { records: Vec::new(), changes: Vec::new(), bytes: 0 }
+    }
+}
+
+impl<C> ChangeSet<C> {
     /// Returns an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -73,51 +62,11 @@ impl ChangeSet {
         self.changes.is_empty()
     }
 
-    /// Adds an offset commit or tombstone.
-    pub(crate) fn offset(
-        &mut self,
-        group: &Arc<str>,
-        topic: Arc<str>,
-        partition: i32,
-        committed: Option<OffsetAndMetadata>,
-    ) -> Result<(), EncodeError> {
-        let record = records::offset(group, &topic, partition, committed.as_ref())?;
-        self.push(record, Change::Offset { group: Arc::clone(group), topic, partition, committed });
-        Ok(())
+    pub(crate) fn changes(&self) -> &[C] {
+        &self.changes
     }
 
-    /// Adds the record of a new, empty group.
-    pub(crate) fn created(&mut self, group: &Arc<str>, now_ms: i64) -> Result<(), EncodeError> {
-        let stored = StoredGroup {
-            protocol_type: None,
-            generation: 0,
-            protocol_name: None,
-            leader: None,
-            current_state_timestamp_ms: Some(now_ms),
-            members: Vec::new(),
-        };
-        self.push(records::group(group, Some(&stored))?, Change::Created { group: Arc::clone(group) });
-        Ok(())
-    }
-
-    /// Adds a group metadata record.
-    pub(crate) fn stored(
-        &mut self,
-        group: &Arc<str>,
-        ticket: PersistTicket,
-        stored: &StoredGroup,
-    ) -> Result<(), EncodeError> {
-        self.push(records::group(group, Some(stored))?, Change::Stored { group: Arc::clone(group), ticket });
-        Ok(())
-    }
-
-    /// Adds a group tombstone.
-    pub(crate) fn removed(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
-        self.push(records::group(group, None)?, Change::Deleted { group: Arc::clone(group) });
-        Ok(())
-    }
-
-    fn push(&mut self, record: NewRecord, change: Change) {
+    pub(crate) fn push(&mut self, record: NewRecord, change: C) {
         self.bytes += record.size_max();
         self.records.push(record);
         self.changes.push(change);
@@ -132,38 +81,61 @@ pub(crate) struct Waiter {
     pub(crate) entry: usize,
 }
 
-/// A record batch under construction.
-#[derive(Debug)]
-struct Batch {
-    builder: BatchBuilder,
-    changes: Vec<Change>,
-    waiters: Vec<Waiter>,
-}
-
 /// The changes and waiters of one batch.
 #[derive(Debug)]
-pub(crate) struct Write {
+pub(crate) struct Write<C> {
     pub(crate) partition: i32,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) changes: Vec<C>,
     pub(crate) waiters: Vec<Waiter>,
 }
 
-/// All writes that are not durable yet.
-#[derive(Debug, Default)]
-pub(crate) struct WriteQueue {
-    /// Not in the log yet, by partition, oldest first.
-    unwritten: BTreeMap<i32, VecDeque<Batch>>,
-    unwritten_bytes: usize,
-    /// In the log and not durable, oldest first.
-    in_flight: VecDeque<(AckPoint, Write)>,
+/// A batch that is not in the log yet.
+#[derive(Debug)]
+struct Unwritten<C> {
+    log: PartitionId,
+    builder: BatchBuilder,
+    write: Write<C>,
 }
 
-impl WriteQueue {
-    /// Queues a change set. Fails if it exceeds the batch size limit `size_max` or the queue is full.
-    pub(crate) fn add(
+/// A batch that is in the log, above the high watermark.
+#[derive(Debug)]
+struct Appended<C> {
+    point: CommitPoint,
+    bytes: usize,
+    deadline: Instant,
+    write: Write<C>,
+}
+
+/// The appended batches of one partition, oldest first.
+#[derive(Debug)]
+struct Uncommitted<C> {
+    batches: VecDeque<Appended<C>>,
+    bytes: usize,
+    /// Number of leading batches that were reported as overdue.
+    overdue: usize,
+}
+
+/// All writes that are not committed yet, by partition.
+#[derive(Debug)]
+pub(super) struct WriteQueue<C> {
+    unwritten: BTreeMap<i32, VecDeque<Unwritten<C>>>,
+    unwritten_bytes: usize,
+    uncommitted: BTreeMap<i32, Uncommitted<C>>,
+}
+
+impl<C> Default for WriteQueue<C> {
+    fn default() -> Self {
+        Self { unwritten: BTreeMap::new(), unwritten_bytes: 0, uncommitted: BTreeMap::new() }
+    }
+}
+
+impl<C> WriteQueue<C> {
+    /// Queues a change set. Fails if it exceeds the batch size limit `size_max` or too much is pending.
+    pub(super) fn add(
         &mut self,
         partition: i32,
-        set: ChangeSet,
+        log: PartitionId,
+        set: ChangeSet<C>,
         waiter: Option<Waiter>,
         now_ms: i64,
         size_max: usize,
@@ -177,101 +149,111 @@ impl WriteQueue {
             // Kafka's error for an oversized coordinator batch.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
-        if self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX {
+        let is_lagging =
+            self.uncommitted.get(&partition).is_some_and(|it| it.bytes >= limits::UNCOMMITTED_GROUP_BYTES_MAX);
+        if is_lagging || self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let batches = self.unwritten.entry(partition).or_default();
         let size_max = size_max.min(limits::GROUP_BATCH_BYTES);
-        let fits = |batch: &mut Batch| batch.builder.uncompressed_size() + set.bytes <= size_max;
-        if !batches.back_mut().is_some_and(fits) {
-            batches.push_back(Batch { builder: BatchBuilder::new(), changes: Vec::new(), waiters: Vec::new() });
+        if batches.back().is_none_or(|batch| batch.builder.uncompressed_size() + set.bytes > size_max) {
+            let write = Write { partition, changes: Vec::new(), waiters: Vec::new() };
+            batches.push_back(Unwritten { log, builder: BatchBuilder::new(), write });
         }
         let batch = batches.back_mut().expect("pushed above");
         let before = batch.builder.uncompressed_size();
         set.records.iter().for_each(|record| batch.builder.append(&record.timestamped(now_ms)));
         self.unwritten_bytes += batch.builder.uncompressed_size() - before;
-        batch.changes.extend(set.changes);
-        batch.waiters.extend(waiter);
+        batch.write.changes.extend(set.changes);
+        batch.write.waiters.extend(waiter);
         Ok(())
     }
 
-    /// Appends batches while the log has capacity. Returns the writes that failed.
-    pub(crate) fn flush(
-        &mut self,
-        cx: &mut Context<'_>,
-        log_of: impl Fn(i32) -> Option<PartitionId>,
-    ) -> Vec<(Write, ErrorCode)> {
-        let mut rejected = Vec::new();
+    pub(super) fn flush(&mut self, cx: &mut Context<'_>, deadline: Instant, events: &mut VecDeque<Event<C>>) {
         while let Some(mut entry) = self.unwritten.first_entry() {
-            let partition = *entry.key();
-            let Some(batch) = entry.get_mut().front() else {
+            let Some(batch) = entry.get().front() else {
                 entry.remove();
                 continue;
             };
-            let size = batch.builder.uncompressed_size();
-            if !cx.logs.has_capacity(size) {
+            let bytes = batch.builder.uncompressed_size();
+            if !cx.logs.has_capacity(bytes) {
                 break;
             }
-            let Batch { builder, changes, waiters } = entry.get_mut().pop_front().expect("checked above");
-            self.unwritten_bytes -= size - record_batch::HEADER_LEN;
-            let write = Write { partition, changes, waiters };
-            let log = log_of(partition).filter(|log| cx.logs.exists(*log)).ok_or(ErrorCode::NOT_COORDINATOR);
-            match log.and_then(|log| append(cx, log, builder)) {
-                Ok(ack) => self.in_flight.push_back((ack, write)),
-                Err(error) => rejected.push((write, error)),
+            let Unwritten { log, builder, write } = entry.get_mut().pop_front().expect("checked above");
+            self.unwritten_bytes -= bytes - record_batch::HEADER_LEN;
+            match append(cx, log, builder) {
+                Ok(point) => {
+                    let empty = || Uncommitted { batches: VecDeque::new(), bytes: 0, overdue: 0 };
+                    let uncommitted = self.uncommitted.entry(write.partition).or_insert_with(empty);
+                    uncommitted.bytes += bytes;
+                    uncommitted.batches.push_back(Appended { point, bytes, deadline, write });
+                }
+                Err(error) => events.push_back(Event::Failed(write, error)),
             }
         }
-        rejected
     }
 
-    /// Removes and returns the oldest write if it is durable.
-    pub(crate) fn next_durable(&mut self, cx: &Context<'_>) -> Option<Write> {
-        let (ack, _) = self.in_flight.front()?;
-        if !cx.logs.reached(*ack) {
-            return None;
+    /// Reports the committed writes. Those of a lost partition remain until [`Self::cancel`].
+    pub(super) fn poll_committed(&mut self, cx: &Context<'_>, events: &mut VecDeque<Event<C>>) {
+        self.uncommitted.retain(|_, uncommitted| {
+            let is_committed =
+                |it: &mut Appended<C>| matches!(cx.replicas.commit_status(cx.logs, it.point), Commit::Committed);
+            while let Some(batch) = uncommitted.batches.pop_front_if(is_committed) {
+                uncommitted.bytes -= batch.bytes;
+                uncommitted.overdue = uncommitted.overdue.saturating_sub(1);
+                events.push_back(Event::Committed(batch.write));
+            }
+            !uncommitted.batches.is_empty()
+        });
+    }
+
+    pub(super) fn poll_overdue(&mut self, now: Instant) -> Option<&Write<C>> {
+        self.uncommitted.values_mut().find_map(|Uncommitted { batches, overdue, .. }| {
+            let batch = batches.get(*overdue).filter(|batch| batch.deadline <= now)?;
+            *overdue += 1;
+            Some(&batch.write)
+        })
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.uncommitted.values().filter_map(|it| it.batches.get(it.overdue)).map(|batch| batch.deadline).min()
+    }
+
+    /// Discards all writes of a partition and returns their waiters.
+    pub(super) fn cancel(&mut self, partition: i32) -> Vec<Waiter> {
+        let appended = self.uncommitted.remove(&partition).into_iter().flat_map(|it| it.batches);
+        let mut waiters: Vec<_> = appended.flat_map(|batch| batch.write.waiters).collect();
+        for batch in self.unwritten.remove(&partition).unwrap_or_default() {
+            self.unwritten_bytes -= batch.builder.uncompressed_size() - record_batch::HEADER_LEN;
+            waiters.extend(batch.write.waiters);
         }
-        self.in_flight.pop_front().map(|(_, write)| write)
+        waiters
     }
 
-    /// Removes and returns all writes of an unloaded partition.
-    pub(crate) fn cancel(&mut self, partition: i32) -> Vec<Write> {
-        let mut cancelled = Vec::new();
-        let (removed, kept) =
-            core::mem::take(&mut self.in_flight).into_iter().partition(|(_, it)| it.partition == partition);
-        self.in_flight = kept;
-        let removed: VecDeque<(AckPoint, Write)> = removed;
-        cancelled.extend(removed.into_iter().map(|(_, write)| write));
-        for Batch { builder, changes, waiters } in self.unwritten.remove(&partition).unwrap_or_default() {
-            self.unwritten_bytes -= builder.uncompressed_size() - record_batch::HEADER_LEN;
-            cancelled.push(Write { partition, changes, waiters });
-        }
-        cancelled
+    pub(super) fn pending(&self, partition: i32) -> impl Iterator<Item = &C> {
+        let appended = self.uncommitted.get(&partition).into_iter().flat_map(|it| &it.batches).map(|it| &it.write);
+        let unwritten = self.unwritten.get(&partition).into_iter().flatten().map(|it| &it.write);
+        appended.chain(unwritten).flat_map(|write| &write.changes)
     }
 
-    /// Returns the changes of a partition that are not durable yet, oldest first.
-    pub(crate) fn pending(&self, partition: i32) -> impl Iterator<Item = &Change> {
-        let in_flight = self.in_flight.iter().filter(move |(_, write)| write.partition == partition);
-        let unwritten = self.unwritten.get(&partition).into_iter().flatten();
-        in_flight.flat_map(|(_, write)| &write.changes).chain(unwritten.flat_map(|batch| &batch.changes))
+    pub(super) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
+        let unwritten = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut).map(|it| &mut it.write);
+        let appended = self.uncommitted.get_mut(&partition).and_then(|it| it.batches.back_mut());
+        unwritten.or(appended.map(|it| &mut it.write)).map(|write| write.waiters.push(waiter)).is_some()
     }
 
-    /// Attaches `waiter` to the partition's last pending write. Returns false if there is none.
-    pub(crate) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
-        if let Some(batch) = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut) {
-            batch.waiters.push(waiter);
-            return true;
-        }
-        let last = self.in_flight.iter_mut().rev().find(|(_, write)| write.partition == partition);
-        last.map(|(_, write)| write.waiters.push(waiter)).is_some()
-    }
-
-    /// Returns whether the queue is full enough for background work to pause.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.unwritten_bytes >= limits::UNWRITTEN_GROUP_BYTES_MAX / 4
     }
 }
 
-fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Result<AckPoint, ErrorCode> {
+fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Result<CommitPoint, ErrorCode> {
+    if !cx.logs.exists(log) || !cx.replicas.is_leader(log) {
+        return Err(ErrorCode::NOT_COORDINATOR);
+    }
+    if !cx.replicas.has_min_isr(log) {
+        return Err(client_error(ErrorCode::NOT_ENOUGH_REPLICAS));
+    }
     let record_count = builder.record_count();
     let bytes = builder.build();
     let (batch, _) = RecordBatch::split_from(&bytes).expect("builder produces a valid batch");
@@ -292,7 +274,7 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
         is_transactional: false,
     };
     match cx.logs.append(cx.now, log, &batch, &validated) {
-        Ok(appended) => Ok(appended.ack),
+        Ok(_) => Ok(CommitPoint::log_end(cx.logs, log)),
         Err(rejected) => Err(client_error(rejected.code())),
     }
 }

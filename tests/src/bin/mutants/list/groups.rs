@@ -9,8 +9,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "commit-not-durable",
         breaks: "a committed offset is visible before it is durable",
         file: "engine/shard/src/coordinator/runtime/writes.rs",
-        original: "if !cx.logs.reached(*ack) {",
-        mutated: "if !MUTANT && !cx.logs.reached(*ack) {",
+        original: "uncommitted.batches.pop_front_if(is_committed)",
+        mutated: "uncommitted.batches.pop_front_if(|it| MUTANT || is_committed(it))",
     },
     Mutant {
         name: "generation-not-checked",

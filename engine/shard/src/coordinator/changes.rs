@@ -1,0 +1,91 @@
+//! The group coordinator's changes and their records.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_wire::encoder::EncodeError;
+
+use super::group::classic::{PersistTicket, StoredGroup};
+use super::offsets::OffsetAndMetadata;
+use super::{records, runtime};
+
+/// The state change that one record represents.
+#[derive(Debug)]
+pub(crate) enum Change {
+    /// An offset commit, or a tombstone if `committed` is `None`.
+    Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<OffsetAndMetadata> },
+    /// Creation of an empty group.
+    Created { group: Arc<str> },
+    /// A metadata write requested by the group.
+    Stored { group: Arc<str>, ticket: PersistTicket },
+    /// Deletion of a group and its offsets.
+    Deleted { group: Arc<str> },
+}
+
+impl Change {
+    pub(crate) fn group(&self) -> &Arc<str> {
+        match self {
+            Self::Offset { group, .. }
+            | Self::Created { group }
+            | Self::Stored { group, .. }
+            | Self::Deleted { group } => group,
+        }
+    }
+
+    /// Returns the topic and partition if this is an offset change of the given group.
+    pub(crate) fn offset_of(&self, group_id: &str) -> Option<(&str, i32)> {
+        match self {
+            Self::Offset { group, topic, partition, .. } if **group == *group_id => Some((topic, *partition)),
+            _ => None,
+        }
+    }
+}
+
+/// Group changes that are written atomically.
+pub(crate) type ChangeSet = runtime::ChangeSet<Change>;
+
+impl ChangeSet {
+    /// Adds an offset commit or tombstone.
+    pub(crate) fn offset(
+        &mut self,
+        group: &Arc<str>,
+        topic: Arc<str>,
+        partition: i32,
+        committed: Option<OffsetAndMetadata>,
+    ) -> Result<(), EncodeError> {
+        let record = records::offset(group, &topic, partition, committed.as_ref())?;
+        self.push(record, Change::Offset { group: Arc::clone(group), topic, partition, committed });
+        Ok(())
+    }
+
+    /// Adds the record of a new, empty group.
+    pub(crate) fn created(&mut self, group: &Arc<str>, now_ms: i64) -> Result<(), EncodeError> {
+        let stored = StoredGroup {
+            protocol_type: None,
+            generation: 0,
+            protocol_name: None,
+            leader: None,
+            current_state_timestamp_ms: Some(now_ms),
+            members: Vec::new(),
+        };
+        self.push(records::group(group, Some(&stored))?, Change::Created { group: Arc::clone(group) });
+        Ok(())
+    }
+
+    /// Adds a group metadata record.
+    pub(crate) fn stored(
+        &mut self,
+        group: &Arc<str>,
+        ticket: PersistTicket,
+        stored: &StoredGroup,
+    ) -> Result<(), EncodeError> {
+        self.push(records::group(group, Some(stored))?, Change::Stored { group: Arc::clone(group), ticket });
+        Ok(())
+    }
+
+    /// Adds a group tombstone.
+    pub(crate) fn removed(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
+        self.push(records::group(group, None)?, Change::Deleted { group: Arc::clone(group) });
+        Ok(())
+    }
+}
