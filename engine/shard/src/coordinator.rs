@@ -26,10 +26,10 @@ use alloc::vec::Vec;
 use corelog_replication::metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
 
+use self::changes::{Change, ChangeSet};
 use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncResponse};
 use self::offsets::expiration::Expiration;
 use self::partition::{GroupEntry, Partition};
-use self::changes::{Change, ChangeSet};
 pub(crate) use self::runtime::Waiter;
 pub(crate) use self::runtime::routing::partition_of;
 use self::runtime::{Event, Runtime, Write};

@@ -59,12 +59,10 @@ impl PartitionCounts {
         self.failed_fetch_requests = self.failed_fetch_requests.max(before.failed_fetch_requests);
     }
 
-    /// Records a segment read of `len` bytes, or a failed one if `None`. Returns the bytes counted.
-    pub(crate) fn record_fetch(&mut self, len: Option<usize>) -> u64 {
+    /// Records a segment read of `len` bytes, or a failed one if `None`.
+    pub(crate) fn record_fetch(&mut self, len: Option<usize>) {
         self.failed_fetch_requests += u64::from(len.is_none());
-        let bytes = len.unwrap_or(0) as u64;
-        self.bytes_out += bytes;
-        bytes
+        self.bytes_out += len.unwrap_or(0) as u64;
     }
 }
 

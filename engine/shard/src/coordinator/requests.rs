@@ -5,11 +5,11 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
+use super::changes::{Change, ChangeSet};
 use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
-use super::changes::{Change, ChangeSet};
 use super::{Coordinator, OFFSETS_TOPIC, Waiter, settings};
 use crate::context::Context;
 use crate::ids::random_topic_id;

@@ -38,6 +38,7 @@ use crate::types::{ConnectionId, Micros};
 
 mod fixtures;
 mod offset_removal;
+mod replication;
 
 use fixtures::*;
 

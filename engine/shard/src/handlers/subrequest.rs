@@ -40,6 +40,11 @@ pub(crate) fn locate_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &
     locate(cx, topic, assignment, is_complete, |id| cx.replicas.is_online(id))
 }
 
+/// Locates this node's replica, whatever its role and progress.
+pub(crate) fn locate_any_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
+    locate(cx, topic, assignment, assignment.replicas.contains(&BrokerId(cx.config.node_id)), |_| true)
+}
+
 #[inline]
 fn locate(
     cx: &Context<'_>,

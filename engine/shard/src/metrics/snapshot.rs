@@ -27,7 +27,7 @@ pub struct MetricsSnapshot {
     pub control: Option<ControlStats>,
     /// Sum over all partitions, including deleted ones.
     pub total: PartitionCounts,
-    /// Partitions that this shard leads.
+    /// Replicas that this shard stores.
     pub partition_count: u64,
     /// Topics with partitions here, in the order of their creation.
     pub topics: Vec<TopicStats>,
@@ -123,6 +123,8 @@ pub struct LogStats {
 /// Cluster metadata gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
+    /// Whether the node is its own controller, without a control plane.
+    pub is_standalone: bool,
     /// Topics.
     pub topics: u64,
     /// Partitions of all topics.
@@ -159,7 +161,7 @@ pub struct TopicStats {
     pub id: TopicId,
     /// Topic name.
     pub name: String,
-    /// Number of partitions summed.
+    /// Number of those partitions that this shard leads.
     pub partitions: u64,
     /// Sum of their counters.
     pub counts: PartitionCounts,
@@ -182,6 +184,10 @@ pub struct PartitionStats {
     pub log_end_offset: Offset,
     /// Offsets below it are visible.
     pub high_watermark: Offset,
+    /// Whether this replica leads.
+    pub is_leader: bool,
+    /// Whether this replica is in the ISR, so that its high watermark is close to the leader's.
+    pub is_in_sync: bool,
 }
 
 /// State and committed offsets of one consumer group.

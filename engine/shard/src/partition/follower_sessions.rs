@@ -342,7 +342,8 @@ impl Session {
             is_follower_throttled: follower_rate.is_some(),
         };
         self.charge(leader_throttle, transfer, max_bytes as i64);
-        let request = ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy: false };
+        let request =
+            ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy: false, is_follower: true };
         Some((transfer, cx.logs.read_for_follower(partition, request, cx.actions)))
     }
 

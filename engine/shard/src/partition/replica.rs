@@ -219,7 +219,7 @@ pub(crate) fn read(
     actions: &mut Vec<Action>,
 ) -> Read {
     let end = high_watermark(logs.partition(id));
-    logs.read(id, ReadRequest { from, end, max_bytes, min_one_batch, zero_copy }, actions)
+    logs.read(id, ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower: false }, actions)
 }
 
 /// Finds a record by timestamp below the high watermark.

@@ -376,7 +376,9 @@ impl Replicas {
             // It stays offline until the controller resets it or the next lag check.
             Err(error) => {
                 cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic));
-                self.report_corruption(id);
+                if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled) {
+                    self.report_corruption(id);
+                }
             }
         }
     }

@@ -317,7 +317,9 @@ impl TestBroker {
                 }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
                 Action::Close(connection) => assert!(self.closed.insert(connection), "closed twice"),
-                Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
+                // Other brokers exist only in the metadata.
+                Action::Connect { .. } => {}
+                Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),

@@ -5,6 +5,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_replication::ids::PartitionIndex;
+
 use super::Shard;
 use crate::metrics::{
     GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
@@ -35,6 +37,7 @@ impl Shard {
         if self.topology().is_metadata_shard() {
             let image = self.metadata().image();
             metrics.node = Some(NodeStats {
+                is_standalone: self.config.cluster.is_none(),
                 topics: image.topics().count() as u64,
                 partitions: image.topics().map(|topic| topic.partitions().len() as u64).sum(),
                 brokers: image.brokers().len() as u64,
@@ -82,11 +85,13 @@ impl Shard {
                 metrics.topics.push(TopicStats { id, name, partitions: 0, counts: PartitionCounts::default() });
             }
             let topic = metrics.topics.last_mut().expect("topic was pushed above");
-            topic.partitions += 1;
+            let is_leader = self.replicas.is_leader(partition.id);
+            topic.partitions += u64::from(is_leader);
             topic.counts.add(&partition.counts);
             metrics.total.add(&partition.counts);
             metrics.partition_count += 1;
             if metrics.partitions.len() < partitions_max {
+                let state = self.metadata().image().partition(partition.topic_id, PartitionIndex(partition.index));
                 metrics.partitions.push(PartitionStats {
                     topic: metrics.topics.len() - 1,
                     index: partition.index,
@@ -95,6 +100,8 @@ impl Shard {
                     log_start_offset: partition.log_start,
                     log_end_offset: partition.log_end,
                     high_watermark: replica::high_watermark(partition),
+                    is_leader,
+                    is_in_sync: state.is_some_and(|state| state.isr.contains(&self.node)),
                 });
             }
         }

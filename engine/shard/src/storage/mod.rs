@@ -300,6 +300,8 @@ pub struct ReadRequest {
     pub min_one_batch: bool,
     /// Allow a file range as the result, for zero-copy sends.
     pub zero_copy: bool,
+    /// Whether the reader is a follower, whose traffic is not counted as consumed.
+    pub is_follower: bool,
 }
 
 /// The immediate result of a read.

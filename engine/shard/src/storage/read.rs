@@ -100,6 +100,7 @@ struct Job {
     opened: Vec<FileId>,
     /// Whether the result should be a file range.
     is_zero_copy: bool,
+    is_follower: bool,
     /// The segment file, kept open for a zero-copy result.
     file: Option<FileId>,
 }
@@ -174,13 +175,14 @@ impl Reads {
         self.cache.index_bytes
     }
 
-    pub(super) fn partition_of(&self, op: OpId) -> Option<PartitionId> {
-        self.jobs.get(&op).map(|job| job.partition)
+    /// Returns the partition of an operation in flight, and whether it reads for a follower.
+    pub(super) fn reader_of(&self, op: OpId) -> Option<(PartitionId, bool)> {
+        self.jobs.get(&op).map(|job| (job.partition, job.is_follower))
     }
 
     /// Starts a fetch from the segment files.
     pub(super) fn fetch(&mut self, partition: &PartitionLog, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy } = request;
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy, is_follower } = request;
         let segment = segment_for(partition, from);
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let base_offset = segment.base_offset;
@@ -188,6 +190,7 @@ impl Reads {
             && zero_copy::is_eligible(partition, base_offset, end)
             && !self.zero_copy_disabled.contains(&(partition.id, base_offset));
         let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, is_zero_copy);
+        job.is_follower = is_follower;
         match self.cache.take_cursor(partition.id, from) {
             Some((base, position)) if base == base_offset && !is_zero_copy => {
                 job.expected = Some(from);
@@ -316,6 +319,7 @@ impl Reads {
             file_generation: partition.compaction.file_generation,
             opened: Vec::new(),
             is_zero_copy,
+            is_follower: false,
             file: None,
         }
     }

@@ -425,6 +425,8 @@ impl LogStore {
             self.events.appended.push(id);
         }
         let records = validated.record_count.unsigned_abs().into();
+        partition.counts.bytes_in += u64::from(new.size);
+        partition.counts.records_in += records;
         self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None })
     }
 
@@ -519,8 +521,6 @@ impl LogStore {
         self.tails.closed_chunks.push(id, closed);
         self.tails.memory += partition.tail.memory() - memory;
         self.tails.dirty_bytes += u64::from(new.size);
-        partition.counts.bytes_in += u64::from(new.size);
-        partition.counts.records_in += records;
         self.disk.available -= u64::from(new.size);
         if partition.tracked_ordinal != placed.ordinal {
             partition.tracked_ordinal = placed.ordinal;
@@ -573,7 +573,7 @@ impl LogStore {
             return Read::Records { segments: Slices::new(), bytes: 0 };
         }
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
-            partition.counts.bytes_out += bytes as u64;
+            partition.counts.bytes_out += if request.is_follower { 0 } else { bytes as u64 };
             self.counts.tail_hits += 1;
             return Read::Records { segments, bytes };
         }
@@ -812,14 +812,16 @@ impl LogStore {
     }
 
     fn read_completed(&mut self, op: OpId, result: IoResult, bound: Bound<'_>, actions: &mut Vec<Action>) {
-        let Some(id) = self.reads.partition_of(op) else {
+        let Some((id, is_follower)) = self.reads.reader_of(op) else {
             return self.reads.abandoned(op, result.is_err(), context!(Read, self, actions));
         };
         let partition = &mut self.partitions[id];
         let before = self.events.reads.len();
         self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
         for (_, result) in &self.events.reads[before..] {
-            self.counts.segment_bytes += partition.counts.record_fetch(result.as_ref().ok().map(super::Fetched::len));
+            let len = result.as_ref().ok().map(super::Fetched::len);
+            self.counts.segment_bytes += len.unwrap_or(0) as u64;
+            partition.counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
         }
     }
 

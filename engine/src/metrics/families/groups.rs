@@ -1,7 +1,7 @@
 //! Consumer group metrics, named as in kafka_exporter.
 //!
-//! Lag joins the coordinator shard's committed offsets with the owning shard's high watermarks. It is not reported for
-//! partitions omitted by the cardinality limit.
+//! Lag joins the coordinator shard's committed offsets with the owning shard's high watermarks. It is reported only for
+//! partitions with an in-sync replica on this node, within the cardinality limit.
 
 use std::collections::HashMap;
 use std::fmt::Error;
@@ -39,7 +39,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         let end = |partition: &corelog_shard::metrics::PartitionStats| {
             ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark.0)
         };
-        ends.extend(reactor.shard.partitions.iter().map(end));
+        ends.extend(reactor.shard.partitions.iter().filter(|partition| partition.is_in_sync).map(end));
     }
     let mut family = out.gauge("kafka_consumergroup_lag", "High watermark minus committed offset.")?;
     for group in groups() {

@@ -2,7 +2,7 @@
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::{PartitionCounts, PartitionStats};
+use corelog_shard::metrics::{ControlStats, PartitionCounts, PartitionStats, ReplicationStats};
 
 use super::Families;
 use crate::metrics::aggregator::{Page, QUANTILES};
@@ -11,6 +11,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     topics(page, out)?;
     requests(page, out)?;
     partitions(page, out)?;
+    replication(page, out)?;
     node(page, out)?;
     let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
     for (shard, stats) in page.snapshots() {
@@ -26,8 +27,8 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 type TopicFamily = (&'static str, &'static str, fn(&PartitionCounts) -> u64);
 
 const TOPICS: [TopicFamily; 7] = [
-    ("messagesin", "Records appended.", |counts| counts.records_in),
-    ("bytesin", "Bytes of record batches appended, as stored.", |counts| counts.bytes_in),
+    ("messagesin", "Records appended as the leader.", |counts| counts.records_in),
+    ("bytesin", "Bytes of record batches appended as the leader, as stored.", |counts| counts.bytes_in),
     ("bytesout", "Bytes of record batches read for consumers.", |counts| counts.bytes_out),
     ("totalproducerequests", "Produce requests, counted per partition.", |counts| counts.produce_requests),
     ("failedproducerequests", "Failed produce requests, counted per partition.", |counts| {
@@ -103,7 +104,9 @@ fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in PARTITIONS {
         let mut family = out.gauge(name, help)?;
         for (_, reactor) in page.snapshots() {
-            for partition in &reactor.shard.partitions {
+            // kafka_exporter has one series per partition of the cluster; `kafka.log` has one per replica.
+            let is_per_replica = name.starts_with("kafka_log_");
+            for partition in reactor.shard.partitions.iter().filter(|it| is_per_replica || it.is_leader) {
                 let topic = &reactor.shard.topics[partition.topic].name;
                 family
                     .sample_i64(&[("topic", topic), ("partition", &partition.index.to_string())], value(partition))?;
@@ -118,28 +121,63 @@ fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         .sample(&[], omitted)
 }
 
-fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+/// Name after `kafka_server_`, help text and accessor of a replication metric that is summed over the shards.
+type ReplicationFamily = (&'static str, &'static str, fn(&ReplicationStats) -> u64);
+
+const REPLICATION_GAUGES: [ReplicationFamily; 3] = [
+    ("replicamanager_leadercount", "Partitions that this node leads.", |it| it.leaders),
+    ("replicamanager_underreplicatedpartitions", "Led partitions with out-of-sync replicas.", |it| it.under_replicated),
+    ("replicamanager_underminisrpartitioncount", "Led partitions whose ISR is below min.insync.replicas.", |it| {
+        it.under_min_isr
+    }),
+];
+
+const REPLICATION_COUNTERS: [ReplicationFamily; 4] = [
+    ("replicamanager_isrshrinks", "ISR changes of led partitions that removed a follower.", |it| it.isr_shrinks),
+    ("replicamanager_isrexpands", "ISR changes of led partitions that added a follower.", |it| it.isr_expands),
+    ("brokertopicmetrics_replicationbytesin", "Bytes of record batches appended as a follower.", |it| it.bytes_in),
+    ("brokertopicmetrics_replicationbytesout", "Bytes of record batches sent to followers.", |it| it.bytes_out),
+];
+
+fn replication(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let partitions = page.snapshots().map(|(_, reactor)| reactor.shard.partition_count).sum();
-    let replica_manager = "kafka_server_replicamanager_";
-    for (name, help, value) in [
-        ("partitioncount", "Partitions with a replica on this node.", partitions),
-        ("leadercount", "Partitions that this node leads.", partitions),
-        // Without replication, the only replica is always in sync.
-        ("underreplicatedpartitions", "Partitions with out-of-sync replicas.", 0),
-        ("underminisrpartitioncount", "Partitions whose ISR is smaller than min.insync.replicas.", 0),
-    ] {
-        out.gauge(&format!("{replica_manager}{name}"), help)?.sample(&[], value)?;
+    out.gauge("kafka_server_replicamanager_partitioncount", "Partitions with a replica on this node.")?
+        .sample(&[], partitions)?;
+    let shards = || page.snapshots().map(|(_, reactor)| &reactor.shard.replication);
+    for (name, help, value) in REPLICATION_GAUGES {
+        out.gauge(&format!("kafka_server_{name}"), help)?.sample(&[], shards().map(value).sum())?;
     }
+    for (name, help, value) in REPLICATION_COUNTERS {
+        out.counter(&format!("kafka_server_{name}"), help)?.sample(&[], shards().map(value).sum())?;
+    }
+    let help = "Largest lag of a follower of this node, in offsets. Kafka reports it on the follower instead.";
+    out.gauge("kafka_server_replicafetchermanager_maxlag", help)?
+        .sample(&[("clientid", "Replica")], shards().map(|it| it.follower_lag_max).max().unwrap_or(0))
+}
+
+fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let Some(node) = page.snapshots().find_map(|(_, reactor)| reactor.shard.node) else { return Ok(()) };
+    let standalone =
+        ControlStats { is_active_controller: true, active_brokers: node.brokers, ..ControlStats::default() };
+    let control = page.snapshots().find_map(|(_, reactor)| reactor.shard.control);
+    // A control plane that has not responded yet must not make its node look like the active controller.
+    let control = control.unwrap_or(if node.is_standalone { standalone } else { ControlStats::default() });
     let controller = "kafka_controller_kafkacontroller_";
     for (name, help, value) in [
-        ("activecontrollercount", "1 on the active controller.", 1),
-        ("activebrokercount", "Registered brokers.", node.brokers),
+        ("activecontrollercount", "1 on the active controller.", u64::from(control.is_active_controller)),
+        ("activebrokercount", "Registered brokers that are not fenced.", control.active_brokers),
+        ("fencedbrokercount", "Registered brokers that are fenced.", control.fenced_brokers),
         ("globaltopiccount", "Topics in the cluster.", node.topics),
         ("globalpartitioncount", "Partitions in the cluster.", node.partitions),
-        ("offlinepartitionscount", "Partitions without a leader.", 0),
+        ("offlinepartitionscount", "Partitions without a leader.", control.offline_partitions),
     ] {
         out.gauge(&format!("{controller}{name}"), help)?.sample(&[], value)?;
+    }
+    if !node.is_standalone {
+        out.gauge("kafka_server_raftmetrics_current_leader", "Node id of the active controller, or -1.")?
+            .sample_i64(&[], control.controller_id.map_or(-1, i64::from))?;
+        out.gauge("kafka_server_raftmetrics_number_of_voters", "Voters of the metadata quorum.")?
+            .sample(&[], control.voters)?;
     }
     let dirty = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
@@ -147,6 +185,6 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let uncleanable = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
     let name = "kafka_log_logcleanermanager_uncleanable_partitions_count";
     out.gauge(name, "Partitions that cannot be compacted.")?.sample(&[], uncleanable)?;
-    out.gauge("kafka_brokers", "Registered brokers.")?.sample(&[], node.brokers)?;
+    out.gauge("kafka_brokers", "Registered brokers that are not fenced.")?.sample(&[], control.active_brokers)?;
     out.gauge("corelog_metadata_offset", "Last applied offset of the metadata log.")?.sample(&[], node.metadata_offset)
 }

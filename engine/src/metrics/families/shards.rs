@@ -86,7 +86,7 @@ const GAUGES: [ShardFamily; 22] = [
     ("corelog_shard_disk_full", "1 while produce requests are rejected for lack of disk space.", |reactor| {
         u64::from(reactor.shard.logs.is_disk_full)
     }),
-    ("corelog_shard_partitions", "Partitions owned by the shard.", |reactor| reactor.shard.partition_count),
+    ("corelog_shard_partitions", "Replicas stored by the shard.", |reactor| reactor.shard.partition_count),
     ("corelog_shard_groups", "Consumer groups coordinated by the shard.", |reactor| reactor.shard.group_count),
     ("corelog_shard_cleanable_partitions", "Partitions eligible for compaction at the last check.", |reactor| {
         reactor.shard.cleaner.cleanable_partitions

@@ -1,7 +1,9 @@
 use corelog_shard::types::Offset;
 use std::collections::BTreeSet;
 
-use corelog_shard::metrics::{GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, TopicStats};
+use corelog_shard::metrics::{
+    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, TopicStats,
+};
 use corelog_wire::ids::TopicId;
 
 use super::super::aggregator::Aggregator;
@@ -22,6 +24,8 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
         log_start_offset: Offset(0),
         log_end_offset: Offset(high_watermark),
         high_watermark: Offset(high_watermark),
+        is_leader: true,
+        is_in_sync: true,
     }
 }
 
@@ -29,7 +33,8 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
 fn snapshots() -> [ReactorSnapshot; 2] {
     let mut snapshots = [ReactorSnapshot::default(), ReactorSnapshot::default()];
     snapshots[0].cpu_us = 1_500_000;
-    snapshots[0].shard.node = Some(NodeStats { topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
+    snapshots[0].shard.node =
+        Some(NodeStats { is_standalone: true, topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
     snapshots[0].shard.total.records_in = 15;
     for (reactor, records_in) in snapshots.iter_mut().zip([5, 7]) {
         reactor.shard.total.records_in += records_in;
@@ -81,6 +86,60 @@ fn broker_metrics_are_summed_over_shards() {
     }
     assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"g\",topic=\"gone\""), "unknown partition");
     assert!(page.ends_with("# EOF\n"));
+}
+
+#[test]
+fn cluster_metrics_follow_roles_and_the_control_plane() {
+    let mut aggregator = Aggregator::new(3);
+    for (index, mut reactor) in snapshots().into_iter().enumerate() {
+        let n = index as u64 + 1;
+        reactor.shard.node.iter_mut().for_each(|node| node.is_standalone = false);
+        reactor.shard.replication = ReplicationStats {
+            leaders: n,
+            under_replicated: 2 * n,
+            under_min_isr: 3 * n,
+            isr_shrinks: 4 * n,
+            isr_expands: 5 * n,
+            follower_lag_max: 6 * n,
+            bytes_in: 7 * n,
+            bytes_out: 8 * n,
+        };
+        let replica = &mut reactor.shard.partitions[0];
+        (replica.is_leader, replica.is_in_sync) = (false, index == 1);
+        aggregator.record(index, reactor);
+    }
+    assert!(page(&mut aggregator).contains("activecontrollercount 0\n"), "the control plane has not responded");
+    let mut control = ReactorSnapshot::default();
+    control.shard.control = Some(ControlStats {
+        controller_id: Some(7),
+        offline_partitions: 5,
+        active_brokers: 2,
+        fenced_brokers: 1,
+        ..ControlStats::default()
+    });
+    aggregator.record(2, control);
+    let page = page(&mut aggregator);
+    for line in [
+        "kafka_server_replicamanager_leadercount 3",
+        "kafka_server_replicamanager_underreplicatedpartitions 6",
+        "kafka_server_replicamanager_underminisrpartitioncount 9",
+        "kafka_server_replicamanager_isrshrinks_total 12",
+        "kafka_server_replicamanager_isrexpands_total 15",
+        "kafka_server_replicafetchermanager_maxlag{clientid=\"Replica\"} 12",
+        "kafka_server_brokertopicmetrics_replicationbytesin_total 21",
+        "kafka_server_brokertopicmetrics_replicationbytesout_total 24",
+        "kafka_controller_kafkacontroller_activecontrollercount 0",
+        "kafka_controller_kafkacontroller_activebrokercount 2",
+        "kafka_controller_kafkacontroller_fencedbrokercount 1",
+        "kafka_controller_kafkacontroller_offlinepartitionscount 5",
+        "kafka_server_raftmetrics_current_leader 7",
+        "kafka_log_log_logendoffset{topic=\"a\\\"b\",partition=\"0\"} 5",
+    ] {
+        assert!(page.lines().any(|have| have == line), "{line} is not in\n{page}");
+    }
+    assert!(!page.contains("kafka_topic_partition_current_offset{"), "only leaders report it");
+    let lags: Vec<_> = page.lines().filter(|line| line.starts_with("kafka_consumergroup_lag{")).collect();
+    assert!(matches!(lags[..], [lag] if lag.ends_with("partition=\"1\"} 4")), "only in-sync replicas: {lags:?}");
 }
 
 #[test]

@@ -160,14 +160,15 @@ impl Store {
         let end = self.logs.durable_end_offset(id);
         self.logs.read(
             id,
-            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false },
+            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false },
             &mut self.actions,
         )
     }
 
     /// Returns the batches of one read, or `None` if it failed.
     pub(super) fn read(&mut self, id: PartitionId, from: Offset, end: Offset) -> Option<Vec<u8>> {
-        let request = ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false };
+        let request =
+            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false };
         match self.logs.read(id, request, &mut self.actions) {
             Read::Records { segments, .. } => Some(segments.concat()),
             Read::Pending(read) => {

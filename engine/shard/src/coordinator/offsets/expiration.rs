@@ -12,10 +12,10 @@ use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
+use crate::coordinator::changes::{Change, ChangeSet};
 use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
 use crate::coordinator::offsets::OffsetAndMetadata;
 use crate::coordinator::partition::GroupEntry;
-use crate::coordinator::changes::{Change, ChangeSet};
 use crate::limits;
 use crate::types::{Instant, Micros};
 

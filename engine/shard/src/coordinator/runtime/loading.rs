@@ -190,7 +190,14 @@ impl Load {
         events: &mut VecDeque<Event<C>>,
     ) -> usize {
         let max_bytes = bytes_max.min(cx.config.groups.load_buffer_bytes.max(1));
-        let request = ReadRequest { from: self.next_offset, end, max_bytes, min_one_batch: true, zero_copy: false };
+        let request = ReadRequest {
+            from: self.next_offset,
+            end,
+            max_bytes,
+            min_one_batch: true,
+            zero_copy: false,
+            is_follower: false,
+        };
         match cx.logs.read(self.log, request, cx.actions) {
             Read::Records { segments, bytes } => {
                 self.handle_batches(&segments, end, events);

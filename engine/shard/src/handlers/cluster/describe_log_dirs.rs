@@ -1,6 +1,6 @@
 //! DescribeLogDirs handler. Reports the data directory as the only log directory.
 //!
-//! As in Kafka, partitions not hosted here are omitted. A partition's size is the sum of its segment sizes, including
+//! As in Kafka, it lists the local leaders and followers. A partition's size is the sum of its segment sizes, including
 //! batches not yet written back. There are no future replicas, and the offset lag is always 0.
 
 use alloc::collections::{BTreeMap, BTreeSet};

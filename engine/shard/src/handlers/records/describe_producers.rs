@@ -1,5 +1,5 @@
-//! DescribeProducers handler (KIP-664): returns idempotent producer state as of the log end offset. Transaction fields
-//! are always -1.
+//! DescribeProducers handler (KIP-664): returns idempotent producer state as of the local replica's log end offset.
+//! Transaction fields are always -1.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
+use crate::handlers::subrequest::{Location, PerPartition, locate_any_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
 use crate::storage::PartitionId;
@@ -75,7 +75,7 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     topic_name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match locate_partition(cx, topic, assignment) {
+    match locate_any_replica(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }

@@ -324,6 +324,7 @@ mod tests {
             file_generation: 0,
             opened: Vec::new(),
             is_zero_copy: false,
+            is_follower: false,
             file: None,
         }
     }
