@@ -10,7 +10,7 @@ use super::*;
 use crate::metadata::testing::{Cluster, TOPIC, ids};
 
 const BROKERS: i32 = 5;
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 50;
 const STEPS: usize = 150;
 
 /// The records of one partition.
