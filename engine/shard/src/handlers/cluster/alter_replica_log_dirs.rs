@@ -4,7 +4,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
@@ -12,7 +12,6 @@ use corelog_wire::api::alter_replica_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{Location, locate_partition};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// If a partition is listed under several directories, the last one determines its result.
@@ -54,10 +53,7 @@ fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
 fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    match locate_partition(cx, topic, assignment) {
-        Location::NotLeader => Err(ErrorCode::REPLICA_NOT_AVAILABLE),
-        Location::Local(_) | Location::Remote(_) => Ok(()),
-    }
+    assignment.replicas.contains(&BrokerId(cx.config.node_id)).then_some(()).ok_or(ErrorCode::REPLICA_NOT_AVAILABLE)
 }
 
 #[cfg(test)]
@@ -110,9 +106,8 @@ mod tests {
     #[test]
     fn remote_replica_is_not_available() {
         let mut host = TestBroker::with(|config| config.data_dir = DIRECTORY.to_string());
-        let topic = host.create_topic("t", 1, &[]);
+        host.create_topic("t", 1, &[]);
         host.config().node_id += 1;
-        host.lose_partition(topic, 0);
         let id = host.open(1);
         let topics = [AlterReplicaLogDirTopic { name: "t", partitions: (&[0]).into() }];
         let dirs = [AlterReplicaLogDir { path: DIRECTORY, topics: (&topics).into() }];
