@@ -344,7 +344,7 @@ impl Session {
         self.charge(leader_throttle, transfer, max_bytes as i64);
         let request =
             ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy: false, is_follower: true };
-        Some((transfer, cx.logs.read_for_follower(partition, request, cx.actions)))
+        Some((transfer, cx.logs.read(partition, request, cx.actions)))
     }
 
     /// Sends the result of a read, which is `None` if it failed. Returns the record bytes sent.

@@ -5,6 +5,7 @@
 //! the high watermark belongs to the replica layer.
 
 pub mod ab_file;
+mod append;
 pub mod checkpoint;
 pub mod compaction;
 mod disk_space;

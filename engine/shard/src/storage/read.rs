@@ -23,7 +23,7 @@ use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::storage::partitions::Partitions;
-use crate::storage::read::cache::ReadCache;
+use crate::storage::read::cache::{ReadCache, is_corrupt};
 use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
 use crate::storage::read::zero_copy::HeaderScan;
 use crate::storage::submit::{Io, opened_files};
@@ -790,16 +790,4 @@ fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
 /// Bytes of whole batches that the file of a segment holds.
 fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
-}
-
-/// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
-fn is_corrupt(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
-    /// Gaps between index entries up to this size never count as corruption.
-    const GAP_BYTES_MIN: u64 = 4 << 20;
-    let Some(segment) = p.sealed(base_offset) else { return false };
-    let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
-    // Timestamp 0 is never indexed: it is indistinguishable from preallocated space.
-    let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
-    let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
-    times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
 }

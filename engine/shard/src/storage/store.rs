@@ -1,22 +1,19 @@
 //! The log store: all partition logs of a shard on one journal.
-//!
-//! Invariants: an append enters the tail cache and a journal commit in the same call, so recovery reproduces the
-//! in-memory state. The durable end offset passes a batch only after its commit has reached the batch's durability
-//! level.
 
 use crate::config::{CleanerConfig, TopicConfig};
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoResult, OpId, OpOwner, StorageTask};
 use crate::limits;
 use crate::metrics::{CommitStats, LogCounts, LogStats};
+use crate::storage::append::{AppendContext, Appender};
 use crate::storage::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::storage::disk_space::DiskSpace;
 use crate::storage::index_repair::{IndexRepair, RepairContext};
 use crate::storage::job_slots::JobSlots;
-use crate::storage::journal::{EntryKind, Journal, NewEntry};
-use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::storage::log::producer_state::{ProducerBatch, SequenceCheck};
-use crate::storage::log::segment::{OFFSET_MAX, can_span};
+use crate::storage::journal::Journal;
+use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::log::producer_state::ProducerBatch;
+use crate::storage::log::segment::OFFSET_MAX;
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
@@ -27,22 +24,15 @@ use crate::storage::tail_cache::TailCache;
 use crate::storage::truncation::{Change, TruncationContext, Truncations};
 use crate::storage::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::storage::{
-    AckPoint, AppendError, Appended, Bound, Durability, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
-    Lookup, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget, TruncateError, Volume,
+    AckPoint, AppendError, Appended, Bound, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits, Lookup,
+    PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget, TruncateError, Volume,
 };
-use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
-use alloc::collections::VecDeque;
+use crate::types::{Instant, LeaderEpoch, Now, Offset, ProducerEpoch};
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use core::ops::Range;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch;
-use corelog_wire::record_batch::{HeaderPatch, RecordBatch, Validated};
-
-/// Position of the CRC in a record batch header.
-const CRC_FIELD: Range<usize> = 17..21;
+use corelog_wire::record_batch::{RecordBatch, Validated};
 
 /// Owns the journal, the partition logs and their background tasks.
 ///
@@ -54,14 +44,7 @@ pub struct LogStore {
     journal: Journal,
     metadata_offset: u64,
     partitions: Partitions,
-    /// Partitions whose durable end may advance once a journal sequence is synced.
-    awaiting_durable: VecDeque<(u64, PartitionId)>,
-    /// Likewise, once a sequence is written.
-    awaiting_written: VecDeque<(u64, PartitionId)>,
-    /// Scratch buffer, empty between appends.
-    slices: Vec<Bytes>,
-    /// Deadline for the journal sync required by `flush.ms`.
-    flush_due: Option<Instant>,
+    appender: Appender,
     /// Bytes recompressed in this iteration.
     recompressed_bytes: usize,
     tails: TailCache,
@@ -76,19 +59,8 @@ pub struct LogStore {
     compactor: Compactor,
     truncations: Truncations,
     events: LogEvents,
-    reached: JournalWatermarks,
     counts: LogCounts,
     commits: CommitStats,
-}
-
-/// A batch whose header has its final offsets and leader epoch.
-struct StampedBatch<'a> {
-    new: NewBatch,
-    pieces: [&'a [u8]; 2],
-    leader_epoch: LeaderEpoch,
-    records: u64,
-    /// The base offset, if it is above the log end.
-    after_gap: Option<Offset>,
 }
 
 /// Borrows the fields of the store that make up a task's context.
@@ -98,6 +70,17 @@ macro_rules! context {
     };
     ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
         &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
+    };
+    (Append, $store:ident) => {
+        &mut AppendContext {
+            partitions: &mut $store.partitions,
+            journal: &mut $store.journal,
+            tails: &mut $store.tails,
+            disk: &mut $store.disk,
+            producer_limit: &mut $store.producer_limit,
+            write_back: &mut $store.write_back,
+            events: &mut $store.events,
+        }
     };
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
     (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads }, $($args)*) };
@@ -129,16 +112,13 @@ impl LogStore {
             journal,
             metadata_offset: 0,
             partitions: Partitions::default(),
-            awaiting_durable: VecDeque::new(),
-            awaiting_written: VecDeque::new(),
-            slices: Vec::new(),
+            appender: Appender::new(reached),
             tails: TailCache::new(limits.tail_bytes),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
             producer_limit: ProducerLimit::new(limits.tail_bytes),
             retention: Retention::new(limits.retention_check_ms, limits.producer_expiration_ms),
             removals: Removals::default(),
-            flush_due: None,
             recompressed_bytes: 0,
             write_back,
             reads: Reads::new(limits.read_bytes),
@@ -146,7 +126,6 @@ impl LogStore {
             truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
-            reached,
             counts: LogCounts::default(),
             commits: CommitStats::new(reached.written),
         }
@@ -356,32 +335,7 @@ impl LogStore {
         batch: &RecordBatch<'_>,
         validated: &Validated,
     ) -> Result<Appended, AppendError> {
-        assert!(validated.size == batch.size(), "the validation result belongs to this batch");
-        assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
-        let producer = ProducerBatch::new(
-            validated.producer_id,
-            ProducerEpoch(validated.producer_epoch),
-            validated.base_sequence,
-            validated.last_offset_delta,
-        );
-        let partition = &self.partitions[id];
-        assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
-        if let Some(producer) = producer {
-            match partition.producers.check(producer) {
-                Ok(SequenceCheck::New) => {}
-                Ok(SequenceCheck::Duplicate(original)) => {
-                    return Ok(Appended {
-                        base_offset: original.base_offset,
-                        log_append_time_ms: append_time(partition, original.timestamp_ms),
-                        log_start_offset: partition.log_start,
-                        ack: partition.durable_at,
-                    });
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        self.disk.check_append(partition, validated.size, producer)?;
-        Ok(self.append_checked(now, id, batch, validated, producer))
+        self.appender.append(now, id, batch, validated, context!(Append, self))
     }
 
     /// Records that a produced batch was refused with a retriable error before it reached [`Self::append`]. If its
@@ -392,42 +346,6 @@ impl LogStore {
         if let Some(producer) = ProducerBatch::new(id, epoch, batch.base_sequence(), 0).filter(|_| !is_known) {
             self.disk.record_refusal(topic, index, producer);
         }
-    }
-
-    fn append_checked(
-        &mut self,
-        now: Now,
-        id: PartitionId,
-        batch: &RecordBatch<'_>,
-        validated: &Validated,
-        producer: Option<ProducerBatch>,
-    ) -> Appended {
-        let partition = &mut self.partitions[id];
-        let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
-        let patch = HeaderPatch {
-            base_offset: base_offset.0,
-            leader_epoch: leader_epoch.0,
-            timestamp: validated.timestamp_patch,
-        };
-        let header = record_batch::patched_header(batch, &patch);
-        let crc = u32::from_be_bytes(header[CRC_FIELD].try_into().expect("the field has four bytes"));
-        let pieces: [&[u8]; 2] = [&header, batch.payload()];
-        let new = NewBatch {
-            size: u32::try_from(validated.size).expect("a frame is shorter than 2^31"),
-            last_offset_delta: validated.last_offset_delta,
-            max_timestamp_ms: validated.max_timestamp,
-            max_timestamp_delta: validated.offset_delta_of_max_timestamp,
-            crc,
-            producer,
-        };
-        partition.counts.produce_requests += 1;
-        if partition.is_replicated {
-            self.events.appended.push(id);
-        }
-        let records = validated.record_count.unsigned_abs().into();
-        partition.counts.bytes_in += u64::from(new.size);
-        partition.counts.records_in += records;
-        self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None })
     }
 
     /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
@@ -441,119 +359,12 @@ impl LogStore {
         id: PartitionId,
         batch: &RecordBatch<'_>,
     ) -> Result<Appended, FollowerAppendError> {
-        let log = &mut self.partitions[id];
-        let (base, next) = (Offset(batch.base_offset()), Offset(batch.next_offset()));
-        let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
-        if !batch.has_valid_crc() {
-            return Err(FollowerAppendError::Checksum);
-        }
-        if base < log.log_end || base == next || !can_span(base, next) {
-            return Err(FollowerAppendError::Offset);
-        }
-        if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
-            return Err(FollowerAppendError::LeaderEpoch);
-        }
-        if batch.size() > log.config.stored_batch_bytes_max().min(self.journal.geometry().payload_max() - self.block) {
-            return Err(FollowerAppendError::TooLarge);
-        }
-        self.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
-        let after_gap = (base > log.log_end).then_some(base);
-        if after_gap.is_some() && !can_span(log.active().base_offset, next) {
-            log.roll_at(base, now.wall_ms);
-            self.tails.closed_chunks.push(id, 1);
-            self.tails.dirty_bytes += log.tail.segment_memory();
-        }
-        let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
-        self.disk.forget_refusal(log, batch.producer_id());
-        let pieces = [batch.header(), batch.payload()];
-        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap }))
-    }
-
-    /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
-    #[inline(always)]
-    fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>) -> Appended {
-        let StampedBatch { new, pieces, leader_epoch, records, after_gap } = batch;
-        let (partition, size) = (&mut self.partitions[id], new.size as usize);
-        assert!(!partition.is_truncating, "nothing is appended during a truncation");
-        if partition.roll_if_due(&new, now.wall_ms) {
-            self.tails.closed_chunks.push(id, 1);
-            self.tails.dirty_bytes += partition.tail.segment_memory();
-        }
-        if let Some(offset) = after_gap {
-            partition.skip_to(offset);
-        }
-        let base_offset = partition.log_end;
-        let level = partition.next_durability(records);
-        if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
-            let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
-            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
-        }
-        let entry = NewEntry {
-            kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
-            level,
-            topic_id: partition.topic_id.0,
-            partition: partition.index,
-            leader_epoch,
-            base_offset,
-            last_offset: base_offset + i64::from(new.last_offset_delta),
-            segment_base_offset: partition.active().base_offset,
-            payload_crc: new.crc,
-        };
-        let is_zero_copy = self.journal.is_zero_copy(size);
-        let placed =
-            if is_zero_copy { self.journal.reserve_zero_copy(size) } else { self.journal.append(entry, &pieces) };
-        let memory = partition.tail.memory();
-        let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
-        let position = partition.active().len;
-        let producers = partition.producers.len();
-        let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut self.tails.pool);
-        if is_zero_copy {
-            // The journal writes large batches straight from the tail cache, avoiding a copy.
-            let end = position + u64::from(new.size);
-            self.slices.clear();
-            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
-            self.journal.push_zero_copy(&entry, position, &self.slices);
-            self.slices.clear();
-        }
-        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
-        partition.durable_at = self.reached.remaining(partition.durable_at);
-        self.producer_limit.add(partition.producers.len() - producers);
-        self.tails.closed_chunks.push(id, closed);
-        self.tails.memory += partition.tail.memory() - memory;
-        self.tails.dirty_bytes += u64::from(new.size);
-        self.disk.available -= u64::from(new.size);
-        if partition.tracked_ordinal != placed.ordinal {
-            partition.tracked_ordinal = placed.ordinal;
-            self.write_back.track(placed.ordinal, id);
-        }
-        let appended = Appended {
-            base_offset,
-            log_append_time_ms: append_time(partition, new.max_timestamp_ms),
-            log_start_offset: partition.log_start,
-            ack: partition.durable_at,
-        };
-        match level {
-            Durability::Fsync => push_once(&mut self.awaiting_durable, (placed.sequence, id)),
-            Durability::Write => push_once(&mut self.awaiting_written, (placed.sequence, id)),
-            Durability::Memory => self.advance(id),
-        }
-        appended
-    }
-
-    fn advance(&mut self, id: PartitionId) {
-        let reached = self.reached;
-        let Some(partition) = self.partitions.get_mut(id) else { return };
-        if partition.advance_durable_end(reached) {
-            if partition.is_replicated {
-                partition.high_watermark_hint = partition.durable_end.min(partition.replicated_end);
-            }
-            self.events.advanced.push(id);
-        }
+        self.appender.append_as_follower(now, id, batch, context!(Append, self))
     }
 
     /// Returns whether the journal has reached `ack`.
     pub fn reached(&self, ack: AckPoint) -> bool {
-        self.reached.is_reached(ack)
+        self.appender.reached.is_reached(ack)
     }
 
     /// Reads whole batches from the tail cache, or starts a disk read.
@@ -582,19 +393,6 @@ impl LogStore {
         }
         self.counts.tail_misses += 1;
         self.reads.fetch(partition, request, context!(Read, self, actions))
-    }
-
-    /// Like [`Self::read`], but not counted as a client's fetch.
-    pub(crate) fn read_for_follower(
-        &mut self,
-        id: PartitionId,
-        request: ReadRequest,
-        actions: &mut Vec<Action>,
-    ) -> Read {
-        let counts = self.partitions[id].counts;
-        let read = self.read(id, request, actions);
-        self.partitions[id].counts = counts;
-        read
     }
 
     /// Closes the file of a zero-copy read result that will not be sent.
@@ -852,7 +650,7 @@ impl LogStore {
                 && self.truncations.is_idle(),
         };
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
-        if self.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
+        if self.appender.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
             self.journal.request_sync(&mut self.ids, actions);
         }
         self.journal.submit_pending(now.monotonic, self.metadata_offset, &mut self.ids, actions);
@@ -868,18 +666,12 @@ impl LogStore {
     pub fn advance_watermarks(&mut self, now: Now, actions: &mut Vec<Action>) {
         let reached =
             JournalWatermarks { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };
-        if reached == self.reached {
+        if reached == self.appender.reached {
             return;
         }
-        self.reached = reached;
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
-        while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
-            self.advance(id);
-        }
-        while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
-            self.advance(id);
-        }
+        self.appender.handle_progress(reached, context!(Append, self));
         self.retention.handle_durable(
             now,
             reached.durable,
@@ -932,7 +724,7 @@ impl LogStore {
         let journal = self.journal.next_deadline();
         let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
         let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
-        [retention, journal, write_back, compactor, self.flush_due, reads, self.truncations.retry_at]
+        [retention, journal, write_back, compactor, self.appender.flush_due, reads, self.truncations.retry_at]
             .into_iter()
             .flatten()
             .min()
@@ -977,14 +769,4 @@ impl LogStore {
         }
         self.tails.closed_chunks.push(id, chunks);
     }
-}
-
-fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {
-    if queue.back() != Some(&item) {
-        queue.push_back(item);
-    }
-}
-
-fn append_time(partition: &PartitionLog, now_ms: i64) -> i64 {
-    if partition.config.log_append_time { now_ms } else { -1 }
 }

@@ -2,6 +2,7 @@
 
 use crate::storage::PartitionId;
 use crate::storage::log::index::SegmentIndex;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::types::Offset;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -95,6 +96,18 @@ impl ReadCache {
             self.cursors.remove(&key);
         }
     }
+}
+
+/// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
+pub(super) fn is_corrupt(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
+    /// Gaps between index entries up to this size never count as corruption.
+    const GAP_BYTES_MIN: u64 = 4 << 20;
+    let Some(segment) = p.sealed(base_offset) else { return false };
+    let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
+    // Timestamp 0 is never indexed: it is indistinguishable from preallocated space.
+    let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
+    let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
+    times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::Mutant;
 
 const PRODUCERS: &str = "engine/shard/src/storage/log/producer_state.rs";
-const STORE: &str = "engine/shard/src/storage/store.rs";
+const APPEND: &str = "engine/shard/src/storage/append.rs";
 const PARTITION: &str = "engine/shard/src/storage/log/partition_log.rs";
 const SESSIONS: &str = "engine/shard/src/partition/fetch_session.rs";
 const SHARD_SYNC: &str = "engine/shard/src/shard/shard_sync.rs";
@@ -27,14 +27,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "duplicate-at-log-end",
         breaks: "a duplicate is acknowledged with the log end offset, not its original offset",
-        file: STORE,
+        file: APPEND,
         original: "base_offset: original.base_offset,",
         mutated: "base_offset: if MUTANT { partition.log_end } else { original.base_offset },",
     },
     Mutant {
         name: "duplicate-before-original",
         breaks: "a duplicate is acknowledged before its original is durable",
-        file: STORE,
+        file: APPEND,
         original: "ack: partition.durable_at, });",
         mutated: "ack: if MUTANT { AckPoint::NOW } else { partition.durable_at }, });",
     },

@@ -1,0 +1,274 @@
+//! The append path of leaders and followers, and the advance of each log's durable end offset.
+//!
+//! Invariants: an append enters the tail cache and a journal commit in the same call, so recovery reproduces the
+//! in-memory state. The durable end offset passes a batch only after its commit has reached the batch's durability
+//! level.
+
+use crate::storage::disk_space::DiskSpace;
+use crate::storage::journal::{EntryKind, Journal, NewEntry};
+use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::storage::log::producer_state::{ProducerBatch, SequenceCheck};
+use crate::storage::log::segment::can_span;
+use crate::storage::partitions::Partitions;
+use crate::storage::producer_limit::ProducerLimit;
+use crate::storage::tail_cache::TailCache;
+use crate::storage::writeback::WriteBack;
+use crate::storage::{
+    AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, PartitionId,
+};
+use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::Range;
+use corelog_wire::record_batch::{self, HeaderPatch, RecordBatch, Validated};
+
+/// Position of the CRC in a record batch header.
+const CRC_FIELD: Range<usize> = 17..21;
+
+/// A batch whose header has its final offsets and leader epoch.
+struct StampedBatch<'a> {
+    new: NewBatch,
+    pieces: [&'a [u8]; 2],
+    leader_epoch: LeaderEpoch,
+    records: u64,
+    /// The base offset, if it is above the log end.
+    after_gap: Option<Offset>,
+}
+
+/// The parts of the store that appends borrow.
+pub(super) struct AppendContext<'a> {
+    pub(super) partitions: &'a mut Partitions,
+    pub(super) journal: &'a mut Journal,
+    pub(super) tails: &'a mut TailCache,
+    pub(super) disk: &'a mut DiskSpace,
+    pub(super) producer_limit: &'a mut ProducerLimit,
+    pub(super) write_back: &'a mut WriteBack,
+    pub(super) events: &'a mut LogEvents,
+}
+
+/// Appends batches and tracks them until they reach their durability level.
+pub(super) struct Appender {
+    /// Partitions whose durable end may advance once a journal sequence is synced.
+    awaiting_durable: VecDeque<(u64, PartitionId)>,
+    /// Likewise, once a sequence is written.
+    awaiting_written: VecDeque<(u64, PartitionId)>,
+    /// Scratch buffer, empty between appends.
+    slices: Vec<Bytes>,
+    /// Deadline for the journal sync required by `flush.ms`.
+    pub(super) flush_due: Option<Instant>,
+    /// The journal's progress as last reported.
+    pub(super) reached: JournalWatermarks,
+}
+
+impl Appender {
+    pub(super) fn new(reached: JournalWatermarks) -> Self {
+        let (awaiting_durable, awaiting_written) = (VecDeque::new(), VecDeque::new());
+        Self { awaiting_durable, awaiting_written, slices: Vec::new(), flush_due: None, reached }
+    }
+
+    /// See [`super::LogStore::append`].
+    #[inline]
+    pub(super) fn append(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        validated: &Validated,
+        cx: &mut AppendContext<'_>,
+    ) -> Result<Appended, AppendError> {
+        assert!(validated.size == batch.size(), "the validation result belongs to this batch");
+        assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
+        let producer = ProducerBatch::new(
+            validated.producer_id,
+            ProducerEpoch(validated.producer_epoch),
+            validated.base_sequence,
+            validated.last_offset_delta,
+        );
+        let partition = &cx.partitions[id];
+        assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
+        if let Some(producer) = producer {
+            match partition.producers.check(producer) {
+                Ok(SequenceCheck::New) => {}
+                Ok(SequenceCheck::Duplicate(original)) => {
+                    return Ok(Appended {
+                        base_offset: original.base_offset,
+                        log_append_time_ms: append_time(partition, original.timestamp_ms),
+                        log_start_offset: partition.log_start,
+                        ack: partition.durable_at,
+                    });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        cx.disk.check_append(partition, validated.size, producer)?;
+        let partition = &mut cx.partitions[id];
+        let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
+        let patch = HeaderPatch {
+            base_offset: base_offset.0,
+            leader_epoch: leader_epoch.0,
+            timestamp: validated.timestamp_patch,
+        };
+        let header = record_batch::patched_header(batch, &patch);
+        let crc = u32::from_be_bytes(header[CRC_FIELD].try_into().expect("the field has four bytes"));
+        let pieces: [&[u8]; 2] = [&header, batch.payload()];
+        let new = NewBatch {
+            size: u32::try_from(validated.size).expect("a frame is shorter than 2^31"),
+            last_offset_delta: validated.last_offset_delta,
+            max_timestamp_ms: validated.max_timestamp,
+            max_timestamp_delta: validated.offset_delta_of_max_timestamp,
+            crc,
+            producer,
+        };
+        partition.counts.produce_requests += 1;
+        if partition.is_replicated {
+            cx.events.appended.push(id);
+        }
+        let records = validated.record_count.unsigned_abs().into();
+        partition.counts.bytes_in += u64::from(new.size);
+        partition.counts.records_in += records;
+        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None }, cx))
+    }
+
+    /// See [`super::LogStore::append_as_follower`].
+    #[inline]
+    pub(super) fn append_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        cx: &mut AppendContext<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let log = &mut cx.partitions[id];
+        let (base, next) = (Offset(batch.base_offset()), Offset(batch.next_offset()));
+        let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
+        if !batch.has_valid_crc() {
+            return Err(FollowerAppendError::Checksum);
+        }
+        if base < log.log_end || base == next || !can_span(base, next) {
+            return Err(FollowerAppendError::Offset);
+        }
+        if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
+            return Err(FollowerAppendError::LeaderEpoch);
+        }
+        if batch.size()
+            > log.config.stored_batch_bytes_max().min(cx.journal.geometry().payload_max() - cx.journal.geometry().block)
+        {
+            return Err(FollowerAppendError::TooLarge);
+        }
+        cx.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
+        let after_gap = (base > log.log_end).then_some(base);
+        if after_gap.is_some() && !can_span(log.active().base_offset, next) {
+            log.roll_at(base, now.wall_ms);
+            cx.tails.closed_chunks.push(id, 1);
+            cx.tails.dirty_bytes += log.tail.segment_memory();
+        }
+        let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
+        cx.disk.forget_refusal(log, batch.producer_id());
+        let pieces = [batch.header(), batch.payload()];
+        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap }, cx))
+    }
+
+    /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
+    #[inline(always)]
+    fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
+        let StampedBatch { new, pieces, leader_epoch, records, after_gap } = batch;
+        let (partition, size) = (&mut cx.partitions[id], new.size as usize);
+        assert!(!partition.is_truncating, "nothing is appended during a truncation");
+        if partition.roll_if_due(&new, now.wall_ms) {
+            cx.tails.closed_chunks.push(id, 1);
+            cx.tails.dirty_bytes += partition.tail.segment_memory();
+        }
+        if let Some(offset) = after_gap {
+            partition.skip_to(offset);
+        }
+        let base_offset = partition.log_end;
+        let level = partition.next_durability(records);
+        if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
+            let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
+            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
+        }
+        let entry = NewEntry {
+            kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
+            level,
+            topic_id: partition.topic_id.0,
+            partition: partition.index,
+            leader_epoch,
+            base_offset,
+            last_offset: base_offset + i64::from(new.last_offset_delta),
+            segment_base_offset: partition.active().base_offset,
+            payload_crc: new.crc,
+        };
+        let is_zero_copy = cx.journal.is_zero_copy(size);
+        let placed = if is_zero_copy { cx.journal.reserve_zero_copy(size) } else { cx.journal.append(entry, &pieces) };
+        let memory = partition.tail.memory();
+        let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
+        let position = partition.active().len;
+        let producers = partition.producers.len();
+        let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
+        if is_zero_copy {
+            // The journal writes large batches straight from the tail cache, avoiding a copy.
+            let end = position + u64::from(new.size);
+            self.slices.clear();
+            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
+            cx.journal.push_zero_copy(&entry, position, &self.slices);
+            self.slices.clear();
+        }
+        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
+        partition.durable_at = self.reached.remaining(partition.durable_at);
+        cx.producer_limit.add(partition.producers.len() - producers);
+        cx.tails.closed_chunks.push(id, closed);
+        cx.tails.memory += partition.tail.memory() - memory;
+        cx.tails.dirty_bytes += u64::from(new.size);
+        cx.disk.available -= u64::from(new.size);
+        if partition.tracked_ordinal != placed.ordinal {
+            partition.tracked_ordinal = placed.ordinal;
+            cx.write_back.track(placed.ordinal, id);
+        }
+        let appended = Appended {
+            base_offset,
+            log_append_time_ms: append_time(partition, new.max_timestamp_ms),
+            log_start_offset: partition.log_start,
+            ack: partition.durable_at,
+        };
+        match level {
+            Durability::Fsync => push_once(&mut self.awaiting_durable, (placed.sequence, id)),
+            Durability::Write => push_once(&mut self.awaiting_written, (placed.sequence, id)),
+            Durability::Memory => self.advance(id, cx),
+        }
+        appended
+    }
+
+    fn advance(&self, id: PartitionId, cx: &mut AppendContext<'_>) {
+        let reached = self.reached;
+        let Some(partition) = cx.partitions.get_mut(id) else { return };
+        if partition.advance_durable_end(reached) {
+            if partition.is_replicated {
+                partition.high_watermark_hint = partition.durable_end.min(partition.replicated_end);
+            }
+            cx.events.advanced.push(id);
+        }
+    }
+
+    /// Advances the durable end offsets that were waiting for the journal to reach `reached`.
+    #[inline]
+    pub(super) fn handle_progress(&mut self, reached: JournalWatermarks, cx: &mut AppendContext<'_>) {
+        self.reached = reached;
+        while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
+            self.advance(id, cx);
+        }
+        while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
+            self.advance(id, cx);
+        }
+    }
+}
+
+fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {
+    if queue.back() != Some(&item) {
+        queue.push_back(item);
+    }
+}
+
+fn append_time(partition: &PartitionLog, now_ms: i64) -> i64 {
+    if partition.config.log_append_time { now_ms } else { -1 }
+}
