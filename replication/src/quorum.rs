@@ -21,6 +21,7 @@ mod outbox;
 pub mod persisted;
 mod timer;
 mod transfer;
+mod types;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -34,15 +35,18 @@ use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use self::log::Log;
 pub use self::membership::{Membership, MembershipChange, MembershipError, Role};
 use self::message::{Body, Chunk, Message};
-pub use self::message::{MessageError, Transmit};
+pub use self::message::{MessageError, Transmit, is_response};
 use self::outbox::Outbox;
 pub use self::persisted::{HardState, LogEntry, PersistedError};
 use self::timer::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, Timer};
 pub use self::transfer::Snapshot;
 use self::transfer::{Download, Upload};
+pub use self::types::{
+    Committed, ProposalId, ProposeError, QuorumConfig, Ready, ReadyNumber, RecoverError, Recovered, SnapshotMeta,
+};
 use crate::ids::{BrokerId, ClusterId, MetadataOffset};
 use crate::limits;
-use crate::metadata::encoding::{self, DecodeError, EncodeError};
+use crate::metadata::encoding::{self, DecodeError};
 use crate::metadata::record::MetadataRecord;
 use crate::metadata::{MetadataImage, snapshot};
 
@@ -55,110 +59,6 @@ const UPLOAD_TIMEOUT_TICKS: usize = 4 * ELECTION_TICKS_MIN;
 /// Maximum committed bytes per Raft `Ready`.
 const COMMITTED_BYTES_PER_STEP: u64 = 4 << 20;
 
-/// Identifies a pending proposal. Restarts at 1 with each process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ProposalId(pub u64);
-
-/// The sequence number of a [`Ready`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReadyNumber(pub u64);
-
-/// The position of the last entry included in a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotMeta {
-    /// The last entry's offset.
-    pub offset: MetadataOffset,
-    /// The last entry's term.
-    pub term: u64,
-}
-
-/// The identity and initial membership of a node.
-#[derive(Clone, Debug)]
-pub struct QuorumConfig {
-    /// Messages with any other cluster id are rejected.
-    pub cluster_id: ClusterId,
-    /// This node's id.
-    pub node_id: BrokerId,
-    /// Seeds the election timeouts, together with the node id.
-    pub seed: u64,
-    /// The membership stored with [`Recovered::snapshot`]. Without a snapshot: the initial voters, which must be the
-    /// same on all of them and at every start, or empty on a node that joins later.
-    pub membership: Membership,
-}
-
-/// Raft state read from disk at startup.
-#[derive(Clone, Debug, Default)]
-pub struct Recovered {
-    /// The last persisted hard state, or `None` on first start.
-    pub hard_state: Option<HardState>,
-    /// Contiguous log entries. Those covered by the snapshot are ignored.
-    pub entries: Vec<LogEntry>,
-    /// The snapshot the image was loaded from. [`Quorum::take_committed`] resumes after it.
-    pub snapshot: Option<SnapshotMeta>,
-}
-
-/// State that the caller must persist, in field order and after all earlier `Ready`s. A crash may leave any prefix.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ready {
-    /// The number to pass to [`Quorum::persisted`].
-    pub number: ReadyNumber,
-    /// The new hard state, if it changed.
-    pub hard_state: Option<HardState>,
-    /// A snapshot from the leader. It must replace the stored snapshot and all stored entries atomically.
-    pub snapshot: Option<Snapshot>,
-    /// Entries to append, after truncating the log at the first one's offset.
-    pub entries: Vec<LogEntry>,
-}
-
-/// An entry that is durable on a majority of voters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    /// The log offset.
-    pub offset: MetadataOffset,
-    /// The term in which it was proposed.
-    pub term: u64,
-    /// The records. Empty for a new leader's no-op entry and for a membership change, which must still be applied to
-    /// advance the image's offset.
-    pub records: Vec<MetadataRecord>,
-    /// The proposal id, if this process proposed the entry.
-    pub proposal: Option<ProposalId>,
-}
-
-/// The reason a proposal was not appended to the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum ProposeError {
-    #[error("this node is not the active controller")]
-    NotLeader,
-    /// Retriable. See [`limits::UNCOMMITTED_BYTES_MAX`] and [`limits::LOG_BYTES_MAX`].
-    #[error("too many uncommitted metadata changes")]
-    Overloaded,
-    #[error("the metadata change is too large: {0}")]
-    Unencodable(EncodeError),
-}
-
-/// An inconsistency in the recovered state, which indicates lost or corrupt metadata.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum RecoverError {
-    #[error("the metadata log has entries but no hard state")]
-    HardStateMissing,
-    #[error("the metadata hard state (term {term}) is older than the log (term {newer})")]
-    HardStateStale { term: u64, newer: u64 },
-    #[error("the metadata log ends at {last}, but was committed up to {committed}")]
-    CommittedEntriesMissing { committed: MetadataOffset, last: MetadataOffset },
-    #[error("metadata log entry {0} is missing")]
-    Gap(MetadataOffset),
-    #[error("metadata log entry {0} has an inconsistent term")]
-    TermMismatch(MetadataOffset),
-    #[error("cannot decode metadata log entry {0}: {1}")]
-    Undecodable(MetadataOffset, DecodeError),
-    #[error("the metadata hard state has a vote for unknown Raft node {0}")]
-    ForeignVote(u64),
-    #[error("the metadata hard state term {0} is out of range")]
-    TermOutOfRange(u64),
-}
-
 /// A node of the metadata quorum.
 pub struct Quorum {
     raft: RawNode<Log>,
@@ -166,6 +66,7 @@ pub struct Quorum {
     /// The membership at the applied offset.
     membership: Membership,
     timer: Timer,
+    may_campaign: bool,
     /// The leader's request to take over, deferred until this node can campaign.
     timeout_now: Option<eraftpb::Message>,
     outbox: Outbox,
@@ -209,7 +110,10 @@ impl Quorum {
             return Err(RecoverError::ForeignVote(vote));
         }
         let membership = Membership::from_voters([node_id]);
-        Self::open(QuorumConfig { cluster_id: ClusterId::ZERO, node_id, seed, membership }, recovered)
+        Self::open(
+            QuorumConfig { cluster_id: ClusterId::ZERO, node_id, seed, membership, may_campaign: true },
+            recovered,
+        )
     }
 
     /// Restores a node. A sole voter elects itself without a timeout, but nothing commits until its term is persisted.
@@ -220,7 +124,7 @@ impl Quorum {
     /// # Panics
     /// If the node id is negative.
     pub fn open(config: QuorumConfig, recovered: Recovered) -> Result<Self, RecoverError> {
-        let QuorumConfig { cluster_id, node_id, seed, membership } = config;
+        let QuorumConfig { cluster_id, node_id, seed, membership, may_campaign } = config;
         let log = Log::recover(&membership, recovered)?;
         let config = raft_config(raft_id(node_id), log.snapshot().offset.0);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -230,6 +134,7 @@ impl Quorum {
             cluster_id,
             membership,
             timer: Timer::new(seed ^ (config.id << 32)),
+            may_campaign,
             timeout_now: None,
             outbox: Outbox::default(),
             uploads: BTreeMap::new(),
@@ -247,7 +152,7 @@ impl Quorum {
             hard_state_changed: false,
             committed: VecDeque::new(),
         };
-        if quorum.is_sole_voter() {
+        if may_campaign && quorum.is_sole_voter() {
             quorum.raft.campaign().expect("a follower can campaign");
         }
         Ok(quorum)
@@ -295,6 +200,35 @@ impl Quorum {
     #[must_use]
     pub fn last(&self) -> MetadataOffset {
         MetadataOffset(self.raft.raft.raft_log.last_index())
+    }
+
+    /// The last offset that `node` has acknowledged to this leader.
+    #[must_use]
+    pub fn replicated(&self, node: BrokerId) -> MetadataOffset {
+        MetadataOffset(self.raft.raft.prs().get(raft_id(node)).map_or(0, |progress| progress.matched))
+    }
+
+    /// Returns whether this node is the leader, is not handing over, and has room in its log.
+    #[must_use]
+    pub fn is_accepting_proposals(&self) -> bool {
+        self.check_can_propose().is_ok()
+    }
+
+    /// Allows or forbids starting elections. A node that reuses the id of a removed member must not campaign while it
+    /// replays the memberships in which that member was a voter.
+    pub fn set_may_campaign(&mut self, may_campaign: bool) {
+        self.may_campaign = may_campaign;
+    }
+
+    /// Reports that the process of `node` is gone. If it was the leader, the election does not wait for the timeout.
+    /// The voters campaign one after another in id order, to avoid a split vote.
+    pub fn handle_node_down(&mut self, node: BrokerId) {
+        if self.leader() != Some(node) || self.is_leader() {
+            return;
+        }
+        let rank = self.membership.with_role(Role::Voter).filter(|id| *id != node && *id < self.node_id()).count();
+        self.raft.raft.leader_id = raft::INVALID_ID;
+        self.raft.raft.election_elapsed = self.timer.election_timeout().saturating_sub(2 + rank * HEARTBEAT_TICKS);
     }
 
     /// Proposes an atomic batch of records.
@@ -404,6 +338,12 @@ impl Quorum {
         Some(ready)
     }
 
+    /// Returns whether earlier calls left a [`Ready`] for [`Quorum::poll_ready`].
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        !self.readies.is_empty()
+    }
+
     /// Reports that every [`Ready`] up to and including `number` is durable. This may commit entries.
     ///
     /// # Panics
@@ -492,11 +432,6 @@ impl Quorum {
         self.membership.with_role(Role::Voter).eq([self.node_id()])
     }
 
-    /// The last offset that `node` has acknowledged to this leader.
-    fn replicated(&self, node: BrokerId) -> MetadataOffset {
-        MetadataOffset(self.raft.raft.prs().get(raft_id(node)).map_or(0, |progress| progress.matched))
-    }
-
     fn check_can_propose(&self) -> Result<(), ProposeError> {
         if !self.is_leader() || self.raft.raft.lead_transferee.is_some() {
             return Err(ProposeError::NotLeader);
@@ -515,6 +450,9 @@ impl Quorum {
 
     fn tick(&mut self) {
         self.raft.tick();
+        if self.leader().is_some() {
+            self.timer.leaderless_terms = 0;
+        }
         self.step();
         let mut uploads = mem::take(&mut self.uploads);
         uploads.retain(|&node, upload| {
@@ -631,8 +569,13 @@ impl Quorum {
     }
 
     fn send(&mut self, to: BrokerId, term: u64, body: Body) {
-        let after = if self.is_leader() { self.term_write } else { self.produced };
-        self.outbox.push(after, Message { from: self.node_id(), to, term, body }.encode(self.cluster_id));
+        // A heartbeat response promises nothing about the log. If it waited, a slow disk would depose the leader.
+        let is_heartbeat = matches!(&body, Body::Raft(raft) if raft.msg_type == MessageType::MsgHeartbeatResponse);
+        let transmit = Message { from: self.node_id(), to, term, body }.encode(self.cluster_id);
+        if is_heartbeat && self.unpersisted.front().is_none_or(|oldest| *oldest > self.term_write) {
+            return self.outbox.push_front(transmit);
+        }
+        self.outbox.push(if self.is_leader() { self.term_write } else { self.produced }, transmit);
     }
 
     /// Drains Raft's pending output, and starts an election if one is due.
@@ -644,10 +587,10 @@ impl Quorum {
 
     /// Starts an election if one is due and the log is durable and applied. Returns whether Raft has new output.
     fn campaign_if_due(&mut self) -> bool {
-        if !self.unpersisted.is_empty() || self.applied().0 < self.raft.raft.raft_log.committed {
+        if !self.may_campaign || !self.unpersisted.is_empty() || self.applied().0 < self.raft.raft.raft_log.committed {
             return false;
         }
-        let due = self.raft.raft.election_elapsed >= self.timer.election_ticks || self.is_sole_voter();
+        let due = self.raft.raft.election_elapsed >= self.timer.election_timeout() || self.is_sole_voter();
         if let Some(message) = self.timeout_now.take() {
             self.raft.step(message).expect("requests are accepted from any node");
         } else if due && self.raft.raft.promotable() {
@@ -681,6 +624,7 @@ impl Quorum {
             if hard_state.term != log.hard_state().term {
                 self.term_write = number;
                 self.download = None;
+                self.timer.leaderless_terms += 1;
                 self.timer.redraw();
             }
             log.set_hard_state(hard_state.clone());

@@ -31,7 +31,7 @@ impl Machine {
     pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
         match self {
             Self::Shard(shard) => shard.handle(now, event, actions),
-            Self::Control(control) => match **control {},
+            Self::Control(control) => control.handle(now, event, actions),
         }
     }
 
@@ -40,7 +40,7 @@ impl Machine {
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         match self {
             Self::Shard(shard) => shard.poll(now, actions),
-            Self::Control(control) => match **control {},
+            Self::Control(control) => control.poll(now, actions),
         }
     }
 
@@ -48,7 +48,7 @@ impl Machine {
     pub fn take_message(&mut self) -> Message {
         match self {
             Self::Shard(shard) => shard.take_message(),
-            Self::Control(control) => match **control {},
+            Self::Control(control) => control.take_message(),
         }
     }
 
@@ -57,7 +57,7 @@ impl Machine {
     pub fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::Shard(shard) => shard.next_deadline(),
-            Self::Control(control) => match **control {},
+            Self::Control(control) => control.next_deadline(),
         }
     }
 
@@ -78,7 +78,7 @@ impl Machine {
     pub fn metrics(&self) -> MetricsSnapshot {
         match self {
             Self::Shard(shard) => shard.metrics(),
-            Self::Control(control) => match **control {},
+            Self::Control(control) => control.metrics(),
         }
     }
 

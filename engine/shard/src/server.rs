@@ -159,6 +159,12 @@ impl KafkaServer {
 
     /// Delivers the result of a metadata proposal that all shards have applied or rejected.
     pub(crate) fn handle_proposal(&mut self, env: &mut Env<'_>, proposal: ProposalId, result: &Result<(), Rejection>) {
+        for id in self.metadata_writes.take_synced(proposal) {
+            match result {
+                Ok(()) => self.metadata_writes.push(id),
+                Err(_) => self.trigger(env, id, Trigger::Expired(Expired)),
+            }
+        }
         for id in self.purgatory.take_proposal_waiters(proposal) {
             self.trigger(env, id, Trigger::Decided(Decided(proposal, result.clone())));
         }
@@ -259,6 +265,7 @@ impl KafkaServer {
                 None => break,
             }
         }
+        self.metadata_writes.poll_barrier(env.cx.metadata);
     }
 
     /// Advances the operations that wait for a coordinator or for read memory.
@@ -312,7 +319,8 @@ impl KafkaServer {
 
     /// Invokes the handler of a request for the first time.
     fn dispatch(&mut self, env: &mut Env<'_>, request: &Request) {
-        let may_write = !self.purgatory.awaits_proposals() && self.metadata_writes.is_empty();
+        let may_write =
+            !self.purgatory.awaits_proposals() && self.metadata_writes.is_empty() && !env.cx.metadata.has_controller();
         let permit = if may_write { WritePermit::Granted } else { WritePermit::Deferred };
         self.invoke(env, request, Attempt { permit, since: env.cx.now.monotonic, has_waited: false });
         self.deliver_service_triggers(env);
@@ -422,7 +430,10 @@ impl KafkaServer {
                 self.register(id, registrations);
             }
             HandlerResult::QueuedForMetadata(write, deadline) => {
-                self.metadata_writes.push(id);
+                match env.cx.metadata.has_controller() {
+                    true => self.metadata_writes.push_unsynced(id),
+                    false => self.metadata_writes.push(id),
+                }
                 let delayed = Wait::new(write.request.frame.len()).deadline(deadline).delay(write);
                 self.apply_result(env, id, request, delayed);
             }

@@ -28,8 +28,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use corelog_replication::controller::Rejection;
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{ConfigResource, MetadataRecord};
+use corelog_replication::metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
 use corelog_replication::quorum::{ProposalId, ProposeError};
 use corelog_wire::frame::FrameBuffer;
 
@@ -159,6 +160,8 @@ impl Shard {
                 env.services.handle_connection_closed(connection);
                 server.handle_connection_closed(&mut env, connection);
             }
+            // A cluster node keeps serving until the control plane has moved its leaderships.
+            Event::Stop if env.cx.config.cluster.is_some() => {}
             Event::Stop => shutdown.begin(&mut env, server),
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
@@ -199,16 +202,19 @@ impl Shard {
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
             self.metadata.poll(now, actions);
-            for applied in self.metadata.take_applied() {
+            while let Some(applied) = self.metadata.poll_applied() {
                 self.apply(now, applied, actions);
             }
             self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
             self.logs.poll(now, &replica::high_watermark, actions);
-            if !self.logs.has_events() && !self.metadata.has_applied() && !self.metadata.has_proposed() {
+            if !self.logs.has_events() && !self.metadata.has_work() {
                 self.has_more = false;
                 break;
             }
+        }
+        for (id, operation) in self.metadata.take_requests() {
+            self.services.outbox.send(self.topology.control_id(), Body::Operation(id, operation), actions);
         }
         if let Some(used) = self.quotas.poll_report(now.monotonic) {
             for to in self.topology.others() {
@@ -336,18 +342,42 @@ impl Shard {
             }
             Body::Metadata(entry) => {
                 let delta = self.metadata.apply_committed(&entry);
-                // The metadata shard computes the same result and reports it to the proposer.
-                let _ = self.apply_metadata(now, delta, actions);
-                self.services.outbox.send(METADATA_SHARD, Body::MetadataApplied(entry.offset.0), actions);
-                for origin in self.topology.others() {
-                    self.dispatch_deferred(now, origin, actions);
-                }
+                self.follow(now, from, delta, actions);
+            }
+            Body::MetadataImage(image) => {
+                let delta = self.metadata.replace_image(&image);
+                self.follow(now, from, Ok(delta), actions);
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
-            Body::Submit(_) => unreachable!("addressed to the control plane"),
+            Body::Decided { id, result, status } => {
+                self.metadata.handle_decided(id, status);
+                self.handle_decision(now, id, &result, actions);
+            }
+            Body::Probe => self.services.outbox.send(from, Body::Progress(self.logs.journal_progress()), actions),
+            Body::Submit(_) | Body::Operation(..) | Body::Progress(_) => unreachable!("addressed to the control plane"),
+            Body::Stop => {
+                let (server, shutdown, mut env) = self.split(now, actions);
+                shutdown.begin(&mut env, server);
+            }
+            Body::MetadataClosed => self.shutdown.handle_metadata_closed(),
             Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),
+        }
+    }
+
+    /// Applies a change that `owner` of the metadata log has sent. The owner reports any error to the proposer.
+    fn follow(
+        &mut self,
+        now: Now,
+        owner: ShardId,
+        delta: Result<MetadataDelta, ApplyError>,
+        actions: &mut Vec<Action>,
+    ) {
+        let _ = self.apply_metadata(now, delta, actions);
+        self.services.outbox.send(owner, Body::MetadataApplied(self.metadata.image().offset().0), actions);
+        for origin in self.topology.others() {
+            self.dispatch_deferred(now, origin, actions);
         }
     }
 
@@ -378,10 +408,14 @@ impl Shard {
     fn handle_applied(&mut self, now: Now, shard: ShardId, offset: u64, actions: &mut Vec<Action>) {
         self.sync.set_applied(shard, offset);
         while let Some((proposal, result)) = self.sync.poll_proposal() {
-            self.services.producer_ids.handle_decision(proposal, &result);
-            let (server, _, mut env) = self.split(now, actions);
-            server.handle_proposal(&mut env, proposal, &result);
+            self.handle_decision(now, proposal, &result, actions);
         }
+    }
+
+    fn handle_decision(&mut self, now: Now, id: ProposalId, result: &Result<(), Rejection>, actions: &mut Vec<Action>) {
+        self.services.producer_ids.handle_decision(id, result);
+        let (server, _, mut env) = self.split(now, actions);
+        server.handle_proposal(&mut env, id, result);
     }
 
     fn handle_completion(
@@ -397,10 +431,7 @@ impl Shard {
                     actions.push(Action::Fatal { message: format!("{error}") });
                 }
             }
-            OpOwner::Metadata => match self.metadata.completed(op, &result, actions) {
-                Ok(is_known) => assert!(is_known, "the metadata log tracks its operations"),
-                Err(error) => actions.push(Action::Fatal { message: format!("{error}") }),
-            },
+            OpOwner::Metadata => self.metadata.handle_completion(op, &result, actions),
             OpOwner::Superblock => self.shutdown.handle_completion(op, result.err(), actions),
         }
     }

@@ -37,10 +37,12 @@ pub struct Membership(BTreeMap<BrokerId, Role>);
 /// A change of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// Adds a node as a learner. A node that lost its disk must use a new id, because it has forgotten its votes.
+    /// Adds a node as a learner. A node that lost its disk must be removed first, because it has forgotten its votes.
     AddLearner(BrokerId),
     /// Makes a learner a voter, if it has replicated all applied entries.
     Promote(BrokerId),
+    /// Makes a voter a learner. A demoted leader hands over like a removed one.
+    Demote(BrokerId),
     /// Removes a member, which is not necessarily notified. A removed leader hands over to the most up-to-date voter.
     /// Keep a removed voter running until the others have applied the change: they may need its vote until then.
     Remove(BrokerId),
@@ -95,6 +97,17 @@ impl Membership {
         self.0.iter().filter(move |member| *member.1 == role).map(|(id, _)| *id)
     }
 
+    /// Returns all members, in ascending order.
+    pub fn members(&self) -> impl Iterator<Item = BrokerId> {
+        self.0.keys().copied()
+    }
+
+    /// Returns the same members with `voter` as the only voter.
+    #[must_use]
+    pub fn with_sole_voter(&self, voter: BrokerId) -> Self {
+        Self(self.members().map(|id| (id, Role::Learner)).chain([(voter, Role::Voter)]).collect())
+    }
+
     /// Encodes the membership.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -128,17 +141,18 @@ impl Membership {
 
     /// Returns the membership after `change`.
     pub(super) fn changed(&self, change: MembershipChange) -> Result<Self, MembershipError> {
-        use MembershipChange::{AddLearner, Promote, Remove};
-        let (AddLearner(id) | Promote(id) | Remove(id)) = change;
+        use MembershipChange::{AddLearner, Demote, Promote, Remove};
+        let (AddLearner(id) | Promote(id) | Demote(id) | Remove(id)) = change;
         let mut next = self.clone();
         match (change, self.role(id)) {
             _ if id.0 < 0 => return Err(MembershipError::InvalidId(id)),
-            (AddLearner(_), None) => next.0.insert(id, Role::Learner),
+            (AddLearner(_), None) | (Demote(_), Some(Role::Voter)) => next.0.insert(id, Role::Learner),
             (Promote(_), Some(Role::Learner)) => next.0.insert(id, Role::Voter),
             (Remove(_), Some(_)) => next.0.remove(&id),
             (AddLearner(_), Some(_)) => return Err(MembershipError::AlreadyMember(id)),
             (Promote(_), Some(Role::Voter)) => return Err(MembershipError::NotLearner(id)),
-            (Promote(_) | Remove(_), None) => return Err(MembershipError::NotMember(id)),
+            (Demote(_), Some(Role::Learner)) => return Err(MembershipError::NotVoter(id)),
+            (Promote(_) | Demote(_) | Remove(_), None) => return Err(MembershipError::NotMember(id)),
         };
         if next.0.len() > limits::QUORUM_MEMBERS_MAX {
             return Err(MembershipError::TooManyMembers);

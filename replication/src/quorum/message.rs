@@ -38,6 +38,7 @@ const RAFT_KINDS: [MessageType; 9] = [
     MessageType::MsgRequestVoteResponse,
     MessageType::MsgTimeoutNow,
 ];
+const KIND_POSITION: usize = 33;
 const SNAPSHOT_CHUNK: u8 = 64;
 const SNAPSHOT_ACK: u8 = 65;
 
@@ -168,6 +169,14 @@ impl Message {
         require(reader.0.is_empty(), "trailing bytes")?;
         Ok(Self { from, to, term, body })
     }
+}
+
+/// Returns whether an encoded message is a response, which may count as a vote or as an acknowledgement.
+///
+/// If node ids are reused, send all other messages only to, and accept responses only from, the current holder of an id.
+#[must_use]
+pub fn is_response(bytes: &[u8]) -> bool {
+    matches!(bytes.get(KIND_POSITION), Some(&(1 | 3 | 5 | 7 | SNAPSHOT_ACK)))
 }
 
 pub(super) fn require(condition: bool, problem: &'static str) -> Result<(), MessageError> {

@@ -21,6 +21,14 @@ impl Outbox {
         }
     }
 
+    /// Queues a message that depends on no write, ahead of the others.
+    pub(super) fn push_front(&mut self, transmit: Transmit) {
+        if self.bytes + transmit.bytes.len() <= limits::QUORUM_OUTBOX_BYTES_MAX {
+            self.bytes += transmit.bytes.len();
+            self.queue.push_front((ReadyNumber(0), transmit));
+        }
+    }
+
     pub(super) fn pop(&mut self, oldest_unpersisted: Option<ReadyNumber>) -> Option<Transmit> {
         let (_, transmit) =
             self.queue.pop_front_if(|(after, _)| oldest_unpersisted.is_none_or(|next| *after < next))?;

@@ -109,6 +109,12 @@ impl LogEntry {
     pub fn records(&self) -> Result<Vec<MetadataRecord>, DecodeError> {
         super::decode_payload(&self.payload)
     }
+
+    /// Returns the new membership if this is a valid membership entry.
+    #[must_use]
+    pub fn membership(&self) -> Option<super::Membership> {
+        super::Membership::from_bytes(&self.payload).ok()
+    }
 }
 
 /// Checks the format byte and minimum length, and returns the remaining bytes.

@@ -14,6 +14,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::TopicId;
+use crate::metadata::encoding::EncodeError;
 use crate::metadata::{MetadataImage, PartitionAssignment, snapshot};
 
 const NODE: BrokerId = BrokerId(1);

@@ -14,18 +14,30 @@ pub(super) const ELECTION_TICKS_MIN: usize = 15;
 pub(super) struct Timer {
     random: SplitMix64,
     pub(super) next_tick: Duration,
-    pub(super) election_ticks: usize,
+    election_ticks: usize,
+    /// Term changes since a leader was last known.
+    pub(super) leaderless_terms: usize,
 }
 
 impl Timer {
     pub(super) fn new(seed: u64) -> Self {
-        let mut timer = Self { random: SplitMix64::seed_from_u64(seed), next_tick: Duration::ZERO, election_ticks: 0 };
+        let mut timer = Self {
+            random: SplitMix64::seed_from_u64(seed),
+            next_tick: Duration::ZERO,
+            election_ticks: 0,
+            leaderless_terms: 0,
+        };
         timer.redraw();
         timer
     }
 
     pub(super) fn redraw(&mut self) {
         self.election_ticks = ELECTION_TICKS_MIN + self.random.next_u32() as usize % ELECTION_TICKS_MIN;
+    }
+
+    /// Returns the election timeout in ticks. It grows after failed elections, because votes wait for disk writes.
+    pub(super) fn election_timeout(&self) -> usize {
+        self.election_ticks << self.leaderless_terms.saturating_sub(1).min(3)
     }
 
     /// Returns the number of ticks that are due. A pause counts as one heartbeat interval at most, so that a node reads

@@ -124,8 +124,8 @@ pub(super) fn dump_checkpoint(
 
 pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
     let Some(slot) = header(&corelog_shard::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
-    let image = match corelog_replication::metadata::snapshot::from_bytes(&slot.content) {
-        Ok(image) => image,
+    let image = match corelog_shard::metadata::RecoveredLog::new(Some(&slot), Default::default()) {
+        Ok(log) => log.image,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };
     for topic in image.topics().filter(|_| !options.summary) {

@@ -9,16 +9,19 @@
 //! - An owner handles a sub-request only after applying all metadata that the origin had applied.
 //! - The number of messages in flight is bounded by the per-connection request limits.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::MetadataRecord;
-use corelog_replication::quorum::Committed;
+use corelog_replication::controller::Rejection;
+use corelog_replication::metadata::{MetadataImage, MetadataRecord};
+use corelog_replication::quorum::{Committed, ProposalId};
 
 use super::records::fetch::sub_fetch::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
+use crate::metadata::{Operation, QuorumStatus};
 use crate::quota::UsageReport;
 use crate::types::{RequestId, ShardId};
 
@@ -32,19 +35,33 @@ pub(crate) enum Body {
     Request { metadata_offset: u64, request: ShardRequest },
     /// To an origin.
     Response(RequestId, ShardResponse),
-    /// From the metadata shard: the next committed entry.
+    /// From the owner of the metadata log: the next committed entry.
     Metadata(Arc<Committed>),
-    /// To the metadata shard: entries up to this offset are applied.
+    /// From the control plane: a snapshot that replaces the image.
+    MetadataImage(Arc<MetadataImage>),
+    /// To the owner of the metadata log: entries up to this offset are applied.
     MetadataApplied(u64),
     /// To the control plane: records to propose. There is no response, so the sender retries.
     Submit(Vec<MetadataRecord>),
+    /// From the metadata shard to the control plane: a request for the active controller.
+    Operation(ProposalId, Operation),
+    /// The response to [`Self::Operation`].
+    Decided { id: ProposalId, result: Result<(), Rejection>, status: Option<Box<QuorumStatus>> },
+    /// From the control plane: a request for [`Self::Progress`].
+    Probe,
+    /// The last sequence that the sender's journal has written, or `None` if it is idle.
+    Progress(Option<u64>),
+    /// Shutdown, from the control plane: the controlled shutdown has ended.
+    Stop,
+    /// Shutdown, from the control plane to the metadata shard: the metadata log is closed.
+    MetadataClosed,
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.
     Idle,
     /// Shutdown, from the metadata shard: all shards have drained their requests.
     WriteBack,
-    /// Shutdown, to the metadata shard: the sender has finished write-back.
+    /// Shutdown, to the metadata shard: the sender has finished write-back. From there to the control plane: all have.
     WrittenBack,
 }
 

@@ -67,6 +67,8 @@ impl RequestContext<'_> {
 
 /// Returns the error for [`WritePermit::TimedOut`].
 pub(super) fn permit_timed_out() -> Rejection {
-    let message = "request timed out waiting for earlier metadata changes; nothing was changed".to_string();
+    let message =
+        "request timed out waiting for earlier metadata changes or for the active controller; nothing was changed"
+            .to_string();
     Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message }
 }

@@ -4,7 +4,7 @@
 //! that have seen a newer epoch would be rejected.
 
 use super::{Recovery, StartError, start_error};
-use crate::metadata::Metadata;
+use crate::metadata::MetadataLog;
 use crate::storage::LogStore;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::types::ShardTopology;
@@ -21,7 +21,7 @@ impl Recovery<'_> {
     /// Bumps all leader epochs until no partition has records of a later one. Needed only after metadata loss.
     pub(super) fn raise_epochs(
         &mut self,
-        metadata: &mut Metadata,
+        metadata: &mut MetadataLog,
         logs: &mut [(ShardTopology, LogStore)],
         node: BrokerId,
     ) -> Result<(), StartError> {

@@ -3,63 +3,118 @@
 use super::recovery_point::RecoveryPoint;
 use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
 use crate::config::BrokerConfig;
+use crate::control::{STALE_MARKER, STALE_MESSAGE};
 use crate::ids::Ids;
-use crate::io::{Action, IoError, OpId};
-use crate::metadata::{self, Metadata, RecoveredLog};
+use crate::io::{Action, IoResult, OpId, Step};
+use crate::metadata::{self, LocalNode, LogOptions, MetadataError, MetadataLog, RecoveredLog};
 use crate::storage::journal::{Files, Journal};
 use crate::storage::superblock::Superblock;
+use crate::types::{Durability, METADATA_SHARD, ShardId, ShardTopology};
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use corelog_replication::controller;
-use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
-use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, MetadataImage};
+use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
+use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, PreviousShutdown, encoding};
+use corelog_replication::quorum::Membership;
 
 impl Recovery<'_> {
-    /// Applies the metadata log and registers this broker. An unclean start also bumps its leader epochs.
+    /// Returns the mesh endpoint that owns the metadata log.
+    pub(super) fn metadata_owner(&self, config: &BrokerConfig) -> ShardId {
+        let topology = ShardTopology { shard_id: METADATA_SHARD, shard_count: self.options.shards };
+        if config.cluster.is_some() { topology.control_id() } else { METADATA_SHARD }
+    }
+
+    /// Refuses a directory that the cluster found to be outdated, unless it is to become the new quorum.
+    pub(super) fn check_stale_marker(&mut self) -> Result<(), StartError> {
+        if !self.disk.list("").map_err(start_error)?.iter().any(|entry| entry.name == STALE_MARKER) {
+            return Ok(());
+        }
+        if !self.options.force_new_quorum {
+            return Err(start_error(STALE_MESSAGE));
+        }
+        let steps = [Step::RemoveFile { path: STALE_MARKER.into() }, Step::SyncDir { path: String::new() }];
+        run_chain(self.disk, steps).map(drop).map_err(start_error)
+    }
+
+    /// Registers a standalone broker. An unclean start also bumps its leader epochs.
+    ///
+    /// For a broker in a cluster, returns the encoded record with which the control plane registers it later.
     pub(super) fn register(
         &mut self,
-        metadata: &mut Metadata,
+        metadata: &mut MetadataLog,
         config: &BrokerConfig,
-        superblock: &Superblock,
-    ) -> Result<(), StartError> {
-        let contents = superblock.contents();
-        assert_eq!(config.listeners.iter().count(), self.options.advertised.len(), "one address per listener");
+    ) -> Result<Option<Vec<u8>>, StartError> {
+        let local = metadata.local();
+        let is_broker = config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
+        assert!(
+            !is_broker || config.listeners.iter().count() == self.options.advertised.len(),
+            "one address per listener"
+        );
         let names = config.listeners.iter().map(|listener| listener.name.clone());
         let endpoint = |(listener, (host, port))| BrokerEndpoint { listener, host, port };
         let broker = BrokerImage {
-            id: BrokerId(config.node_id),
-            incarnation: Incarnation(contents.incarnation),
+            id: local.id,
+            incarnation: local.incarnation,
             endpoints: names.zip(self.options.advertised.clone()).map(endpoint).collect(),
-            directory_id: DirectoryId(contents.directory_id),
+            directory_id: local.directory_id,
             rack: config.replication.rack.clone(),
+            shard_count: self.options.shards,
             ..BrokerImage::default()
         };
-        self.drive_metadata(metadata)?;
-        metadata
-            .propose(&controller::start_broker(&broker, self.report.was_clean))
-            .map_err(|e| start_error(format!("cannot register the broker: {e}")))?;
-        self.drive_metadata(metadata)?;
+        let cannot_register =
+            |error: &dyn core::fmt::Display| start_error(format!("cannot register the broker: {error}"));
+        let mut registration = None;
+        if config.cluster.is_none() {
+            self.drive_metadata(metadata)?;
+            metadata
+                .propose(&controller::start_broker(&broker, self.report.was_clean))
+                .map_err(|e| cannot_register(&e))?;
+            self.drive_metadata(metadata)?;
+        } else if is_broker {
+            let record = broker.registration(self.previous_shutdown(metadata, config));
+            registration = Some(encoding::encode(&[record]).map_err(|e| cannot_register(&e))?);
+        }
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
         metadata::SNAPSHOT
             .preallocate(self.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.ids)
-            .map_err(start_error)
+            .map_err(start_error)?;
+        Ok(registration)
     }
 
-    /// Recovers the metadata log without appending. Also returns the image with all entries applied.
+    /// Describes the last run in which this directory served as a broker. Its own image has that registration.
+    fn previous_shutdown(&self, metadata: &MetadataLog, config: &BrokerConfig) -> PreviousShutdown {
+        match metadata.local().last_registration(metadata.image()) {
+            None => PreviousShutdown::DataLoss,
+            Some(_) if self.report.needs_repair => PreviousShutdown::DataLoss,
+            // A later run that stopped cleanly without registering does not make up for a crash.
+            Some(last) if self.report.was_clean && last.incarnation.0 + 1 == self.incarnation => {
+                PreviousShutdown::Clean
+            }
+            Some(_) => {
+                PreviousShutdown::Crash { is_default_durable: config.topic_defaults.durability == Durability::Fsync }
+            }
+        }
+    }
+
+    /// Recovers the metadata log without appending, and applies the entries that are known to be committed.
     pub(super) fn read_metadata(
         &mut self,
         mut files: Files,
         config: &BrokerConfig,
         superblock: &Superblock,
         ids: &mut Ids,
-    ) -> Result<(Metadata, MetadataImage), StartError> {
-        files.set_expected_count(superblock.contents().metadata_files);
+    ) -> Result<MetadataLog, StartError> {
+        let (contents, node) = (superblock.contents(), BrokerId(config.node_id));
+        let unrecoverable =
+            |error: MetadataError| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR));
+        files.set_expected_count(contents.metadata_files);
         let recovery_point = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
-        let mut log = RecoveredLog::default();
+        let founders = Membership::from_voters((!contents.has_joined).then_some(node));
+        let mut log = RecoveredLog::new(recovery_point.slot.as_ref(), founders).map_err(unrecoverable)?;
         let mut first_error = None;
         let recovered = files.scan(self.disk, recovery_point.first_ordinal, &mut |found| {
-            if let Err(error) = log.add_entry(found.header.kind, &found.payload) {
+            if let Err(error) = log.add_entry(found.header, &found.payload) {
                 first_error.get_or_insert(error);
             }
         })?;
@@ -74,46 +129,60 @@ impl Recovery<'_> {
             self.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
             self.is_metadata_lost = true;
         }
-        let (node, incarnation) = (BrokerId(config.node_id), superblock.contents().incarnation);
-        let block = superblock.contents().block as usize;
-        let journal = Journal::start(self.disk, recovered, incarnation, ids)?;
-        let mut lost = Vec::new();
-        let loss = self.options.accept_loss.then_some(&mut lost);
-        let recovered =
-            Metadata::recover(node, self.options.seed, recovery_point.slot, log, journal, incarnation, block, loss)
-                .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR)))?;
-        self.is_metadata_lost |= !lost.is_empty();
-        lost.into_iter().try_for_each(|line| self.accept_loss(line))?;
-        Ok(recovered)
+        if self.options.accept_loss
+            && let Some(line) = log.truncate_at_gap()
+        {
+            self.is_metadata_lost = true;
+            self.accept_loss(line)?;
+        }
+        let (membership, is_committed) = log.last_membership();
+        if config.cluster.is_none() && !(is_committed && membership.members().eq([node])) {
+            let others: Vec<_> = membership.members().filter(|id| *id != node).map(|id| id.0).collect();
+            return Err(start_error(format!(
+                "the data directory belongs to a cluster (other known nodes: {others:?}) and cannot run standalone; \
+                 start it with --peer-listen and --seeds"
+            )));
+        }
+        log.commit_if_sole_voter(node, contents.has_joined);
+        let journal = Journal::start(self.disk, recovered, contents.incarnation, ids)?;
+        let (directory_id, incarnation) = (DirectoryId(contents.directory_id), Incarnation(contents.incarnation));
+        let options = LogOptions {
+            local: LocalNode { id: node, directory_id, incarnation },
+            cluster_id: config.cluster.as_ref().map(|_| ClusterId(contents.cluster_id)),
+            owner: self.metadata_owner(config),
+            seed: self.options.seed,
+        };
+        MetadataLog::recover(options, log, journal).map_err(unrecoverable)
     }
 
-    /// Runs the metadata log's I/O synchronously until it is idle.
-    pub(super) fn drive_metadata(&mut self, metadata: &mut Metadata) -> Result<(), StartError> {
+    /// Runs the I/O of a sole voter's metadata log synchronously until it is idle.
+    pub(super) fn drive_metadata(&mut self, metadata: &mut MetadataLog) -> Result<(), StartError> {
         loop {
             let mut actions = Vec::new();
             metadata.poll(self.options.now, &mut actions);
-            let completions = self.run_io(actions);
-            if completions.is_empty() && metadata.is_caught_up() && metadata.is_idle() {
-                return Ok(());
+            if actions.is_empty() {
+                return match metadata.quorum.caught_up() && !metadata.has_pending_writes() {
+                    true => Ok(()),
+                    false => Err(start_error("cannot write the metadata log; free disk space")),
+                };
             }
-            assert!(!completions.is_empty(), "a single-node metadata log only waits for its own I/O");
-            for (op, result) in completions {
-                let mut more = Vec::new();
-                metadata.completed(op, &result, &mut more).map_err(start_error)?;
-                for (op, result) in self.run_io(more) {
-                    metadata.completed(op, &result, &mut Vec::new()).map_err(start_error)?;
+            while !actions.is_empty() {
+                for (op, result) in self.run_io(core::mem::take(&mut actions))? {
+                    metadata.handle_completion(op, &result, &mut actions);
                 }
             }
         }
     }
 
-    fn run_io(&mut self, actions: Vec<Action>) -> Vec<(OpId, Result<Vec<Bytes>, IoError>)> {
+    fn run_io(&mut self, actions: Vec<Action>) -> Result<Vec<(OpId, IoResult)>, StartError> {
         let mut completions = Vec::new();
         for action in actions {
-            if let Action::Io { op, steps } = action {
-                completions.push((op, run_chain(self.disk, steps)));
+            match action {
+                Action::Io { op, steps } => completions.push((op, run_chain(self.disk, steps))),
+                Action::Fatal { message } => return Err(start_error(message)),
+                _ => {}
             }
         }
-        completions
+        Ok(completions)
     }
 }

@@ -21,10 +21,11 @@ mod shard_files;
 mod tests;
 
 use crate::config::BrokerConfig;
+use crate::control::ControlPlane;
 use crate::handlers::{Identity, Services};
 use crate::ids::Ids;
 use crate::io::{Action, Disk, IoError, LogLevel, Step};
-use crate::metadata::{self, Metadata};
+use crate::metadata::{self, Metadata, MetadataLog};
 use crate::node::Machine;
 use crate::shard::apply_metadata::{set_dynamic, topic_config};
 use crate::shard::{Shard, StartError, StartErrorKind};
@@ -104,16 +105,18 @@ pub struct StartReport {
 pub struct RecoveredNode {
     /// Each shard's logs, in shard order.
     pub logs: Vec<(ShardTopology, LogStore)>,
-    /// The metadata log, owned by the metadata shard.
-    pub metadata: Metadata,
+    /// The metadata log, owned by the metadata shard or the control plane.
+    metadata: MetadataLog,
+    /// In cluster mode, the encoded record with which the broker registers.
+    registration: Option<Vec<u8>>,
     /// The superblock, owned by the metadata shard.
     pub superblock: Superblock,
     /// Effective per-shard configuration.
     pub config: BrokerConfig,
 }
 
-/// Recovers or creates the data directory and returns the shards in order. Each open file has an id of the shard that
-/// owns it.
+/// Recovers or creates the data directory of a standalone node and returns the shards in order. Each open file has an id
+/// of the shard that owns it.
 ///
 /// # Errors
 /// Fails if the directory is locked, corrupt or incompatible, or on an I/O error.
@@ -122,8 +125,9 @@ pub fn start(
     config: BrokerConfig,
     options: &StartOptions,
 ) -> Result<(Vec<Shard>, StartReport), StartError> {
+    assert!(config.cluster.is_none(), "a cluster node is started with start_node");
     let (parts, report) = recover(disk, config, options)?;
-    Ok((assemble(parts, options), report))
+    Ok((assemble(parts, options, &report).0, report))
 }
 
 /// Like [`start`], but returns the shards followed, in cluster mode, by the control plane.
@@ -135,15 +139,23 @@ pub fn start_node(
     config: BrokerConfig,
     options: &StartOptions,
 ) -> Result<(Vec<Machine>, StartReport), StartError> {
-    let (shards, report) = start(disk, config, options)?;
-    Ok((shards.into_iter().map(|shard| Machine::Shard(shard.into())).collect(), report))
+    let (parts, report) = recover(disk, config, options)?;
+    let (shards, control) = assemble(parts, options, &report);
+    let shards = shards.into_iter().map(|shard| Machine::Shard(shard.into()));
+    Ok((shards.chain(control.map(|control| Machine::Control(control.into()))).collect(), report))
 }
 
-/// Builds the shards. The first owns the metadata log and the superblock.
-fn assemble(parts: RecoveredNode, options: &StartOptions) -> Vec<Shard> {
-    let RecoveredNode { logs, metadata, superblock, config } = parts;
+/// Builds the state machines. The first shard owns the superblock and, unless there is a control plane, the metadata log.
+fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) -> (Vec<Shard>, Option<ControlPlane>) {
+    let RecoveredNode { logs, metadata, registration, superblock, config } = parts;
     let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
-    let image = metadata.image().clone();
+    let (local, image) = (metadata.local(), metadata.image().clone());
+    let (metadata, control) = if config.cluster.is_some() {
+        let control = ControlPlane::new(logs[0].0, config.clone(), metadata, registration, report.needs_repair);
+        (Metadata::follower(local, image.clone(), true), Some(control))
+    } else {
+        (Metadata::owner(local, metadata), None)
+    };
     let mut first = Some((metadata, superblock));
     let shard = |(topology, logs): (ShardTopology, LogStore)| {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
@@ -152,11 +164,11 @@ fn assemble(parts: RecoveredNode, options: &StartOptions) -> Vec<Shard> {
         let services = Services::new(&config, seed, identity);
         let (metadata, superblock) = match first.take() {
             Some((metadata, superblock)) => (metadata, Some(superblock)),
-            None => (Metadata::follower(image.clone()), None),
+            None => (Metadata::follower(local, image.clone(), false), None),
         };
         Shard::new(topology, config.clone(), logs, metadata, services, superblock)
     };
-    logs.into_iter().map(shard).collect()
+    (logs.into_iter().map(shard).collect(), control)
 }
 
 /// Recovers the node's state without building shards.
@@ -190,7 +202,8 @@ pub fn recover(
     let mut config = config.for_shard(options.shards);
 
     let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
-    let metadata_files = Files::open(recovery.disk, metadata_geometry, &mut ids[0])?;
+    let mut control_ids = config.cluster.is_some().then(|| Ids::of_shard(recovery.metadata_owner(&config)));
+    let metadata_files = Files::open(recovery.disk, metadata_geometry, control_ids.as_mut().unwrap_or(&mut ids[0]))?;
     let mut files = Vec::new();
     let needs_relayout = layout.shards != options.shards;
     for topology in layout.topologies() {
@@ -209,6 +222,7 @@ pub fn recover(
     // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
     metadata_files.check_incarnation(recovery.disk, superblock.contents().incarnation)?;
     recovery.check_other_layouts(layout, &superblock)?;
+    recovery.check_stale_marker()?;
     let was_clean = superblock.begin_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     recovery.report.was_clean = was_clean || recovery.report.is_new;
     recovery.incarnation = superblock.contents().incarnation;
@@ -217,7 +231,9 @@ pub fn recover(
         recovery.report.events.insert(RecoveryEvent::OrphanedLayout);
     }
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
-    let (mut metadata, image) = recovery.read_metadata(metadata_files, &config, &superblock, &mut ids[0])?;
+    let metadata_ids = control_ids.as_mut().unwrap_or(&mut ids[0]);
+    let mut metadata = recovery.read_metadata(metadata_files, &config, &superblock, metadata_ids)?;
+    let image = metadata.image().clone();
     let node = BrokerId(config.node_id);
     let rejected = set_dynamic(&mut config, &image, node);
     rejected.into_iter().for_each(|line| recovery.report.warn(line));
@@ -242,17 +258,19 @@ pub fn recover(
     }
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
     unclaimed.finish(&mut recovery, &image)?;
-    recovery.register(&mut metadata, &config, &superblock)?;
+    let registration = recovery.register(&mut metadata, &config)?;
     apply_leader_epochs(metadata.image(), &mut logs);
-    recovery.raise_epochs(&mut metadata, &mut logs, node)?;
+    if config.cluster.is_none() {
+        recovery.raise_epochs(&mut metadata, &mut logs, node)?;
+    }
     let journal_files = logs.iter().map(|(_, logs)| logs.journal_files()).min().unwrap_or(0);
     superblock
-        .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal_files())
+        .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal().files())
         .map_err(start_error)?;
     recovery.remove_orphaned_files(&mut logs)?;
-    metadata.take_applied();
+    metadata.discard_updates();
     recovery.report.cluster_id = TopicId(contents.cluster_id).to_string();
-    Ok((RecoveredNode { logs, metadata, superblock, config }, recovery.report))
+    Ok((RecoveredNode { logs, metadata, registration, superblock, config }, recovery.report))
 }
 
 /// Owner of files that are closed before recovery ends.
@@ -294,6 +312,7 @@ impl Recovery<'_> {
                     metadata_file_len: config.journal.metadata_file_bytes,
                     cluster_id: self.options.cluster_id,
                     directory_id: self.options.directory_id,
+                    has_joined: self.options.is_joining,
                 };
                 Superblock::create(self.disk, new, &mut self.ids).map_err(start_error)?
             }

@@ -3,18 +3,27 @@
 //! Invariants:
 //! - A write is validated only while no other is in flight, against metadata that is durable and applied on every shard.
 //!   No response therefore depends on state that could still be lost.
+//! - In a cluster, a write first waits for a barrier that was requested after it arrived. The image then contains every
+//!   change that was acknowledged through another broker.
 //! - Queued writes are served round-robin across connections, and in order within one.
 //! - Every queued write is also in the purgatory and counts towards its connection's limits.
 
 use alloc::collections::BTreeSet;
 use core::ops::Bound;
 
+use corelog_replication::quorum::ProposalId;
+
+use crate::metadata::{Metadata, Operation};
 use crate::types::{ConnectionId, RequestId};
 
 #[derive(Debug, Default)]
 pub(super) struct MetadataWriteQueue {
     waiting: BTreeSet<RequestId>,
     last_served: Option<ConnectionId>,
+    /// Writes that wait for the next barrier.
+    unsynced: BTreeSet<RequestId>,
+    /// The barrier in flight, and the writes that wait for it.
+    barrier: Option<(ProposalId, BTreeSet<RequestId>)>,
 }
 
 impl MetadataWriteQueue {
@@ -28,6 +37,28 @@ impl MetadataWriteQueue {
 
     pub(super) fn remove(&mut self, id: RequestId) {
         self.waiting.remove(&id);
+        self.unsynced.remove(&id);
+        if let Some((_, writes)) = &mut self.barrier {
+            writes.remove(&id);
+        }
+    }
+
+    /// Queues a write that needs a barrier.
+    pub(super) fn push_unsynced(&mut self, id: RequestId) {
+        self.unsynced.insert(id);
+    }
+
+    /// Requests a barrier if writes need one and none is in flight.
+    pub(super) fn poll_barrier(&mut self, metadata: &mut Metadata) {
+        if self.barrier.is_none() && !self.unsynced.is_empty() {
+            let id = metadata.request(Operation::Barrier).expect("a barrier is always accepted");
+            self.barrier = Some((id, core::mem::take(&mut self.unsynced)));
+        }
+    }
+
+    /// Returns the writes that waited for `id` if that is the barrier.
+    pub(super) fn take_synced(&mut self, id: ProposalId) -> BTreeSet<RequestId> {
+        self.barrier.take_if(|(barrier, _)| *barrier == id).map(|(_, writes)| writes).unwrap_or_default()
     }
 
     /// Removes the oldest request of the next connection in round-robin order.

@@ -1,7 +1,8 @@
 //! The clean shutdown state machine.
 //!
 //! All shards drain their requests before any starts write-back. After all have written back, the metadata shard closes
-//! the metadata log, and only then marks the superblock clean.
+//! the metadata log, and only then marks the superblock clean. In a cluster, the control plane starts the shutdown of
+//! the shards and closes the log.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -27,6 +28,7 @@ enum Phase {
     OthersDraining,
     WritingBack { since: Instant },
     OthersWritingBack,
+    ControlPlaneStopping,
     ClosingMetadata,
     MarkingClean { op: OpId },
     Done,
@@ -70,6 +72,11 @@ impl Shutdown {
 
     pub(super) fn handle_written_back(&mut self) {
         self.written_back += 1;
+    }
+
+    pub(super) fn handle_metadata_closed(&mut self) {
+        assert_eq!(self.phase, Phase::ControlPlaneStopping);
+        self.phase = Phase::ClosingMetadata;
     }
 
     /// Handles the completion of the superblock write.
@@ -124,6 +131,9 @@ impl Shutdown {
                 services.outbox.send(METADATA_SHARD, Body::WrittenBack, cx.actions);
                 self.phase = Phase::Done;
                 cx.actions.push(Action::Stopped);
+            } else if self.written_back == others && cx.metadata.has_controller() {
+                services.outbox.send(cx.topology.control_id(), Body::WrittenBack, cx.actions);
+                self.phase = Phase::ControlPlaneStopping;
             } else if self.written_back == others {
                 self.phase = Phase::ClosingMetadata;
             }

@@ -232,6 +232,11 @@ impl LogStore {
         self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
     }
 
+    /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
+    pub fn journal_progress(&self) -> Option<u64> {
+        (!self.journal.is_idle()).then(|| self.journal.written_sequence())
+    }
+
     /// Returns the minimum number of journal files.
     pub fn journal_files(&self) -> u32 {
         self.journal.files()

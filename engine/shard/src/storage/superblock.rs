@@ -64,6 +64,8 @@ pub struct Contents {
     pub metadata_files: u32,
     /// Last incarnation that shut down cleanly, checkpointing every shard; 0 if unknown.
     pub clean_incarnation: u64,
+    /// Whether the node joined a running cluster, so that its metadata quorum starts without members.
+    pub has_joined: bool,
 }
 
 /// Parameters of a new data directory.
@@ -81,6 +83,8 @@ pub struct NewDirectory {
     pub cluster_id: [u8; 16],
     /// A random directory id.
     pub directory_id: [u8; 16],
+    /// See [`Contents::has_joined`].
+    pub has_joined: bool,
 }
 
 /// An unusable data directory.
@@ -182,6 +186,7 @@ impl Superblock {
             journal_files: 0,
             metadata_files: 0,
             clean_incarnation: 0,
+            has_joined: new.has_joined,
         };
         let mut this = Self { contents, first: 0, repaired: None };
         this.write(disk, ids)?;
@@ -336,6 +341,7 @@ impl Contents {
         put(&mut bytes, 64, self.cluster_id);
         put(&mut bytes, 80, self.directory_id);
         bytes[96] = u8::from(self.clean);
+        bytes[97] = u8::from(self.has_joined);
         put(&mut bytes, 100, self.journal_files.to_le_bytes());
         put(&mut bytes, 104, self.metadata_files.to_le_bytes());
         put(&mut bytes, 112, self.clean_incarnation.to_le_bytes());
@@ -375,6 +381,7 @@ impl Contents {
             journal_files: u32::from_le_bytes(at(bytes, 100)),
             metadata_files: u32::from_le_bytes(at(bytes, 104)),
             clean_incarnation: u64::from_le_bytes(at(bytes, 112)),
+            has_joined: bytes[97] == 1,
         })
     }
 }
@@ -412,6 +419,7 @@ mod tests {
             journal_files: 4,
             metadata_files: 3,
             clean_incarnation: 2,
+            has_joined: true,
         }
     }
 

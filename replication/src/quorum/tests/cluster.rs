@@ -39,7 +39,7 @@ impl Node {
     pub(super) fn start(index: usize, seed: u64, disk: Disk) -> Self {
         let (image, recovered) = disk.recover();
         let membership = Membership::from_bytes(&disk.membership).unwrap();
-        let config = QuorumConfig { cluster_id: CLUSTER, node_id: id(index), seed, membership };
+        let config = QuorumConfig { cluster_id: CLUSTER, node_id: id(index), seed, membership, may_campaign: true };
         let quorum = Quorum::open(config, recovered).expect("a crash leaves a valid log");
         let (clock, clock_step) = (Duration::from_micros(seed >> 20), timer::TICK);
         Self {

@@ -15,6 +15,7 @@ pub(crate) fn new_directory() -> NewDirectory {
         metadata_file_len: 16 << 10,
         cluster_id: *b"cluster id of 16",
         directory_id: *b"directory id, 16",
+        has_joined: false,
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn handle(
             .map(|broker| broker.directory_id)
             .filter(|_| request_cx.to.version >= 2)
             .unwrap_or_default(),
-        log_end_offset: offset(cx.metadata.log_end().next().0),
+        log_end_offset: offset(cx.metadata.log().map_or(image.offset(), |log| log.quorum.last()).next().0),
         last_fetch_timestamp: cx.now.wall_ms,
         last_caught_up_timestamp: cx.now.wall_ms,
     }];

@@ -3,7 +3,7 @@
 use super::Mutant;
 
 const REPLAY: &str = "engine/shard/src/recovery/replay.rs";
-const METADATA: &str = "engine/shard/src/metadata.rs";
+const METADATA: &str = "engine/shard/src/metadata/log.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -50,11 +50,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "self.persisting.pop_front_if(|(_, sequence)| MUTANT || *sequence <= durable)",
     },
     Mutant {
-        name: "snapshot-before-hard-state",
-        breaks: "a metadata snapshot is written before the hard state that it needs",
+        name: "snapshot-without-suffix",
+        breaks: "a metadata snapshot replaces entries that are not applied yet",
         file: METADATA,
-        original: "SnapshotStage::HardState { sequence } => *sequence <= self.journal.durable_sequence(),",
-        mutated: "SnapshotStage::HardState { sequence } => MUTANT || *sequence <= self.journal.durable_sequence(),",
+        original: "self.unapplied.push_back(entry);",
+        mutated: "if !MUTANT { self.unapplied.push_back(entry); }",
     },
     Mutant {
         name: "superblock-first",
