@@ -7,6 +7,7 @@ pub mod delta;
 pub mod encoding;
 pub mod image;
 pub mod partition;
+mod quorum_loss;
 pub mod record;
 pub mod replay;
 pub mod resource;

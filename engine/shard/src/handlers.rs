@@ -26,6 +26,7 @@ pub(crate) mod cluster {
     pub(crate) mod describe_cluster;
     pub(crate) mod describe_log_dirs;
     pub(crate) mod describe_quorum;
+    pub(crate) mod quorum_changes;
     pub(crate) mod unregister_broker;
     pub(crate) mod update_features;
 }
@@ -192,12 +193,15 @@ macro_rules! handlers {
 }
 
 handlers! {
+    AddRaftVoter => cluster::quorum_changes::add_raft_voter, routing: Routing::MetadataShard;
     AlterReplicaLogDirs => cluster::alter_replica_log_dirs;
     ApiVersions => cluster::api_versions;
     DescribeCluster => cluster::describe_cluster;
     DescribeLogDirs => cluster::describe_log_dirs;
     DescribeQuorum => cluster::describe_quorum, routing: Routing::MetadataShard;
+    RemoveRaftVoter => cluster::quorum_changes::remove_raft_voter, routing: Routing::MetadataShard;
     UnregisterBroker => cluster::unregister_broker, routing: Routing::MetadataShard;
+    UnregisterController => cluster::quorum_changes::unregister_controller, routing: Routing::MetadataShard;
     UpdateFeatures => cluster::update_features;
     AlterClientQuotas => configs::alter_client_quotas, routing: Routing::MetadataShard;
     AlterConfigs => configs::alter_configs, routing: Routing::MetadataShard;
@@ -246,6 +250,8 @@ delayed_operations! {
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
     DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
     UnregisterBroker(cluster::unregister_broker::DelayedUnregisterBroker): [Decided];
+    DescribeQuorum(cluster::describe_quorum::DelayedDescribeQuorum): [Decided];
+    QuorumChange(cluster::quorum_changes::DelayedQuorumChange): [Decided];
     AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
     ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
@@ -295,4 +301,5 @@ pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (23, 2, 4), (29, 1, 3), (30, 1, 3), (31, 1, 3), (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3),
     (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0),
     (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (66, 0, 2), (74, 0, 1), (75, 0, 0),
+    (80, 0, 1), (81, 0, 0), (94, 0, 0),
 ];

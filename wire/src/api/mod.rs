@@ -2,6 +2,7 @@
 //!
 //! Field and struct names are Kafka's. `wire/README.md` says how to add one.
 
+pub mod add_raft_voter;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
@@ -46,8 +47,10 @@ pub mod offset_fetch;
 pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
+pub mod remove_raft_voter;
 pub mod sync_group;
 pub mod unregister_broker;
+pub mod unregister_controller;
 pub mod update_features;
 
 /// Passes the table of APIs to the macro `$callback`: first the served APIs, then those that have no handler yet.
@@ -195,6 +198,15 @@ macro_rules! api_table {
             /// Describes topics and partitions, a page at a time.
             DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
                 describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+            /// Adds a voter to the metadata quorum.
+            AddRaftVoter = 80, versions 0-1, advertised from 0, flexible 0+;
+                add_raft_voter AddRaftVoterRequest AddRaftVoterResponse;
+            /// Removes a voter from the metadata quorum.
+            RemoveRaftVoter = 81, versions 0-0, advertised from 0, flexible 0+;
+                remove_raft_voter RemoveRaftVoterRequest RemoveRaftVoterResponse;
+            /// Removes a controller's registration.
+            UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
+                unregister_controller UnregisterControllerRequest UnregisterControllerResponse;
         } UnservedApi {
             /// Describes transactional producers.
             DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;

@@ -203,6 +203,21 @@ impl MetadataLog {
         Ok(log)
     }
 
+    /// Makes this node the only voter of a new quorum that starts from the image. The other members become learners.
+    /// The change is durable once the log has been polled until it is idle.
+    pub(crate) fn force_new_quorum(self) -> Result<Self, MetadataError> {
+        let Self { options, quorum, mut image, journal, generation, .. } = self;
+        image.skip_lost_history(quorum.term());
+        let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
+        let membership = quorum.membership().with_sole_voter(options.local.id);
+        let snapshot = Snapshot { meta, membership: membership.clone(), data: snapshot::to_bytes(&image).into() };
+        let hard_state = Some(HardState { term: meta.term, vote: 0, committed: meta.offset });
+        let log = RecoveredLog { image, membership, hard_state, generation, ..RecoveredLog::default() };
+        let mut log = Self::recover(options, log, journal)?;
+        log.unwritten.push_back(Write::Snapshot(snapshot));
+        Ok(log)
+    }
+
     /// Returns the image of all applied entries. In a cluster, it may be ahead of [`Self::poll_update`].
     pub(crate) fn image(&self) -> &MetadataImage {
         &self.image

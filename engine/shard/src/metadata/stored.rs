@@ -64,7 +64,7 @@ pub struct RecoveredLog {
     /// The snapshot's generation, 0 without one.
     pub(super) generation: u64,
     /// Incarnation and sequence of the last journal commit that the snapshot includes.
-    covered: (u64, u64),
+    pub(super) covered: (u64, u64),
 }
 
 impl RecoveredLog {

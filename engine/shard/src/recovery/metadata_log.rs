@@ -143,7 +143,11 @@ impl Recovery<'_> {
                  start it with --peer-listen and --seeds"
             )));
         }
-        log.commit_if_sole_voter(node, contents.has_joined);
+        let is_forced = self.options.force_new_quorum && config.cluster.is_some();
+        match is_forced {
+            true => log.commit_all(),
+            false => log.commit_if_sole_voter(node, contents.has_joined),
+        }
         let journal = Journal::start(self.disk, recovered, contents.incarnation, ids)?;
         let (directory_id, incarnation) = (DirectoryId(contents.directory_id), Incarnation(contents.incarnation));
         let options = LogOptions {
@@ -152,7 +156,21 @@ impl Recovery<'_> {
             owner: self.metadata_owner(config),
             seed: self.options.seed,
         };
-        MetadataLog::recover(options, log, journal).map_err(unrecoverable)
+        let mut log = MetadataLog::recover(options, log, journal).map_err(unrecoverable)?;
+        if is_forced {
+            if !log.image().nodes().contains_key(&node) || options.local.is_foreign_id(log.image()) {
+                return Err(start_error("--force-new-quorum needs the data directory of a member of the cluster"));
+            }
+            self.report.warn(format!(
+                "forcing a new metadata quorum at offset {} with node {node} as its only voter; later metadata changes \
+                 are lost; do not use --force-new-quorum at the next start",
+                log.image().offset()
+            ));
+            log = log.force_new_quorum().map_err(unrecoverable)?;
+            self.drive_metadata(&mut log)?;
+            log.discard_updates();
+        }
+        Ok(log)
     }
 
     /// Runs the I/O of a sole voter's metadata log synchronously until it is idle.

@@ -626,6 +626,15 @@ both_crates! {
     UnregisterBrokerResponse unregister_broker unregister_broker_response {
         UnregisterBrokerResponse<'_> { throttle_time_ms error_code error_message }
     }
+    RemoveRaftVoterRequest remove_raft_voter remove_raft_voter_request {
+        RemoveRaftVoterRequest<'_> { cluster_id voter_id voter_directory_id }
+    }
+    RemoveRaftVoterResponse remove_raft_voter remove_raft_voter_response {
+        RemoveRaftVoterResponse<'_> { throttle_time_ms error_code error_message }
+    }
+    AddRaftVoterResponse add_raft_voter add_raft_voter_response {
+        AddRaftVoterResponse<'_> { throttle_time_ms error_code error_message }
+    }
     DescribeTransactionsRequest describe_transactions describe_transactions_request {
         DescribeTransactionsRequest<'_> { transactional_ids }
     }

@@ -1,11 +1,15 @@
-//! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard and reports this node as the only
-//! voter.
+//! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard. In a cluster, it asks the active
+//! controller; a standalone node reports itself as the only voter.
 
 use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::metadata::{MemberStatus, Operation, QuorumStatus};
+use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
+use corelog_replication::controller::Rejection;
+use corelog_replication::ids::{BrokerId, DirectoryId};
 use corelog_wire::api::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionData, PartitionResult, ReplicaState,
     TopicData, TopicResult,
@@ -18,7 +22,16 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// Error message for any partition other than the metadata log.
 const NO_QUORUM: &str = "this server does not host this topic-partition in a quorum; use __cluster_metadata-0";
 
-/// Reported offsets are exclusive end offsets in the metadata log.
+/// The name under which peer listeners are reported.
+const PEER_LISTENER: &str = "CONTROLLER";
+
+/// A request waiting for the active controller.
+#[derive(Debug)]
+pub(crate) struct DelayedDescribeQuorum {
+    to: ReplyTo,
+    rejection: Option<Rejection>,
+}
+
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -30,44 +43,90 @@ pub(crate) fn handle(
     if !targets_metadata_partition(&request) {
         return Ok(error_response(request_cx, &request));
     }
-    let image = cx.metadata.image();
-    let node = cx.config.node_id;
-    let broker = image.brokers().get(&BrokerId(node));
-    let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
-    let voters = [ReplicaState {
-        replica_id: node,
-        // Added in version 2.
-        replica_directory_id: broker
-            .map(|broker| broker.directory_id)
-            .filter(|_| request_cx.to.version >= 2)
-            .unwrap_or_default(),
-        log_end_offset: offset(cx.metadata.log().map_or(image.offset(), |log| log.quorum.last()).next().0),
-        last_fetch_timestamp: cx.now.wall_ms,
-        last_caught_up_timestamp: cx.now.wall_ms,
-    }];
+    let to = request_cx.to;
+    let Some(log) = cx.metadata.log() else {
+        return Ok(match cx.metadata.request(Operation::DescribeQuorum) {
+            Ok(id) => Wait::new(0).proposals([id].into()).delay(DelayedDescribeQuorum { to, rejection: None }),
+            Err(error) => rejected(&to, &error.into()),
+        });
+    };
+    let (image, node) = (log.image(), cx.config.node_id);
+    // Kafka reports the controller listener, which a standalone node does not bind.
+    let listener = to.listener_name(cx.config);
+    let endpoint = image.brokers().get(&BrokerId(node)).and_then(|broker| broker.endpoint(listener));
+    let member = MemberStatus {
+        node,
+        directory_id: log.local().directory_id.0,
+        is_voter: true,
+        replicated: log.quorum.last().0,
+        last_seen_ms: cx.now.wall_ms,
+        last_caught_up_ms: cx.now.wall_ms,
+        endpoint: endpoint.map(|at| (at.host.clone(), at.port)),
+    };
+    let status = QuorumStatus { leader: node, term: image.term(), committed: image.offset().0, members: vec![member] };
+    Ok(respond(&to, &status, listener))
+}
+
+impl DelayedOperation for DelayedDescribeQuorum {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        match &self.rejection {
+            Some(rejection) => rejected(&self.to, rejection),
+            None => respond(&self.to, &cx.metadata.quorum_status, PEER_LISTENER),
+        }
+    }
+}
+
+impl TryComplete<Decided> for DelayedDescribeQuorum {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+        self.rejection = outcome.err();
+        Status::Complete
+    }
+}
+
+/// Reported offsets are exclusive end offsets in the metadata log.
+fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult {
+    let end = |offset: u64| i64::try_from(offset.saturating_add(1)).unwrap_or(i64::MAX);
+    // Directory ids and nodes were added in version 2.
+    let has_nodes = to.version >= 2;
+    let members = |is_voter| status.members.iter().filter(move |member| member.is_voter == is_voter);
+    let state = |member: &MemberStatus| ReplicaState {
+        replica_id: member.node,
+        replica_directory_id: if has_nodes { DirectoryId(member.directory_id) } else { DirectoryId::default() },
+        log_end_offset: if member.replicated == 0 { -1 } else { end(member.replicated) },
+        last_fetch_timestamp: member.last_seen_ms,
+        last_caught_up_timestamp: member.last_caught_up_ms,
+    };
+    let [voters, observers] = [true, false].map(|is_voter| members(is_voter).map(state).collect::<Vec<_>>());
     let partitions = [PartitionResult {
         partition_index: 0,
         error_code: ErrorCode::NONE,
         error_message: None,
-        leader_id: node,
-        leader_epoch: i32::try_from(image.term()).unwrap_or(i32::MAX),
-        high_watermark: offset(image.offset().next().0),
+        leader_id: status.leader,
+        leader_epoch: i32::try_from(status.term).unwrap_or(i32::MAX),
+        high_watermark: end(status.committed),
         current_voters: (&voters).into(),
-        ..Default::default()
+        observers: (&observers).into(),
     }];
     let topics = [TopicResult { topic_name: METADATA_TOPIC, partitions: (&partitions).into() }];
-    // Kafka reports the controller listener, which a single node does not bind.
-    let name = request_cx.to.listener_name(cx.config);
-    let endpoint = broker.and_then(|broker| broker.endpoint(name));
-    let listeners: Vec<_> = endpoint.iter().map(|at| Listener { name, host: &at.host, port: at.port }).collect();
-    let nodes = [Node { node_id: node, listeners: (&listeners).into() }];
-    Ok(request_cx.to.respond(&DescribeQuorumResponse {
+    let listeners: Vec<Vec<_>> = members(true)
+        .map(|member| {
+            member.endpoint.iter().map(|(host, port)| Listener { name: listener, host, port: *port }).collect()
+        })
+        .collect();
+    let nodes = members(true).zip(&listeners).filter(|_| has_nodes);
+    let nodes: Vec<_> =
+        nodes.map(|(member, listeners)| Node { node_id: member.node, listeners: listeners.into() }).collect();
+    to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
         topics: (&topics).into(),
-        // Added in version 2.
-        nodes: if request_cx.to.version >= 2 { (&nodes).into() } else { Default::default() },
-    }))
+        nodes: (&nodes).into(),
+    })
+}
+
+fn rejected(to: &ReplyTo, rejection: &Rejection) -> HandlerResult {
+    let (error_code, error_message) = (rejection.code, Some(rejection.message.as_str()));
+    to.respond(&DescribeQuorumResponse { error_code, error_message, ..Default::default() })
 }
 
 fn targets_metadata_partition(request: &DescribeQuorumRequest<'_>) -> bool {
@@ -103,7 +162,6 @@ fn error_response(request_cx: &RequestContext<'_>, request: &DescribeQuorumReque
 #[cfg(test)]
 mod tests {
     use corelog_wire::api_key::ApiKey;
-    use corelog_wire::ids::DirectoryId;
 
     use super::*;
     use crate::server::testing::{NODE_ID, TestBroker, decode, on_shard};

@@ -1,0 +1,134 @@
+//! AddRaftVoter, RemoveRaftVoter (KIP-853) and UnregisterController handlers. The active controller decides them.
+
+use alloc::format;
+use alloc::string::String;
+
+use corelog_replication::controller::Rejection;
+use corelog_wire::api::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
+use corelog_wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+use corelog_wire::api::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::metadata::Operation;
+
+/// Builds the response of one of the APIs from its error code and message.
+type Respond = fn(&ReplyTo, ErrorCode, Option<&str>) -> HandlerResult;
+
+/// A request waiting for the active controller.
+#[derive(Debug)]
+pub(crate) struct DelayedQuorumChange {
+    to: ReplyTo,
+    respond: Respond,
+    rejection: Option<Rejection>,
+}
+
+pub(crate) mod add_raft_voter {
+    use super::*;
+
+    /// The node must already be an observer, so its endpoints are known and those in the request are ignored.
+    pub(crate) fn handle(
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        let request: AddRaftVoterRequest<'_> = request_cx.decode()?;
+        let operation = Operation::AddVoter { node: request.voter_id, directory_id: request.voter_directory_id.0 };
+        Ok(submit(services, cx, request_cx.to, request.cluster_id, operation, |to, error_code, error_message| {
+            to.respond(&AddRaftVoterResponse { error_code, error_message, ..Default::default() })
+        }))
+    }
+}
+
+pub(crate) mod remove_raft_voter {
+    use super::*;
+
+    pub(crate) fn handle(
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        let request: RemoveRaftVoterRequest<'_> = request_cx.decode()?;
+        let operation = Operation::RemoveVoter { node: request.voter_id, directory_id: request.voter_directory_id.0 };
+        Ok(submit(services, cx, request_cx.to, request.cluster_id, operation, |to, error_code, error_message| {
+            to.respond(&RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
+        }))
+    }
+}
+
+pub(crate) mod unregister_controller {
+    use super::*;
+
+    pub(crate) fn handle(
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        let request: UnregisterControllerRequest = request_cx.decode()?;
+        let operation = Operation::UnregisterController { node: request.controller_id };
+        Ok(submit(services, cx, request_cx.to, None, operation, |to, error_code, error_message| {
+            to.respond(&UnregisterControllerResponse { error_code, error_message, ..Default::default() })
+        }))
+    }
+}
+
+fn submit(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    to: ReplyTo,
+    cluster_id: Option<&str>,
+    operation: Operation,
+    respond: Respond,
+) -> HandlerResult {
+    let actual = &services.identity.cluster_id;
+    let requested = if cluster_id.is_some_and(|expected| expected != actual) {
+        Err(Rejection { code: ErrorCode::INCONSISTENT_CLUSTER_ID, message: format!("the cluster id is {actual}") })
+    } else if cx.metadata.has_controller() {
+        cx.metadata.request(operation).map_err(Rejection::from)
+    } else {
+        let message = String::from("the quorum of a standalone node cannot change; restart it with --peer-listen");
+        Err(Rejection { code: ErrorCode::INVALID_REQUEST, message })
+    };
+    match requested {
+        Ok(id) => Wait::new(0).proposals([id].into()).delay(DelayedQuorumChange { to, respond, rejection: None }),
+        Err(rejection) => respond(&to, rejection.code, Some(&rejection.message)),
+    }
+}
+
+impl DelayedOperation for DelayedQuorumChange {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        match &self.rejection {
+            Some(rejection) => (self.respond)(&self.to, rejection.code, Some(&rejection.message)),
+            None => (self.respond)(&self.to, ErrorCode::NONE, None),
+        }
+    }
+}
+
+impl TryComplete<Decided> for DelayedQuorumChange {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+        self.rejection = outcome.err();
+        Status::Complete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{TestBroker, decode};
+
+    #[test]
+    fn standalone_node_rejects_changes_and_foreign_cluster_ids() {
+        let mut host = TestBroker::new();
+        let id = host.open(1);
+        for (cluster_id, expected) in
+            [(None, ErrorCode::INVALID_REQUEST), (Some("other"), ErrorCode::INCONSISTENT_CLUSTER_ID)]
+        {
+            let reply = host.round_trip(id, 1, &AddRaftVoterRequest { cluster_id, ..Default::default() });
+            assert_eq!(decode::<AddRaftVoterResponse<'_>>(ApiKey::AddRaftVoter, 1, &reply).error_code, expected);
+        }
+    }
+}
