@@ -1,11 +1,14 @@
-//! Logs of replicated partitions: bounds below the flushed offset, corruption reports, and leftover directories.
+//! Logs of replicated partitions: bounds below the flushed offset, corruption reports, leftover directories, and
+//! repair at startup.
 
 use std::cmp::Reverse;
 
-use corelog_shard::recovery::recover;
-use corelog_shard::storage::{PartitionId, TimestampTarget};
-use corelog_shard::types::{LeaderEpoch, Micros, Offset};
+use corelog_shard::io::{Disk, Step};
+use corelog_shard::recovery::{StartOptions, recover, run_chain};
+use corelog_shard::storage::{PartitionId, TimestampTarget, repair_marker};
+use corelog_shard::types::{LeaderEpoch, Micros, Now, Offset};
 use corelog_tests::harness::by_tier;
+use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::random::Random;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 
@@ -140,4 +143,91 @@ fn unexplained_directory_of_a_live_topic_is_quarantined() {
     assert!(node.logs[0].1.find(TOPIC, 1).is_none() && node.logs[0].1.find(TOPIC, 2).is_some());
     let kept: Vec<_> = disk.paths().into_iter().filter(|path| path.ends_with("t-1/0.log")).collect();
     assert!(matches!(&kept[..], [path] if path.starts_with("topics/stray.")), "{kept:?}");
+}
+
+/// Recovers in cluster mode. Returns whether the node needs repair, or the error.
+fn recover_in_cluster(disk: &mut FaultDisk, options: &StartOptions) -> Result<bool, String> {
+    let mut config = Store::config();
+    config.set("corelog.peer.listener", "127.0.0.1:9093").unwrap();
+    config.derive_cluster("localhost").unwrap();
+    recover(disk, config, options).map(|(_, report)| report.needs_repair).map_err(|error| error.message)
+}
+
+/// Returns a disk whose partition 0 has records in its segments and, after several checkpoints, in the journal.
+fn killed_disk(is_replicated: bool) -> (FaultDisk, Now) {
+    let mut store = Store::create(0, 32 << 10, is_replicated);
+    let id = store.id(0);
+    append_unordered(&mut store, id, &mut Random::new(0), 25);
+    let mut store = restart_cleanly(store);
+    let epoch = store.logs.leader_epoch(id);
+    for size in [500, 10, 10] {
+        let bytes = build(store.logs.log_end_offset(id).0, epoch, size, size as usize, None);
+        store.logs.append_as_follower(store.now, id, &parse(&bytes)).unwrap();
+        store.run_until_idle();
+    }
+    (store.disk.restart(0), store.now)
+}
+
+fn remove_dir(disk: &mut FaultDisk, path: &str) {
+    run_chain(disk, [Step::RemoveDir { path: path.to_owned() }, Step::SyncAll]).unwrap();
+}
+
+fn corrupt_files(disk: &mut FaultDisk, prefix: &str, change: fn(&mut Vec<u8>)) {
+    disk.paths().iter().filter(|path| path.starts_with(prefix)).for_each(|path| disk.corrupt(path, change));
+}
+
+/// Corrupts the value of the first batch that [`killed_disk`] leaves in the journal.
+fn corrupt_value(bytes: &mut Vec<u8>) {
+    if let Some(at) = bytes.windows(500).position(|window| window == [500_u16 as u8; 500]) {
+        bytes[at] ^= 1;
+    }
+}
+
+type Loss = (&'static str, fn(&mut FaultDisk));
+
+const LOSSES: [Loss; 4] = [
+    ("partition directory", |disk| remove_dir(disk, "topics/t-0")),
+    ("journal entry", |disk| corrupt_files(disk, "shard-0/journal", corrupt_value)),
+    ("checkpoints", |disk| corrupt_files(disk, "shard-0/checkpoint", |bytes| bytes[20] ^= 1)),
+    ("shard directory", |disk| remove_dir(disk, "shard-0")),
+];
+
+#[test]
+fn accepted_loss_is_reported_until_the_marker_is_removed() {
+    let (intact, now) = killed_disk(true);
+    assert_eq!(recover_in_cluster(&mut intact.clone(), &Store::options(now, 1)), Ok(false));
+    for ((name, lose), shards) in LOSSES.into_iter().flat_map(|loss| [(loss, 1), (loss, 2)]) {
+        let (mut damaged, options) = (intact.clone(), Store::options(now, shards));
+        lose(&mut damaged);
+        let damaged = damaged.restart(0);
+        let mut disk = damaged.clone();
+        assert_eq!(recover_in_cluster(&mut disk, &options), Ok(true), "{name}");
+        assert!(disk.list("").unwrap().iter().any(|entry| entry.name == repair_marker::PATH));
+        for cut in (0..=disk.boundaries()).step_by(by_tier(11, 3, 1)) {
+            let mut disk = damaged.clone();
+            disk.cut_at(cut);
+            drop(recover_in_cluster(&mut disk, &options));
+            assert_eq!(recover_in_cluster(&mut disk.restart(cut), &options), Ok(true), "{name}, {shards}, cut {cut}");
+        }
+        let mut disk = disk.restart(0);
+        run_chain(&mut disk, repair_marker::removal_steps()).unwrap();
+        // Other losses are detected again until the running shard writes a checkpoint.
+        if name.starts_with("checkpoints") || name.starts_with("shard") || shards > 1 {
+            assert_eq!(recover_in_cluster(&mut disk.restart(0), &options), Ok(false), "{name}, {shards}");
+        }
+    }
+}
+
+#[test]
+fn loss_of_a_sole_replica_needs_consent() {
+    let (intact, now) = killed_disk(false);
+    for (number, (name, lose)) in LOSSES.into_iter().enumerate() {
+        let mut disk = intact.clone();
+        lose(&mut disk);
+        let error = recover_in_cluster(&mut disk, &Store::options(now, 1)).expect_err(name);
+        assert!(error.contains("--accept-loss") && disk.bytes(repair_marker::PATH).is_none(), "{name}: {error}");
+        let options = StartOptions { accept_loss: true, ..Store::options(now, 1) };
+        // Nothing replaces the checkpoints of a sole replica.
+        assert_eq!(recover_in_cluster(&mut disk.restart(0), &options).ok(), (number < 2).then_some(true), "{name}");
+    }
 }

@@ -82,6 +82,11 @@ impl Store {
     }
 
     pub(super) fn new(seed: u64, segment_bytes: u64) -> Self {
+        Self::create(seed, segment_bytes, false)
+    }
+
+    /// Like [`Self::new`], but partition 0 can have a follower.
+    pub(super) fn create(seed: u64, segment_bytes: u64, is_replicated: bool) -> Self {
         let mut world = World::new(Self::config(), seed, 0);
         let (local, other) = (BrokerId(world.model.config.node_id), BrokerId(77));
         let register = MetadataRecord::RegisterBroker {
@@ -93,7 +98,8 @@ impl Store {
             shard_count: 1,
             previous: PreviousShutdown::Clean,
         };
-        let replicas: [&[BrokerId]; PARTITIONS] = [&[local], &[other], &[other, local]];
+        let first: &[BrokerId] = if is_replicated { &[local, other] } else { &[local] };
+        let replicas: [&[BrokerId]; PARTITIONS] = [first, &[other], &[other, local]];
         let partitions = (0..).zip(replicas).map(|(i, on)| PartitionAssignment::new(PartitionIndex(i), on)).collect();
         let (key, value) = ("segment.bytes".to_owned(), Some(segment_bytes.to_string()));
         world.node.propose(&[
