@@ -121,3 +121,28 @@ impl DiskSpace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::TopicConfig;
+    use crate::storage::PartitionId;
+
+    #[test]
+    fn refused_first_batch_blocks_its_successors() {
+        let log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
+        let batch = |epoch, sequence| ProducerBatch::new(7, ProducerEpoch(epoch), sequence, 0).unwrap();
+        let refused = || {
+            let mut disk = DiskSpace::new(0);
+            [3, 4].into_iter().for_each(|sequence| disk.record_refusal(log.topic_id, 0, batch(0, sequence)));
+            disk
+        };
+        let check = |mut disk: DiskSpace, batch| disk.check_append(&log, 100, Some(batch));
+        assert_eq!(check(refused(), batch(0, 4)), Err(AppendError::OutOfOrderSequence(batch(0, 4), 3)));
+        assert_eq!(check(refused(), batch(0, 3)), Ok(()), "the retry");
+        assert_eq!(check(refused(), batch(1, 5)), Ok(()), "a new epoch");
+        let mut replicated = refused();
+        replicated.forget_refusal(&log, 7);
+        assert_eq!(check(replicated, batch(0, 9)), Ok(()), "another leader accepted the batch");
+    }
+}

@@ -221,13 +221,17 @@ fn accepted_loss_is_reported_until_the_marker_is_removed() {
 #[test]
 fn loss_of_a_sole_replica_needs_consent() {
     let (intact, now) = killed_disk(false);
-    for (number, (name, lose)) in LOSSES.into_iter().enumerate() {
+    for (name, lose) in LOSSES {
         let mut disk = intact.clone();
         lose(&mut disk);
         let error = recover_in_cluster(&mut disk, &Store::options(now, 1)).expect_err(name);
         assert!(error.contains("--accept-loss") && disk.bytes(repair_marker::PATH).is_none(), "{name}: {error}");
         let options = StartOptions { accept_loss: true, ..Store::options(now, 1) };
         // Nothing replaces the checkpoints of a sole replica.
-        assert_eq!(recover_in_cluster(&mut disk.restart(0), &options).ok(), (number < 2).then_some(true), "{name}");
+        assert_eq!(
+            recover_in_cluster(&mut disk.restart(0), &options).ok(),
+            (name != "checkpoints").then_some(true),
+            "{name}"
+        );
     }
 }
