@@ -77,8 +77,8 @@ impl Placement {
         let fenced = rotated(&self.fenced, start + partition);
         let mut replicas = BrokerList::from_slice(&[self.ring[leader].id]);
         self.fill(&mut replicas, factor, others.map(|at| self.ring[at]).chain(fenced));
-        // Vary the first follower, so that the leaders of a failed broker do not all move to the same one.
-        replicas[1..].rotate_left(partition / brokers % (factor - 1).max(1));
+        // In between, vary the first follower, so that the leaders of a failed broker do not all move to the same one.
+        replicas[1..].rotate_left(partition / brokers % self.shards % (factor - 1).max(1));
         replicas.sort_by_key(|id| self.fenced.iter().any(|broker| broker.id == *id));
         replicas
     }
@@ -164,8 +164,10 @@ mod tests {
 
     #[test]
     fn leaders_of_a_broker_fail_over_to_several_brokers() {
-        let placed = place(&Cluster::with_racks(&["a"; 3], 4), 1, 12, 3);
-        assert_eq!(spread(placed.iter().map(|ids| (ids[0], ids[1]))), (6, 2, 2));
+        for (racks, shards) in [["a"; 3], ["a", "b", "c"]].into_iter().flat_map(|it| (1..=4).map(move |n| (it, n))) {
+            let placed = place(&Cluster::with_racks(&racks, shards), 1, 12, 3);
+            assert_eq!(spread(placed.iter().map(|ids| (ids[0], ids[1]))), (6, 2, 2), "{racks:?}, {shards} shards");
+        }
     }
 
     #[test]
