@@ -17,6 +17,10 @@ mod protocol;
 mod requests;
 mod sessions;
 mod shards;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
 
 use alloc::format;
 use alloc::string::String;

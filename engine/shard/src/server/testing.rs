@@ -598,8 +598,8 @@ impl TestBroker {
 }
 
 /// An in-memory disk on which every write is durable.
-#[derive(Debug, Default)]
-struct MemoryDisk {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemoryDisk {
     files: BTreeMap<String, Vec<u8>>,
     open: BTreeMap<FileId, String>,
     reads_fail: bool,
