@@ -486,13 +486,11 @@ impl Node {
         if self.is_serving() {
             self.shards.probe(cx.now, cx.actions);
         }
-        if let Some(controller) = &self.controller {
-            cx.log.provide_snapshot();
-            if self.log_progress.is_stalled(cx.now)
-                && let Some(successor) = controller.successor(cx)
-            {
-                let _ = cx.log.quorum.transfer_leadership(successor);
-            }
+        cx.log.provide_snapshot();
+        if self.log_progress.is_stalled(cx.now)
+            && let Some(successor) = self.controller.as_ref().and_then(|controller| controller.successor(cx))
+        {
+            let _ = cx.log.quorum.transfer_leadership(successor);
         }
         self.has_changed = true;
     }

@@ -259,6 +259,9 @@ impl Controller {
     pub(super) fn successor(&self, cx: &Context<'_>) -> Option<BrokerId> {
         let is_running = |id: &BrokerId| self.sessions.live(cx, *id).is_some_and(|it| it.is_healthy && !it.is_stopping);
         let voters = cx.log.quorum.membership().with_role(Role::Voter).filter(|id| *id != cx.log.local().id);
-        voters.filter(is_running).max_by_key(|id| cx.log.quorum.replicated(*id))
+        voters
+            .filter(is_running)
+            .filter(|id| cx.route(*id, true).is_some())
+            .max_by_key(|id| cx.log.quorum.replicated(*id))
     }
 }
