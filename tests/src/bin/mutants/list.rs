@@ -7,6 +7,7 @@ mod groups;
 mod journal;
 mod log;
 mod recovery;
+mod replication;
 mod requests;
 
 /// A deliberate bug.
@@ -23,9 +24,16 @@ pub(crate) struct Mutant {
     pub(crate) mutated: &'static str,
 }
 
+impl Mutant {
+    /// Returns true if the bug shows only in a cluster.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        replication::MUTANTS.iter().any(|mutant| mutant.name == self.name)
+    }
+}
+
 /// Returns all mutants in report order.
 pub(crate) fn all() -> Vec<Mutant> {
-    [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS].concat()
+    [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS, replication::MUTANTS].concat()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod list;
 mod run;
 mod source;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -30,6 +31,9 @@ struct Options {
     /// Run only these mutants
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
+    /// Run only the replication mutants
+    #[arg(long)]
+    cluster: bool,
     /// Number of parallel jobs [default: number of cores]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
@@ -63,14 +67,18 @@ fn check(options: &Options) -> Result<bool, String> {
     source::copy(&copy, &mutants)?;
     eprintln!("building the simulator with {} mutants in {}", mutants.len(), copy.display());
     let simulator = Simulator::build(&copy, &target, &options.profile)?;
-    if let Some(found) = simulator.run(0, options.seeds, jobs)? {
-        return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
+    let is_chosen = |mutant: &Mutant| {
+        (options.only.is_empty() || options.only.iter().any(|name| name == mutant.name))
+            && (!options.cluster || mutant.needs_cluster())
+    };
+    let chosen: Vec<_> = (1..).zip(&mutants).filter(|(_, mutant)| is_chosen(mutant)).collect();
+    for is_cluster in chosen.iter().map(|(_, mutant)| mutant.needs_cluster()).collect::<BTreeSet<_>>() {
+        if let Some(found) = simulator.run(0, is_cluster, options.seeds, jobs)? {
+            return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
+        }
     }
     eprintln!("baseline passed {} seeds", options.seeds);
-    let chosen = (1..).zip(&mutants);
-    let chosen =
-        chosen.filter(|(_, mutant)| options.only.is_empty() || options.only.iter().any(|it| it == mutant.name));
-    let results = run::all(&simulator, chosen.collect(), options.seeds, jobs)?;
+    let results = run::all(&simulator, chosen, options.seeds, jobs)?;
     println!("| mutant | bug | caught after | violation |\n|---|---|---|---|");
     for (mutant, found) in &results {
         println!("{}", row(mutant, found.as_ref(), options.seeds));

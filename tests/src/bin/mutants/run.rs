@@ -47,9 +47,10 @@ impl Simulator {
     ///
     /// # Errors
     /// The simulator could not be run.
-    pub(crate) fn run(&self, mutant: usize, seeds: u64, jobs: usize) -> Result<Option<Violation>, String> {
+    pub(crate) fn run(&self, mutant: usize, is_cluster: bool, seeds: u64, jobs: usize) -> Result<Option<Violation>, String> {
         let output = Command::new(&self.0)
             .args(["--violations", "1", "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()])
+            .args(is_cluster.then_some("--cluster"))
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
             .output()
@@ -83,8 +84,8 @@ pub(crate) fn all<'a>(
         for _ in 0..jobs.max(1) {
             let (send, next, mutants) = (send.clone(), &next, &mutants);
             scope.spawn(move || {
-                while let Some((number, _)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let result = simulator.run(*number, seeds, 1);
+                while let Some((number, mutant)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let result = simulator.run(*number, mutant.needs_cluster(), seeds, 1);
                     if send.send((*number, result)).is_err() {
                         break;
                     }

@@ -1,7 +1,7 @@
 //! Creates a copy of the workspace with all mutants applied.
 //!
-//! Unchanged files keep their modification times, so that Cargo can reuse their artifacts. The shard crate gets a
-//! different version, so that mutated artifacts are never mistaken for normal ones.
+//! Unchanged files keep their modification times, so that Cargo can reuse their artifacts. The mutated crates get
+//! a different version, so that mutated artifacts are never mistaken for normal ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +27,7 @@ const SHARD: &str = "engine/shard";
 const CRATES: [&str; 8] =
     ["wire", "wire/testing", "replication", SHARD, "engine", "tools/client", "tests", "tests/harness"];
 
-/// Source of the switch module added to the shard crate.
+/// Source of the switch module added to the replication crate, which the shard crate re-exports.
 const SWITCHES: &str = "\
 //! Runtime mutant selection.
 
@@ -91,7 +91,9 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     );
     for (name, original, edited) in [
         ("engine/shard/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
-        ("engine/shard/src/lib.rs", "pub mod metrics;", "pub mod metrics;\npub mod mutants;"),
+        ("replication/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
+        ("replication/src/lib.rs", "pub mod metadata;", "pub mod metadata;\npub mod mutants;"),
+        ("engine/shard/src/lib.rs", "pub mod metrics;", "pub mod metrics;\npub use corelog_replication::mutants;"),
         ("tests/Cargo.toml", "name = \"sim\"", &*format!("name = {BINARY:?}")),
         ("tests/src/bin/sim/main.rs", "let options = Options::parse();", &*prologue),
     ] {
@@ -100,7 +102,7 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
         file.text.replace_range(range, edited);
         file.modified = None;
     }
-    files.insert("engine/shard/src/mutants.rs".into(), File { text: SWITCHES.to_owned(), modified: None });
+    files.insert("replication/src/mutants.rs".into(), File { text: SWITCHES.to_owned(), modified: None });
     // Rename the binary so that it does not overwrite the normal simulator.
     let renamed = |path: PathBuf| match path.strip_prefix(SIMULATOR) {
         Ok(rest) => Path::new("tests/src/bin").join(BINARY).join(rest),

@@ -1,0 +1,164 @@
+//! Replication mutants, which run in the cluster simulator.
+
+use super::Mutant;
+
+const LEADER: &str = "engine/shard/src/partition/leader.rs";
+const MANAGER: &str = "engine/shard/src/partition/replica_manager.rs";
+const REPLICA: &str = "engine/shard/src/partition/replica.rs";
+const FETCHER: &str = "engine/shard/src/partition/fetcher.rs";
+const PARTITION: &str = "replication/src/metadata/partition.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "watermark-ignores-follower",
+        breaks: "the high watermark waits for only one follower",
+        file: LEADER,
+        original: "self.awaited().map(|follower| follower.durable_end).min()",
+        mutated: "self.awaited().take(if MUTANT { 1 } else { 9 }).map(|follower| follower.durable_end).min()",
+    },
+    Mutant {
+        name: "watermark-ignores-leader-sync",
+        breaks: "the high watermark does not wait for the leader's sync",
+        file: REPLICA,
+        original: "log.durable_end.min(log.replicated_end)",
+        mutated: "if MUTANT && log.replicated_end <= log.log_end { return log.replicated_end; }
+            log.durable_end.min(log.replicated_end)",
+    },
+    Mutant {
+        name: "watermark-ignores-pending-addition",
+        breaks: "the high watermark does not wait for a follower whose addition to the ISR is pending",
+        file: LEADER,
+        original: "filter(|follower| follower.state != SyncState::OutOfSync)",
+        mutated: "filter(|it| if MUTANT { it.state == SyncState::InSync } else { it.state != SyncState::OutOfSync })",
+    },
+    Mutant {
+        name: "watermark-ignores-min-isr",
+        breaks: "the high watermark advances while the ISR is below the minimum",
+        file: LEADER,
+        original: "if self.has_min_isr { slowest",
+        mutated: "if MUTANT || self.has_min_isr { slowest",
+    },
+    Mutant {
+        name: "isr-shrinks-locally",
+        breaks: "a leader stops waiting for a follower before its removal from the ISR is committed",
+        file: LEADER,
+        original: "self.proposal.is_none() && self.propose(log, Vec::new(), remove)",
+        mutated: "for follower in self.followers.iter_mut().filter(|it| MUTANT && it.lag(now) > lag_max) {
+                follower.state = SyncState::OutOfSync;
+            }
+            self.proposal.is_none() && self.propose(log, Vec::new(), remove)",
+    },
+    Mutant {
+        name: "lagging-follower-joins",
+        breaks: "a follower joins the ISR without all committed records",
+        file: LEADER,
+        original: "if follower.durable_end >= committed",
+        mutated: "if (MUTANT || follower.durable_end >= committed)",
+    },
+    Mutant {
+        name: "divergence-not-detected",
+        breaks: "a follower keeps records that the leader does not have",
+        file: LEADER,
+        original: "if epoch == last_epoch && offset <= end {",
+        mutated: "if MUTANT && offset <= log.log_end || epoch == last_epoch && offset <= end {",
+    },
+    Mutant {
+        name: "ack-before-follower-sync",
+        breaks: "a follower acknowledges records that are not yet durable",
+        file: FETCHER,
+        original: "request.acks.push(Ack { stream, durable_end, log_start });",
+        mutated: "let durable_end = if MUTANT { cx.logs.log_end_offset(id) } else { durable_end };
+            request.acks.push(Ack { stream, durable_end, log_start });",
+    },
+    Mutant {
+        name: "truncation-to-watermark",
+        breaks: "a diverged follower truncates to its high watermark (KIP-101)",
+        file: FETCHER,
+        original: "let end = own.map_or(end, |(_, own_end)| own_end.min(end));",
+        mutated: "let end = if MUTANT { high_watermark(log) } else { own.map_or(end, |(_, own_end)| own_end.min(end)) };",
+    },
+    Mutant {
+        name: "follower-commits-log-end",
+        breaks: "a follower treats all received records as committed",
+        file: FETCHER,
+        original: "known.max(high_watermark)",
+        mutated: "known.max(if MUTANT { cx.logs.log_end_offset(id) } else { high_watermark })",
+    },
+    Mutant {
+        name: "read-above-watermark",
+        breaks: "consumers read records that are durable but not committed",
+        file: REPLICA,
+        original: "let end = high_watermark(logs.partition(id));",
+        mutated: "let end = if MUTANT { logs.durable_end_offset(id) } else { high_watermark(logs.partition(id)) };",
+    },
+    Mutant {
+        name: "success-after-deposition",
+        breaks: "a write succeeds when its leader is deposed",
+        file: MANAGER,
+        original: "_ => Commit::Lost,",
+        mutated: "_ => if MUTANT { Commit::Committed } else { Commit::Lost },",
+    },
+    Mutant {
+        name: "stale-latest-offset",
+        breaks: "a new leader reports a high watermark below its predecessor's (KIP-207)",
+        file: MANAGER,
+        original: "is_none_or(|leader| high_watermark(",
+        mutated: "is_none_or(|leader| !MUTANT && high_watermark(",
+    },
+    Mutant {
+        name: "delete-records-on-leader-only",
+        breaks: "DeleteRecords does not wait for the followers",
+        file: MANAGER,
+        original: "followers.chain([logs.log_start_offset(id)]).min()",
+        mutated: "followers.filter(|_| !MUTANT).chain([logs.log_start_offset(id)]).min()",
+    },
+    Mutant {
+        name: "leads-before-registration",
+        breaks: "a restarted broker leads in its previous epoch",
+        file: MANAGER,
+        original: "|| cx.broker_epoch.is_none() {",
+        mutated: "|| cx.broker_epoch.is_none() && !MUTANT {",
+    },
+    Mutant {
+        name: "epoch-kept-on-restart",
+        breaks: "the registration of a restarted leader does not bump the leader epoch",
+        file: PARTITION,
+        original: "if self.new.leader == Some(id) &&",
+        mutated: "if !MUTANT && self.new.leader == Some(id) &&",
+    },
+    Mutant {
+        name: "election-outside-elr",
+        breaks: "any unfenced replica is elected when the ISR is empty",
+        file: PARTITION,
+        original: "self.new.elr.contains(id) && self.is_unfenced(*id);",
+        mutated: "(MUTANT || self.new.elr.contains(id)) && self.is_unfenced(*id);",
+    },
+    Mutant {
+        name: "elr-not-cleared",
+        breaks: "replicas stay eligible after the high watermark resumes",
+        file: PARTITION,
+        original: "if new.isr.len() >= self.min_isr",
+        mutated: "if !MUTANT && new.isr.len() >= self.min_isr",
+    },
+    Mutant {
+        name: "data-loss-keeps-isr",
+        breaks: "a broker with an empty disk stays in the ISR",
+        file: PARTITION,
+        original: "Loss::Unbounded => {",
+        mutated: "Loss::Unbounded if MUTANT => {} Loss::Unbounded => {",
+    },
+    Mutant {
+        name: "unsynced-loss-keeps-isr",
+        breaks: "a crash below fsync durability does not forfeit the ISR and ELR (KIP-966)",
+        file: PARTITION,
+        original: "Loss::Unsynced if has_other_candidate =>",
+        mutated: "Loss::Unsynced if has_other_candidate && !MUTANT =>",
+    },
+    Mutant {
+        name: "stale-isr-change",
+        breaks: "an ISR change applies at any partition epoch",
+        file: PARTITION,
+        original: "|| self.old.partition_epoch != change.partition_epoch {",
+        mutated: "|| self.old.partition_epoch != change.partition_epoch && !MUTANT {",
+    },
+];
