@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_replication::ids::BrokerId;
+use corelog_shard::control::ControlPlane;
 use corelog_shard::io::Action;
 use corelog_shard::node::Machine;
 use corelog_shard::shard::{Event, Message, Shard};
@@ -69,14 +69,12 @@ impl Process {
         self.cores[usize::from(id.0)].machine.as_shard().expect("the core runs a shard")
     }
 
-    /// Returns the term in which the process leads the metadata quorum.
-    pub(super) fn leader_term(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns the voters of the metadata quorum with their directory ids.
-    pub(super) fn voters(&self) -> Vec<(BrokerId, [u8; 16])> {
-        Vec::new()
+    /// Returns the control plane of a cluster node.
+    pub(super) fn control(&self) -> Option<&ControlPlane> {
+        match &self.cores.last()?.machine {
+            Machine::Control(control) => Some(control),
+            Machine::Shard(_) => None,
+        }
     }
 
     pub(super) fn has_stopped(&self) -> bool {

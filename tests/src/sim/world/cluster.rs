@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
@@ -94,15 +95,15 @@ impl World {
     /// Describes a running controller-role node that has not become a voter.
     fn pending_voters(&self) -> Option<String> {
         let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
-        let voters = self.nodes[controller].process.as_ref()?.voters();
-        let is_missing = |(id, directory): &(BrokerId, _)| {
-            let is_eligible =
-                self.history.metadata.nodes().get(id).is_none_or(|it| it.is_controller && !it.is_voter_excluded);
-            is_eligible && !voters.contains(&(*id, *directory))
+        let control = self.nodes[controller].process.as_ref()?.control()?;
+        let mut enabled = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled);
+        let is_missing = |node: &usize| {
+            let (id, directory) = (BrokerId(*node as i32), self.directory_id(*node));
+            control.image().nodes().get(&id).filter(|it| it.directory_id.0 == directory).is_none_or(|it| {
+                it.is_controller && !it.is_voter_excluded && control.membership().role(id) != Some(Role::Voter)
+            })
         };
-        let enabled = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled);
-        let (id, _) = enabled.map(|node| (BrokerId(node as i32), self.directory_id(node))).find(is_missing)?;
-        Some(format!("node {id} is not a voter"))
+        enabled.find(is_missing).map(|node| format!("node {node} does not have its role in the quorum"))
     }
 
     fn pending_replication(&self, is_idle: bool) -> Option<String> {
@@ -142,7 +143,10 @@ impl World {
 
     /// Returns the running node that leads the metadata quorum in the highest term.
     fn controller(&self) -> Option<usize> {
-        let term = |node: usize| Some((self.nodes[node].process.as_ref()?.leader_term()?, node));
+        let term = |node: usize| {
+            let control = self.nodes[node].process.as_ref()?.control()?;
+            control.is_active_controller().then(|| (control.image().term(), node))
+        };
         (0..self.nodes.len()).filter_map(term).max().map(|(_, node)| node)
     }
 
