@@ -175,7 +175,7 @@ impl Leader {
     /// Proposes to remove the followers that lag by more than `lag_max`. Returns whether there is a new proposal.
     pub(super) fn propose_shrink(&mut self, now: Instant, log: &PartitionLog, lag_max: Micros) -> bool {
         for follower in &mut self.followers {
-            follower.is_close &= follower.lag(now) <= JOIN_LAG;
+            follower.is_close &= follower.lag(now) <= JOIN_LAG.min(lag_max);
         }
         let lagging = self.in_sync().filter(|follower| follower.lag(now) > lag_max);
         let remove = lagging.map(|follower| follower.broker).collect();

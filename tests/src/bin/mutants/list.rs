@@ -33,7 +33,8 @@ impl Mutant {
 
 /// Returns all mutants in report order.
 pub(crate) fn all() -> Vec<Mutant> {
-    [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS, replication::MUTANTS].concat()
+    [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS, replication::MUTANTS]
+        .concat()
 }
 
 #[cfg(test)]

@@ -47,7 +47,13 @@ impl Simulator {
     ///
     /// # Errors
     /// The simulator could not be run.
-    pub(crate) fn run(&self, mutant: usize, is_cluster: bool, seeds: u64, jobs: usize) -> Result<Option<Violation>, String> {
+    pub(crate) fn run(
+        &self,
+        mutant: usize,
+        is_cluster: bool,
+        seeds: u64,
+        jobs: usize,
+    ) -> Result<Option<Violation>, String> {
         let output = Command::new(&self.0)
             .args(["--violations", "1", "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()])
             .args(is_cluster.then_some("--cluster"))

@@ -2,26 +2,43 @@
 
 use corelog_wire::record_batch::NewRecord;
 
+use super::super::history::History;
 use super::super::values;
 use super::WorkloadContext;
 
 /// Writes one record to each partition. All must be acknowledged.
 pub struct FinalProducer {
     sender: u32,
-    /// Records without a delivery report; `None` before the first step.
-    pending: Option<usize>,
+    /// Partitions that the client has not accepted a record for.
+    unsent: Vec<(String, i32)>,
+    /// Records without a delivery report.
+    pending: usize,
 }
 
 impl FinalProducer {
-    /// Creates a producer with a unique `sender` id.
-    pub fn new(sender: u32) -> Self {
-        Self { sender, pending: None }
+    /// Creates a producer with a unique `sender` id for all topics of `history`.
+    pub fn new(sender: u32, history: &History) -> Self {
+        let partitions =
+            history.topics().flat_map(|(rules, count)| (0..count).map(|index| (rules.name.clone(), index)));
+        let unsent: Vec<_> = partitions.collect();
+        Self { sender, pending: unsent.len(), unsent }
     }
 
     pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
-        let pending = self.pending.get_or_insert_with(|| produce_everywhere(self.sender, cx));
+        let (key, mut value) = (values::key(1), Vec::new());
+        self.unsent.retain(|(topic, partition)| {
+            let number = cx.history.next_record();
+            values::write_value(number, &mut value);
+            let record = NewRecord { timestamp: cx.wall_ms, key: Some(&key), value: Some(&value), headers: &[] };
+            // This fails until the client has metadata.
+            let is_sent = cx.client.produce(cx.now, topic, Some(*partition), &record, number.into()).is_ok();
+            if is_sent {
+                cx.history.sent(self.sender, 1, true, cx.wall_ms);
+            }
+            !is_sent
+        });
         while let Some(delivery) = cx.client.take_delivery() {
-            *pending -= delivery.tokens.len();
+            self.pending -= delivery.tokens.len();
             let (topic, partition) = (&delivery.topic, delivery.partition);
             match delivery.result {
                 Ok(first) => cx.history.acknowledged(topic, partition, first, &delivery.tokens),
@@ -31,22 +48,6 @@ impl FinalProducer {
     }
 
     pub(super) fn pending_work(&self) -> Option<String> {
-        (self.pending != Some(0)).then(|| "the final records are not acknowledged".to_owned())
+        (self.pending > 0).then(|| "the final records are not acknowledged".to_owned())
     }
-}
-
-/// Returns the number of records.
-fn produce_everywhere(sender: u32, cx: &mut WorkloadContext<'_>) -> usize {
-    let topics = cx.history.topics().map(|(rules, count)| (rules.name.clone(), count));
-    let partitions: Vec<_> =
-        topics.flat_map(|(name, count)| (0..count).map(move |index| (name.clone(), index))).collect();
-    let (key, mut value) = (values::key(1), Vec::new());
-    for (topic, partition) in &partitions {
-        let number = cx.history.next_record();
-        values::write_value(number, &mut value);
-        let record = NewRecord { timestamp: cx.wall_ms, key: Some(&key), value: Some(&value), headers: &[] };
-        cx.client.produce(cx.now, topic, Some(*partition), &record, number.into()).expect("the buffer is empty");
-        cx.history.sent(sender, 1, true, cx.wall_ms);
-    }
-    partitions.len()
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
 use corelog_client::call::{Call, CallId, Target};
 use corelog_replication::ids::BrokerId;
+use corelog_wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use corelog_wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::elect_leaders::{ElectLeadersRequest, PREFERRED_ELECTION, TopicPartitions, UNCLEAN_ELECTION};
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
+use corelog_wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use corelog_wire::api::unregister_broker::UnregisterBrokerRequest;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::frame::encode_request;
@@ -24,6 +26,10 @@ use super::WorkloadContext;
 
 /// The `timeout_ms` of requests.
 const TIMEOUT_MS: i32 = 2_000;
+
+/// Throttle rates in bytes per second. Producers may outpace the low one.
+const LOW_RATE: &str = "20000";
+const HIGH_RATE: &str = "100000000";
 
 /// Maximum number of requests in flight.
 const CALLS_MAX: usize = 4;
@@ -99,8 +105,11 @@ impl Operator {
         self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(delay_max_us) as u64));
         if self.calls.len() < CALLS_MAX {
             self.elect_after_loss(cx);
+            if cx.history.is_healed {
+                return self.lift_throttles(cx);
+            }
             self.retire(cx);
-            if !self.operations.is_empty() && !cx.history.is_healed {
+            if !self.operations.is_empty() {
                 self.send_random_request(cx);
             }
         }
@@ -110,7 +119,7 @@ impl Operator {
         trace::record(cx.now.as_micros() as u64, || format!("operator: {description}"));
         let brokers: Vec<i32> = cx.client.metadata().brokers().map(|(id, _)| id).collect();
         let call = match call.target {
-            Target::Leader(..) => call,
+            Target::Leader(..) | Target::Broker(_) => call,
             _ if brokers.is_empty() => call.to(Target::Any),
             _ => call.to(Target::Broker(*cx.random.one_of(&brokers))),
         };
@@ -137,7 +146,7 @@ impl Operator {
             }
             Operation::Throttle => {
                 let side = *cx.random.one_of(&["leader", "follower"]);
-                let rate = *cx.random.one_of(&["20000", "100000000"]);
+                let rate = *cx.random.one_of(&[LOW_RATE, HIGH_RATE]);
                 self.configure(TOPIC_RESOURCE, name, &format!("{side}.replication.throttled.replicas"), "*", cx);
                 let brokers: Vec<_> = image.brokers().keys().collect();
                 let broker = cx.random.one_of(&brokers).to_string();
@@ -183,7 +192,17 @@ impl Operator {
     fn configure(&mut self, kind: i8, resource: &str, key: &str, value: &str, cx: &mut WorkloadContext<'_>) {
         let change = ConfigChange { name: key.to_owned(), operation: SET_OPERATION, value: Some(value.to_owned()) };
         let call = admin::alter_configs(vec![(Resource { kind, name: resource.to_owned() }, vec![change])], false);
+        let call = call.to(resource.parse().map_or(Target::Any, Target::Broker));
         self.send(format!("set {key}={value} for {resource}"), call, cx);
+    }
+
+    fn lift_throttles(&mut self, cx: &mut WorkloadContext<'_>) {
+        for ((broker, key), value) in cx.history.metadata.per_broker_configs().clone() {
+            // Only the broker itself accepts changes of its configuration.
+            if value == LOW_RATE && cx.history.metadata.brokers().get(&broker).is_some_and(|it| !it.is_fenced) {
+                self.configure(BROKER_RESOURCE, &broker.to_string(), &key, HIGH_RATE, cx);
+            }
+        }
     }
 
     /// Requests an unclean election for a leaderless partition that is allowed to lose records.
@@ -200,7 +219,7 @@ impl Operator {
 
     /// Moves the replicas of a retiring broker away, and unregisters it once it has stopped.
     fn retire(&mut self, cx: &mut WorkloadContext<'_>) {
-        let (Some(id), false) = (cx.history.retiring, cx.history.is_healed) else { return };
+        let Some(id) = cx.history.retiring else { return };
         let image = cx.history.metadata.clone();
         let mut is_drained = true;
         for topic in image.topics() {
@@ -222,7 +241,27 @@ impl Operator {
 
     fn change_voters(&mut self, cx: &mut WorkloadContext<'_>) {
         let nodes: Vec<_> = cx.history.metadata.nodes().values().filter(|node| node.is_controller).cloned().collect();
-        let _node = cx.random.one_of(&nodes);
+        let node = cx.random.one_of(&nodes).clone();
+        let (voter_id, voter_directory_id) = (node.id.0, node.directory_id);
+        if !node.is_voter_excluded && cx.random.chance(50) {
+            let request = RemoveRaftVoterRequest { cluster_id: None, voter_id, voter_directory_id };
+            let call = Call::new(ApiKey::RemoveRaftVoter, move |header| encode_request(header, &request));
+            self.send(format!("remove voter {voter_id}"), call, cx);
+            return;
+        }
+        let call = Call::new(ApiKey::AddRaftVoter, move |header| {
+            let listeners = [Listener { name: "CONTROLLER", host: &node.peer_host, port: node.peer_port }];
+            let request = AddRaftVoterRequest {
+                cluster_id: None,
+                timeout_ms: TIMEOUT_MS,
+                voter_id,
+                voter_directory_id,
+                listeners: (&listeners).into(),
+                ack_when_committed: true,
+            };
+            encode_request(header, &request)
+        });
+        self.send(format!("add voter {voter_id}"), call, cx);
     }
 
     fn churn(&mut self, exists: bool, cx: &mut WorkloadContext<'_>) {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use corelog_replication::ids::BrokerId;
-use corelog_shard::io::{Action, FileId, Piece, Pieces};
+use corelog_shard::io::{Action, FileId, LogLevel, Piece, Pieces};
 use corelog_shard::metrics::ServerStats;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
@@ -15,7 +15,7 @@ use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
 use super::super::report::{INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
-use super::super::trace;
+use super::super::trace::{self, Level};
 use super::{SimEvent, World, host};
 
 /// The broker's advertised port.
@@ -337,7 +337,8 @@ impl World {
                 }
                 Action::LimitConnections(_) => {}
                 Action::Log { level, message } => {
-                    trace::record(self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
+                    let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
+                    trace::record_at(detail, self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
                 }
                 Action::Fatal { message } => return self.handle_fatal(node, message),
                 Action::Stopped => {

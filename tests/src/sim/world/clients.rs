@@ -132,7 +132,12 @@ impl World {
     /// Starts a producer that writes to every partition.
     pub(super) fn spawn_final_producer(&mut self) {
         self.senders += 1;
-        self.spawn_client(None, None, self.client_config(), Role::FinalProducer(FinalProducer::new(self.senders)));
+        self.spawn_client(
+            None,
+            None,
+            self.client_config(),
+            Role::FinalProducer(FinalProducer::new(self.senders, &self.history)),
+        );
     }
 
     /// Starts a reader for each topic that must exist.

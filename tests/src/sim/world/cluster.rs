@@ -92,18 +92,23 @@ impl World {
         })
     }
 
-    /// Describes a running controller-role node that has not become a voter.
+    /// Describes a node that is missing from the quorum, or a lack of voters.
     fn pending_voters(&self) -> Option<String> {
         let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
         let control = self.nodes[controller].process.as_ref()?.control()?;
-        let mut enabled = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled);
-        let is_missing = |node: &usize| {
-            let (id, directory) = (BrokerId(*node as i32), self.directory_id(*node));
-            control.image().nodes().get(&id).filter(|it| it.directory_id.0 == directory).is_none_or(|it| {
-                it.is_controller && !it.is_voter_excluded && control.membership().role(id) != Some(Role::Voter)
-            })
-        };
-        enabled.find(is_missing).map(|node| format!("node {node} does not have its role in the quorum"))
+        let (mut eligible, mut voters) = (0, 0);
+        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled) {
+            let (id, directory) = (BrokerId(node as i32), self.directory_id(node));
+            let member = control.image().nodes().get(&id).filter(|it| it.directory_id.0 == directory);
+            let (Some(member), Some(role)) = (member, control.membership().role(id)) else {
+                return Some(format!("node {node} is not a member of the quorum"));
+            };
+            eligible += usize::from(member.is_controller && !member.is_voter_excluded);
+            voters += usize::from(role == Role::Voter);
+        }
+        // Automatic promotion stops at an odd number.
+        (voters + 1 < eligible + eligible % 2 && voters < 5)
+            .then(|| format!("only {voters} of {eligible} nodes are voters"))
     }
 
     fn pending_replication(&self, is_idle: bool) -> Option<String> {

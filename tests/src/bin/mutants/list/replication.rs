@@ -161,4 +161,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         original: "|| self.old.partition_epoch != change.partition_epoch {",
         mutated: "|| self.old.partition_epoch != change.partition_epoch && !MUTANT {",
     },
+    Mutant {
+        name: "coordinator-completes-early",
+        breaks: "an offset commit succeeds before it is replicated",
+        file: "engine/shard/src/coordinator/runtime/writes.rs",
+        original: "let is_committed = |it",
+        mutated: "while let Some(batch) = uncommitted.batches.pop_front_if(|it| {
+                MUTANT && cx.logs.exists(it.point.partition) && cx.logs.durable_end_offset(it.point.partition) >= it.point.end
+            }) {
+                uncommitted.bytes -= batch.bytes;
+                uncommitted.overdue = uncommitted.overdue.saturating_sub(1);
+                events.push_back(Event::Committed(batch.write));
+            }
+            let is_committed = |it",
+    },
+    Mutant {
+        name: "coordinator-not-unloaded",
+        breaks: "a coordinator keeps its state while another broker leads its partition",
+        file: "engine/shard/src/coordinator/runtime.rs",
+        original: "for (&index, _) in self.partitions.iter().filter(",
+        mutated: "led.extend(self.partitions.iter().filter(|(_, old)| MUTANT && cx.logs.exists(old.log)).map(|(index, old)| {
+                (*index, Leadership { log: old.log, epoch: old.epoch })
+            }));
+            for (&index, _) in self.partitions.iter().filter(",
+    },
 ];
