@@ -110,9 +110,7 @@ impl ReplicaChecker {
                 Some(_) => {}
                 None => self.add_image(now_us, image, history),
             }
-            if true
-            /*EPOCH*/
-            {
+            if shard.metadata().broker_epoch().is_some() {
                 self.wiped.remove(&node);
                 self.partitions.values_mut().for_each(|partition| partition.damaged.retain(|id| *id != node));
             }
