@@ -146,8 +146,9 @@ pub(crate) struct MetadataLog {
     /// Generation and offset of the newest snapshot, which may be in flight.
     generation: u64,
     snapshot_offset: MetadataOffset,
-    /// The first journal file that this process's newest snapshot needs.
+    /// The first journal file that the newest snapshot needs. Initially the last file of the previous incarnation.
     first_ordinal: u64,
+    is_snapshot_requested: bool,
     snapshot: Option<SnapshotInFlight>,
     /// Closes the file of a snapshot that failed.
     closing: Option<OpId>,
@@ -187,7 +188,8 @@ impl MetadataLog {
             durable_commit: MetadataOffset(0),
             generation,
             snapshot_offset: image.offset(),
-            first_ordinal: 0,
+            first_ordinal: journal.next_ordinal().saturating_sub(1),
+            is_snapshot_requested: false,
             snapshot: None,
             closing: None,
             updates: VecDeque::new(),
@@ -229,6 +231,11 @@ impl MetadataLog {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
+    }
+
+    /// Requests a snapshot that releases the journal files of earlier incarnations.
+    pub(crate) fn request_snapshot(&mut self) {
+        self.is_snapshot_requested = true;
     }
 
     /// Stops this node from starting elections, before it shuts down.
@@ -421,9 +428,10 @@ impl MetadataLog {
 
     fn is_snapshot_due(&self) -> bool {
         let (used, max) = (self.journal.files_in_use(), self.journal.geometry().files_max);
-        // Files are recycled only after a write to a later one, so a second snapshot may have nothing to release.
+        // A snapshot releases the files before the newest one.
         let can_release = self.journal.newest_ordinal() > Some(self.first_ordinal) && used >= 2;
-        let needs_files = can_release && (used * 2 > max || self.journal.is_low_on_files());
+        let needs_files =
+            can_release && (used * 2 > max || self.is_snapshot_requested || self.journal.is_low_on_files());
         let needs_compaction = self.quorum.snapshot_due() && self.image.offset() > self.snapshot_offset;
         (needs_files || needs_compaction) && self.hard_state.is_some() && self.image.offset() >= self.snapshot_offset
     }
@@ -434,6 +442,7 @@ impl MetadataLog {
         hard_state.committed = hard_state.committed.max(meta.offset);
         let content = encode_snapshot(self.sequence, *hard_state, membership, self.unapplied.iter(), image);
         self.generation += 1;
+        self.is_snapshot_requested = false;
         self.snapshot_offset = meta.offset;
         self.first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
         let slot = Slot {

@@ -157,6 +157,10 @@ impl Recovery<'_> {
             seed: self.options.seed,
         };
         let mut log = MetadataLog::recover(options, log, journal).map_err(unrecoverable)?;
+        if self.is_metadata_lost {
+            // Otherwise the next start would report the same corruption.
+            log.request_snapshot();
+        }
         if is_forced {
             if !log.image().nodes().contains_key(&node) || options.local.is_foreign_id(log.image()) {
                 return Err(start_error("--force-new-quorum needs the data directory of a member of the cluster"));

@@ -83,7 +83,7 @@ fn write_or_sync_error_is_fatal_and_lossless() {
             let mut world = busy_world(number, 1);
             world.node.disk.inject(Fault { on, path: path.to_owned(), skip, times: 1, errno: EIO });
             if path.starts_with("metadata") {
-                for index in 0..3 {
+                for index in 0..4 {
                     world.create(&format!("more-{index}"), 1, Durability::Fsync, 8_192, None);
                 }
             }
