@@ -21,7 +21,6 @@ use corelog_wire::ids::TopicId;
 
 use super::history::{History, ShutdownKind};
 use super::trace::{self, Level};
-pub(super) use files::compare_files;
 
 /// A topic id and partition index.
 type Key = (TopicId, i32);
@@ -49,6 +48,8 @@ struct Partition {
     replicas: BTreeMap<BrokerId, Replica>,
     /// Nodes that may have lost records and have not registered since.
     damaged: BTreeSet<BrokerId>,
+    /// The highest log start offset that any replica has had.
+    log_start: Offset,
     level: Durability,
     is_lossy: bool,
 }
@@ -194,10 +195,8 @@ impl ReplicaChecker {
         });
         partition.level = log.config.durability;
         let before = before.filter(|before| before.assigned_at == assigned_at);
-        // A process leads only after its first inspection, so earlier batches were recovered.
-        if let Some(before) = before {
-            partition.check_appended(node, incarnation, log, before.log_end)?;
-        }
+        partition.check_appended(node, incarnation, log, before.map_or(Offset::MIN, |before| before.log_end))?;
+        partition.log_start = partition.log_start.max(log_start);
         let Some(assignment) = history.metadata.partition(log.topic_id, PartitionIndex(log.index)) else {
             return Ok(());
         };

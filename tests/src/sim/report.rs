@@ -24,6 +24,15 @@ pub(super) fn queues(stats: &ServerStats) -> [(&'static str, u64); 3] {
 /// Counter label for a connection paused by a quota or the in-flight request limit.
 pub(super) const INPUT_PAUSED: &str = "backpressure: connection paused";
 
+/// Fragments of broker log lines that show that a run reached a rare path, with their counter labels.
+const LOGGED_EVENTS: [(&str, &str); 5] = [
+    ("truncating ", "replication: diverged log truncated"),
+    (" again from offset ", "replication: log reset"),
+    (" from the ISR of ", "replication: lagging follower removed"),
+    (" is corrupt: repairing", "replication: corrupt replica repaired"),
+    ("loaded a metadata snapshot", "replication: metadata snapshot loaded"),
+];
+
 /// Statistics of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
@@ -62,6 +71,12 @@ impl Report {
         self.count(label, 1);
     }
 
+    pub(super) fn count_log_line(&mut self, line: &str) {
+        if let Some((_, label)) = LOGGED_EVENTS.iter().find(|(fragment, _)| line.contains(fragment)) {
+            self.increment(label);
+        }
+    }
+
     /// Adds `times` to a counter.
     pub(super) fn count(&mut self, label: &str, times: u64) {
         match self.counters.get_mut(label) {
@@ -86,7 +101,8 @@ impl Report {
     pub fn missing(&self, is_cluster: bool) -> Vec<String> {
         if is_cluster {
             let faults = Fault::KINDS.into_iter().filter(|label| label.starts_with("fault"));
-            return faults.filter(|label| !self.counters.contains_key(*label)).map(str::to_owned).collect();
+            let labels = faults.chain(LOGGED_EVENTS.map(|(_, label)| label));
+            return labels.filter(|label| !self.counters.contains_key(*label)).map(str::to_owned).collect();
         }
         let waits = queues(&ServerStats::default()).map(|(label, _)| label);
         let faults = Fault::KINDS

@@ -27,6 +27,11 @@ struct Dir {
 /// Checks each snapshot against the producer state rebuilt from the segments. For compacted partitions only the last
 /// snapshot is checked, because older ones may refer to removed batches.
 pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotCounts {
+    check_with(disk, is_compacted, false)
+}
+
+/// Like [`check`]. With `may_truncate`, snapshots may be missing: recovery repeats a truncation without writing one.
+pub(super) fn check_with(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool, may_truncate: bool) -> SnapshotCounts {
     let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
@@ -43,7 +48,7 @@ pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotC
     for (name, dir) in &dirs {
         match is_compacted(&format!("{name}/")) {
             true => check_compacted(name, dir),
-            false => check_dir(name, dir, &mut found),
+            false => check_dir(name, dir, may_truncate, &mut found),
         }
     }
     found
@@ -63,13 +68,13 @@ fn check_compacted(name: &str, dir: &Dir) {
     }
 }
 
-fn check_dir(name: &str, dir: &Dir, found: &mut SnapshotCounts) {
+fn check_dir(name: &str, dir: &Dir, may_truncate: bool, found: &mut SnapshotCounts) {
     let batches: Vec<RecordBatch<'_>> = dir.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
     let Some(first) = dir.logs.keys().next().copied() else { return };
     let end = batches.last().map_or(first, |batch| batch.next_offset());
     let first_producer = batches.iter().find(|batch| batch.producer_id() >= 0).map_or(i64::MAX, |b| b.base_offset());
     for &offset in dir.logs.keys().skip(1).chain([&end]).filter(|offset| **offset > first_producer) {
-        assert!(dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
+        assert!(may_truncate || dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
     }
     let mut left = &batches[..];
     let mut expected = BTreeMap::new();

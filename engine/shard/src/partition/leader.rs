@@ -49,6 +49,8 @@ pub(super) enum SyncState {
 pub(super) struct Follower {
     pub(super) broker: BrokerId,
     pub(super) state: SyncState,
+    /// Whether it is in the ELR, and so may become the leader without catching up.
+    pub(super) is_eligible: bool,
     pub(super) durable_end: Offset,
     pub(super) log_start: Offset,
     /// The log end offset at `target_since`. The follower lags for as long as it has not reached it.
@@ -114,6 +116,7 @@ impl Leader {
             }
         }
         for follower in &mut self.followers {
+            follower.is_eligible = assignment.elr.contains(&follower.broker);
             follower.state = match follower.state {
                 _ if assignment.isr.contains(&follower.broker) => SyncState::InSync,
                 SyncState::Joining | SyncState::Proposed => SyncState::Joining,
@@ -197,6 +200,7 @@ impl Follower {
         Self {
             broker,
             state: SyncState::OutOfSync,
+            is_eligible: false,
             durable_end: Offset::NONE,
             log_start: Offset::NONE,
             target: log_end,

@@ -102,9 +102,11 @@ impl Replicas {
         }
     }
 
-    /// Returns the lowest log start offset of the in-sync replicas, or `None` unless this replica leads.
+    /// Returns the lowest log start offset of the replicas that may be elected, or `None` unless this replica leads.
     pub(crate) fn low_watermark(&self, logs: &LogStore, id: PartitionId) -> Option<Offset> {
-        let followers = self.table.leader(id)?.awaited().map(|follower| follower.log_start);
+        let leader = self.table.leader(id)?;
+        let eligible = leader.followers.iter().filter(|follower| follower.is_eligible);
+        let followers = leader.awaited().chain(eligible).map(|follower| follower.log_start);
         followers.chain([logs.log_start_offset(id)]).min()
     }
 

@@ -317,7 +317,8 @@ fn fault(random: &mut Random, nodes: usize, clients: usize) -> (Target, Fault) {
         21 => return (any, random.one_of(&[Fault::Reset(20), Fault::Reset(100), Fault::Blackhole(50)]).clone()),
         22 => return (any, Fault::SlowNetwork(Duration::from_millis(1 + random.below(300) as u64), duration)),
         _ if random.chance(50) => return (any, Fault::StallClient(random.below(clients), duration)),
-        _ => return (any, Fault::ClientCrash(random.below(clients))),
+        // The observer, client 0, must remember its commits.
+        _ => return (any, Fault::ClientCrash(random.below(clients).max(1))),
     };
     (target, fault)
 }

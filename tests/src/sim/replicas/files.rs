@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::MetadataImage;
 use corelog_shard::storage::paths::partition_dir;
-use corelog_shard::types::Offset;
 
 use super::super::disk::FaultDisk;
 use super::super::snapshots::batches_of;
-use super::{Key, ReplicaChecker};
+use super::ReplicaChecker;
 
 /// Decompression limit for a batch.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -19,41 +18,44 @@ const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// An entry is a batch, identified by its base offset, or the latest record of a key if the topic is compacted.
 type Contents = BTreeMap<Vec<u8>, (i64, i32, Vec<u8>)>;
 
-/// Checks that all replicas of each partition have the same contents from `log_starts` on.
-///
-/// `corrupt` is a partition directory with injected corruption, which is not compared on that node.
-pub(in super::super) fn compare_files<'a>(
-    image: &MetadataImage,
-    log_starts: &BTreeMap<Key, Offset>,
-    disk: impl Fn(BrokerId) -> &'a FaultDisk,
-    corrupt: Option<&(BrokerId, String)>,
-) -> Result<(), String> {
-    for topic in image.topics() {
-        let is_compacted = topic.configs().get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
-        for assignment in topic.partitions() {
-            let dir = partition_dir(topic.name(), assignment.index.0);
-            let from = log_starts.get(&(topic.id(), assignment.index.0)).map_or(0, |offset| offset.0);
-            let mut replicas = Vec::new();
-            for id in assignment.replicas.iter() {
-                match read(disk(*id), &dir, from, is_compacted) {
-                    Ok(contents) => replicas.push((id, contents)),
-                    Err(_) if corrupt.is_some_and(|(node, path)| node == id && *path == dir) => {}
-                    Err(message) => return Err(format!("node {id}: {message}")),
+impl ReplicaChecker {
+    /// Checks that all replicas of each partition have the same contents from the highest log start offset on.
+    ///
+    /// `corrupt` is a partition directory with injected corruption, which is not compared on that node.
+    pub(in super::super) fn compare_files<'a>(
+        &self,
+        image: &MetadataImage,
+        disk: impl Fn(BrokerId) -> &'a FaultDisk,
+        corrupt: Option<&(BrokerId, String)>,
+    ) -> Result<(), String> {
+        for topic in image.topics() {
+            let is_compacted = topic.configs().get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+            for assignment in topic.partitions() {
+                let dir = partition_dir(topic.name(), assignment.index.0);
+                let from = self.partitions[&(topic.id(), assignment.index.0)].log_start.0;
+                let mut replicas = Vec::new();
+                for id in assignment.replicas.iter() {
+                    match read(disk(*id), &dir, from, is_compacted) {
+                        Ok(contents) => replicas.push((id, contents)),
+                        Err(_) if corrupt.is_some_and(|(node, path)| node == id && *path == dir) => {}
+                        Err(message) => return Err(format!("node {id}: {message}")),
+                    }
                 }
-            }
-            for pair in replicas.windows(2) {
-                let [(a, first), (b, second)] = pair else { continue };
-                if let Some(key) = first.keys().chain(second.keys()).find(|key| first.get(*key) != second.get(*key)) {
-                    let [first, second] =
-                        [first, second].map(|it| it.get(key).map(|(offset, epoch, _)| (offset, epoch)));
-                    return Err(format!(
-                        "{dir}: node {a} has offset and epoch {first:?} where node {b} has {second:?}"
-                    ));
+                for pair in replicas.windows(2) {
+                    let [(a, first), (b, second)] = pair else { continue };
+                    if let Some(key) = first.keys().chain(second.keys()).find(|key| first.get(*key) != second.get(*key))
+                    {
+                        let [first, second] =
+                            [first, second].map(|it| it.get(key).map(|(offset, epoch, _)| (offset, epoch)));
+                        return Err(format!(
+                            "{dir}: node {a} has offset and epoch {first:?} where node {b} has {second:?}"
+                        ));
+                    }
                 }
             }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Contents, String> {
@@ -82,12 +84,4 @@ fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Co
         }
     }
     Ok(contents)
-}
-
-impl ReplicaChecker {
-    /// Returns the highest log start offset among the running replicas of each partition.
-    pub(in super::super) fn log_starts(&self) -> BTreeMap<Key, Offset> {
-        let highest = |it: &super::Partition| it.replicas.values().map(|replica| replica.log_start).max();
-        self.partitions.iter().map(|(key, it)| (*key, highest(it).unwrap_or_default())).collect()
-    }
 }

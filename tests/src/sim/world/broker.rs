@@ -337,6 +337,7 @@ impl World {
                 }
                 Action::LimitConnections(_) => {}
                 Action::Log { level, message } => {
+                    self.report.count_log_line(&message);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
                     trace::record_at(detail, self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
                 }

@@ -8,7 +8,6 @@ use corelog_shard::storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
 use super::super::plan::{Direction, Target};
-use super::super::replicas::compare_files;
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::OBSERVED_GROUP;
@@ -53,6 +52,16 @@ impl World {
         });
         if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
+        }
+        for topic in self.history.metadata.topics() {
+            let is_lossy = |index: i32| self.history.is_lossy(topic.name(), index);
+            for lossy in topic.partitions().iter().map(|it| is_lossy(it.index.0)) {
+                self.report.increment(if lossy {
+                    "partitions allowed to lose records"
+                } else {
+                    "partitions checked for loss"
+                });
+            }
         }
         self.stop_and_compare();
     }
@@ -129,7 +138,6 @@ impl World {
 
     /// Stops all nodes at once and compares their files.
     fn stop_and_compare(&mut self) {
-        let log_starts = self.checker.log_starts();
         let image = self.history.metadata.clone();
         for node in 0..self.nodes.len() {
             self.nodes[node].is_enabled = false;
@@ -140,7 +148,7 @@ impl World {
         });
         let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
         if self.history.violation().is_none()
-            && let Err(message) = compare_files(&image, &log_starts, disk, self.history.corrupt_replica.as_ref())
+            && let Err(message) = self.checker.compare_files(&image, disk, self.history.corrupt_replica.as_ref())
         {
             self.history.fail(message);
         }
