@@ -36,14 +36,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "a duplicate is acknowledged before its original is durable",
         file: APPEND,
         original: "ack: partition.durable_at, });",
-        mutated: "ack: if MUTANT { AckPoint::NOW } else { partition.durable_at }, });",
+        mutated: "ack: if MUTANT { crate::storage::AckPoint::NOW } else { partition.durable_at }, });",
     },
     Mutant {
         name: "subrequest-not-awaited",
         breaks: "a produce sub-request is acknowledged before it is durable",
         file: "engine/shard/src/handlers/records/produce.rs",
-        original: "self.is_acknowledged = self.acks == 0 || cx.logs.reached(ack);",
-        mutated: "self.is_acknowledged = self.acks == 0 || MUTANT && self.is_subrequest || cx.logs.reached(ack);",
+        original: "self.is_acknowledged = self.acks == 0 || is_replicated || cx.logs.reached(ack);",
+        mutated: "self.is_acknowledged = self.acks == 0 || is_replicated || MUTANT && self.is_subrequest || cx.logs.reached(ack);",
     },
     Mutant {
         name: "reads-past-high-watermark",
