@@ -4,6 +4,7 @@
 
 mod admin;
 mod clients;
+mod cluster_faults;
 mod committed_offsets;
 mod compaction;
 mod configs;

@@ -1,0 +1,201 @@
+//! A cluster in network namespaces, under librdkafka and Java load, through faults and membership changes.
+//!
+//! Both producers and both consumer groups must make progress in every partition during each fault. In the end, the logs
+//! must hold every acknowledged record exactly once and in order.
+
+mod history;
+mod load;
+mod network;
+
+use std::process::Command;
+use std::time::Instant;
+
+use corelog_tests::harness::broker::binary;
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
+use nix::sys::signal::Signal;
+
+use history::History;
+use network::{NETWORK, Network};
+
+const PARTITIONS: i32 = 6;
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+struct Scenario {
+    network: Network,
+    cluster: Cluster,
+    histories: [History; 2],
+    started: Instant,
+}
+
+impl Scenario {
+    fn spawn(&mut self, node: i32) {
+        self.cluster.spawn(node, self.network.place(node, self.cluster.options(node).cores(1 + node as u32 % 2)));
+    }
+
+    fn client(&self, node: i32) -> ClusterClient {
+        ClusterClient::new(&self.cluster.node(node).bootstrap())
+    }
+
+    fn others(&self, node: i32) -> Vec<i32> {
+        self.cluster.ids().into_iter().filter(|other| *other != node).collect()
+    }
+
+    /// Returns the broker that coordinates both groups.
+    fn coordinator(&self) -> i32 {
+        self.client(self.cluster.ids()[0]).wait_in_sync(OFFSETS_TOPIC, 3)[0].leader.unwrap()
+    }
+
+    fn controller(&self) -> i32 {
+        self.client(self.cluster.ids()[0]).wait_for_voters(&[1, 2, 3])
+    }
+
+    fn log(&self, step: &str) {
+        println!("{:5.1?} {step}", self.started.elapsed());
+    }
+
+    #[track_caller]
+    fn wait_for_progress(&self) {
+        self.histories.iter().for_each(History::wait_for_progress);
+    }
+
+    /// Waits until the cluster works without `node`.
+    #[track_caller]
+    fn wait_for_failover(&self, node: i32) {
+        let mut client = self.client(self.others(node)[0]);
+        for history in &self.histories {
+            client.wait_for_partitions(history.name, |it| it.leader.is_some() && !it.isr.contains(&node));
+        }
+        self.log("  leaders moved");
+        self.wait_for_progress();
+        self.histories.iter().for_each(|history| history.check_commits(&mut client));
+        self.log("  clients continue");
+    }
+
+    /// Waits until every node sees all replicas in sync, and the preferred replicas lead again.
+    #[track_caller]
+    fn wait_for_recovery(&self) {
+        for node in self.cluster.ids() {
+            let mut client = self.client(node);
+            client.wait_for_brokers(&self.cluster.ids());
+            for topic in self.histories.iter().map(|history| history.name).chain([OFFSETS_TOPIC]) {
+                client.wait_for_partitions(topic, |it| it.isr.len() == 3 && it.leader == Some(it.replicas[0]));
+            }
+        }
+        self.wait_for_progress();
+    }
+
+    fn kill(&mut self, node: i32) {
+        self.log(&format!("kill node {node}"));
+        self.cluster.node_mut(node).kill();
+        self.wait_for_failover(node);
+        self.cluster.restart(node);
+        self.wait_for_recovery();
+    }
+
+    fn pause(&self, node: i32) {
+        self.log(&format!("pause node {node}"));
+        self.cluster.node(node).signal(Signal::SIGSTOP);
+        self.wait_for_failover(node);
+        self.cluster.node(node).signal(Signal::SIGCONT);
+        self.wait_for_recovery();
+    }
+
+    /// Drops the packets from the other nodes to `node`, and also those from `node` if `is_two_way`. Clients still reach it.
+    fn isolate(&self, node: i32, is_two_way: bool) {
+        self.log(&format!("isolate node {node} {}", if is_two_way { "both ways" } else { "one way" }));
+        for other in self.others(node) {
+            self.network.block(other, node);
+            if is_two_way {
+                self.network.block(node, other);
+            }
+        }
+        self.wait_for_failover(node);
+        self.network.heal();
+        self.wait_for_recovery();
+    }
+
+    fn replace(&mut self, old: i32, new: i32) {
+        self.log(&format!("add node {new}"));
+        self.spawn(new);
+        self.cluster.wait_ready();
+        self.wait_for_recovery();
+        self.log(&format!("drain node {old}"));
+        self.run_cli(new, &["drain", &old.to_string(), "--execute"]);
+        for topic in self.histories.iter().map(|history| history.name).chain([OFFSETS_TOPIC]) {
+            self.client(new).wait_for_partitions(topic, |it| !it.replicas.contains(&old));
+        }
+        assert!(self.cluster.remove(old).stop().success());
+        self.run_cli(new, &["remove", &old.to_string()]);
+        self.client(new).wait_for_voters(&self.cluster.ids());
+        self.wait_for_recovery();
+    }
+
+    fn restart_gracefully(&mut self, node: i32) {
+        self.log(&format!("restart node {node}"));
+        assert!(self.cluster.node_mut(node).stop().success());
+        self.wait_for_failover(node);
+        self.cluster.restart(node);
+        self.wait_for_recovery();
+    }
+
+    fn run_cli(&self, node: i32, arguments: &[&str]) {
+        let mut command = Command::new(binary());
+        command.arg("cluster").args(arguments).args(["--bootstrap", &self.cluster.node(node).bootstrap()]);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+fn run(class_path: &str) {
+    let options = Cluster::small()
+        .set("corelog.peer.secret", "the secret of this test")
+        .set("offsets.topic.num.partitions", "1")
+        .set("group.initial.rebalance.delay.ms", "0")
+        .set("leader.imbalance.check.interval.seconds", "1")
+        .set("log.segment.bytes", "1048576");
+    let mut scenario = Scenario {
+        network: Network::enter(4),
+        cluster: Cluster::new(3, options).in_network(NETWORK),
+        histories: ["librdkafka", "java"].map(History::new),
+        started: Instant::now(),
+    };
+    (1..=3).for_each(|node| scenario.spawn(node));
+    scenario.cluster.wait_ready();
+    let mut client = scenario.client(1);
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    let (bootstrap, [native, java]) = (scenario.cluster.bootstrap(), scenario.histories.clone());
+    [&native, &java].iter().for_each(|history| client.create_topic(history.name, PARTITIONS, 3));
+    let producers = [load::librdkafka_producer(&bootstrap, &native), load::java_producer(class_path, &bootstrap, &java)];
+    let consumers =
+        || [load::librdkafka_consumer(&bootstrap, &native), load::java_consumer(class_path, &bootstrap, &java)];
+    let first_consumers = consumers();
+    scenario.wait_for_recovery();
+
+    scenario.kill(scenario.coordinator());
+    scenario.pause(scenario.controller());
+    scenario.isolate(scenario.controller(), false);
+    scenario.isolate(scenario.coordinator(), true);
+    scenario.log("replace the consumers");
+    drop(first_consumers);
+    let _consumers = consumers();
+    scenario.replace(scenario.coordinator(), 4);
+    scenario.cluster.ids().into_iter().for_each(|node| scenario.restart_gracefully(node));
+
+    drop(producers);
+    let mut client = scenario.client(4);
+    for history in &scenario.histories {
+        history.wait_until_consumed();
+        history.check_commits(&mut client);
+        scenario.log(&format!("{}: {} records verified", history.name, history.check_log(&mut client)));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn acknowledged_records_and_commits_survive() {
+    // The download needs the host's network, and only the new thread leaves it.
+    let class_path = load::class_path();
+    std::thread::spawn(move || run(&class_path)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+}

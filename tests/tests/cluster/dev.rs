@@ -1,0 +1,73 @@
+//! `corelog dev`.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use corelog_tests::harness::broker::{binary, new_work_dir};
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::{WAIT_MAX, poll, wait_until};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::values;
+
+struct Dev {
+    supervisor: Child,
+    bootstrap: String,
+    nodes: Vec<i32>,
+}
+
+impl Dev {
+    fn start(dir: &Path, listen: &str) -> Self {
+        let supervisor = Command::new(binary())
+            .args(["dev", "--nodes=3", "--set=corelog.journal.file.bytes=8388608", "--listen", listen])
+            .current_dir(dir)
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut dev = Self { supervisor, bootstrap: String::new(), nodes: Vec::new() };
+        let line = BufReader::new(dev.supervisor.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let words: Vec<_> = line.split([' ', ';']).collect();
+        assert_eq!((words[0], words[2]), ("ready", "processes"));
+        dev.bootstrap = words[1].to_owned();
+        dev.nodes = words[3].split(',').map(|id| id.parse().unwrap()).collect();
+        dev
+    }
+
+    fn running_nodes(&self) -> usize {
+        let stat = |id: &i32| procfs::process::Process::new(*id).and_then(|process| process.stat());
+        self.nodes.iter().filter(|id| stat(id).is_ok_and(|stat| stat.state != 'Z')).count()
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        let _ = self.supervisor.kill();
+        let _ = self.supervisor.wait();
+    }
+}
+
+#[test]
+fn nodes_keep_their_data_and_end_with_the_supervisor() {
+    // The cluster harness does not use this host. The ports are below the ephemeral range.
+    let reserved = Cluster::new(0, Cluster::small());
+    let [high, low] = reserved.address(0).port().to_be_bytes();
+    let (dir, listen) = (new_work_dir(), format!("127.2.{high}.{low}:21092"));
+    let mut dev = Dev::start(dir.path(), &listen);
+    assert_eq!((dev.running_nodes(), dev.bootstrap.split(',').count()), (3, 3));
+    let mut client = ClusterClient::new(&dev.bootstrap);
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.create_topic("t", 1, 3);
+    let expected = values("v", 10);
+    client.produce("t", 0, &expected);
+    kill(Pid::from_raw(dev.supervisor.id() as i32), Signal::SIGTERM).unwrap();
+    assert!(poll(WAIT_MAX, || dev.supervisor.try_wait().unwrap()).unwrap().success());
+    assert_eq!(dev.running_nodes(), 0);
+
+    let mut dev = Dev::start(dir.path(), &listen);
+    assert_eq!(client.read("t", 0, expected.len()), expected);
+    dev.supervisor.kill().unwrap();
+    wait_until("the nodes have exited", || dev.running_nodes() == 0);
+}

@@ -1,0 +1,13 @@
+//! Clusters of real processes on loopback. Network faults are in `tests/compat` and in the simulator.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod dev;
+mod membership;
+mod refusals;
+mod replication;
+
+/// Returns `count` distinct values of about 1 KB.
+fn values(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|index| format!("{prefix}-{index:01000}")).collect()
+}
