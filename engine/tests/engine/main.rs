@@ -7,6 +7,7 @@ mod echo;
 mod memory;
 mod metrics;
 mod node;
+mod peers;
 mod reactor;
 mod splice;
 

@@ -129,7 +129,9 @@ impl ClusterClient {
         let group: Arc<str> = group.into();
         let call = |coordinator| groups::committed_offsets(coordinator, group.clone());
         let offsets =
-            groups::call_coordinator(&mut self.0, &group, WAIT_MAX, call, groups::decode_committed_offsets, |it| it.error);
+            groups::call_coordinator(&mut self.0, &group, WAIT_MAX, call, groups::decode_committed_offsets, |it| {
+                it.error
+            });
         let offsets = offsets.expect("OffsetFetch");
         assert!(offsets.error.is_none(), "{offsets:?}");
         offsets.partitions.iter().map(|it| (it.partition, it.offset)).collect()

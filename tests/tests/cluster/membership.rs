@@ -73,7 +73,8 @@ fn node_is_not_ready_without_its_seeds_or_a_quorum() {
     let mut cluster = Cluster::new(2, Cluster::small());
     // Node 3 does not exist, so its address is free.
     let admin: SocketAddr = cluster.address(3);
-    let is_not_ready = |reason: &str| http_get(admin, "/readyz").is_ok_and(|it| it.contains(" 503 ") && it.contains(reason));
+    let is_not_ready =
+        |reason: &str| http_get(admin, "/readyz").is_ok_and(|it| it.contains(" 503 ") && it.contains(reason));
     cluster.spawn(1, cluster.options(1).argument("--metrics").argument(&admin.to_string()));
     let missing = format!("{} (Connection refused", cluster.peer_address(2));
     wait_until("the log names the missing seed", || cluster.node(1).stderr().contains(&missing));

@@ -167,7 +167,8 @@ fn run(class_path: &str) {
     client.wait_for_voters(&[1, 2, 3]);
     let (bootstrap, [native, java]) = (scenario.cluster.bootstrap(), scenario.histories.clone());
     [&native, &java].iter().for_each(|history| client.create_topic(history.name, PARTITIONS, 3));
-    let producers = [load::librdkafka_producer(&bootstrap, &native), load::java_producer(class_path, &bootstrap, &java)];
+    let producers =
+        [load::librdkafka_producer(&bootstrap, &native), load::java_producer(class_path, &bootstrap, &java)];
     let consumers =
         || [load::librdkafka_consumer(&bootstrap, &native), load::java_consumer(class_path, &bootstrap, &java)];
     let first_consumers = consumers();

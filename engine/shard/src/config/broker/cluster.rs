@@ -416,3 +416,84 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         |_, _| Ok(()),
     ),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::BTreeMap;
+    use alloc::string::ToString;
+
+    const SECRET: &str = "corelog.peer.secret=0123456789abcdef";
+    /// The listeners of Kafka's sample configuration.
+    const KAFKA: &str = "listeners=PLAINTEXT://:9092,CONTROLLER://:9093 controller.listener.names=CONTROLLER";
+
+    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `standalone`.
+    fn derived(settings: &[&str]) -> Result<String, String> {
+        let mut config = BrokerConfig::default();
+        for (key, value) in settings.iter().flat_map(|text| text.split(' ')).filter_map(|pair| pair.split_once('=')) {
+            config.set(key, value).map_err(|error| error.to_string())?;
+        }
+        config.validate().and_then(|()| config.derive_cluster("host")).map_err(|error| error.to_string())?;
+        let Some(cluster) = config.cluster else { return Ok("standalone".into()) };
+        assert!(!format!("{cluster:?}").contains("0123"));
+        Ok(format!("{} {} {}", cluster.peer_listen, cluster.peer_advertised, cluster.seeds.len()))
+    }
+
+    #[test]
+    fn addresses_are_derived() {
+        for (settings, expected) in [
+            (&[SECRET][..], "standalone"),
+            (
+                &[KAFKA, "process.roles=broker,controller controller.quorum.bootstrap.servers=localhost:9093"],
+                "standalone",
+            ),
+            (&[KAFKA, "controller.quorum.bootstrap.servers=host:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, SECRET, "controller.quorum.voters=1@kafka:9093"], ":9093 kafka:9093 1"),
+            (&[KAFKA, SECRET, "controller.quorum.bootstrap.servers=a:1,b:1"], ":9093 host:9093 2"),
+            (
+                &[KAFKA, SECRET, "corelog.peer.seeds=a:1 advertised.listeners=PLAINTEXT://p:2,CONTROLLER://c:3"],
+                ":9093 c:3 1",
+            ),
+            (&[SECRET, "process.roles=broker listeners=PLAINTEXT://b:1 controller.quorum.voters=2@a:1"], "b:0 b:0 1"),
+            (&["corelog.peer.seeds=a:1,b:1"], "127.0.0.1:9093 127.0.0.1:9093 2"),
+            (&["corelog.peer.listener=[::1]:1 corelog.peer.advertised.listener=x:2"], "[::1]:1 x:2 0"),
+            (&[SECRET, "corelog.peer.listener=0.0.0.0:1 advertised.listeners=PLAINTEXT://p:2"], "0.0.0.0:1 p:1 0"),
+            (
+                &["process.roles=controller listeners=C://localhost:1 controller.listener.names=C"],
+                "localhost:1 localhost:1 0",
+            ),
+        ] {
+            assert_eq!(derived(settings).as_deref(), Ok(expected), "{settings:?}");
+        }
+    }
+
+    #[test]
+    fn contradictions_are_rejected() {
+        for (settings, expected) in [
+            (&[KAFKA, "controller.quorum.bootstrap.servers=other:9093"][..], "--peer-secret-file"),
+            (&["corelog.peer.secret=short"], "at least 16 characters"),
+            (&["process.roles=broker"], "needs --seeds"),
+            (&["controller.quorum.voters=2@a:1"], "must include node 1"),
+            (&["controller.quorum.voters=1@a:1 process.roles=broker"], "must not include node 1"),
+            (&["controller.quorum.voters=1@a:1,1@b:1"], "appears twice"),
+            (&["controller.quorum.voters=a:1"], "ID@HOST:PORT"),
+            (&["corelog.peer.seeds=a:0"], "a port other than 0"),
+            (&[KAFKA, SECRET, "corelog.peer.seeds=a:1 listener.security.protocol.map=CONTROLLER:SSL"], "uses SSL"),
+            (&["replica.selector.class=com.example.Selector"], "RackAwareReplicaSelector"),
+        ] {
+            let error = derived(settings).expect_err(expected);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn throttle_ends_when_its_dynamic_value_is_deleted() {
+        let mut config = BrokerConfig::default();
+        let throttled = BTreeMap::from([("leader.replication.throttled.rate".to_string(), "100".to_string())]);
+        for (values, expected) in [(throttled, Some(100)), (BTreeMap::new(), None)] {
+            assert!(config.set_dynamic(&BTreeMap::new(), &values).is_empty());
+            assert_eq!((config.replication.leader_throttle, config.replication.follower_throttle), (expected, None));
+        }
+    }
+}

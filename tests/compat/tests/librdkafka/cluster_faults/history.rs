@@ -99,7 +99,10 @@ impl History {
             let log: Vec<u64> = log.iter().map(|value| value.trim().parse().unwrap()).collect();
             let name = format!("{}-{index}", self.name);
             assert!(log.is_sorted_by(|a, b| a < b), "{name} has duplicated or reordered records");
-            assert!(*acknowledged == (0..).zip(log.iter().copied()).collect(), "{name} differs from the acknowledgements");
+            assert!(
+                *acknowledged == (0..).zip(log.iter().copied()).collect(),
+                "{name} differs from the acknowledgements"
+            );
             assert!(*consumed == log, "{name} differs from the consumed records");
         }
         partitions.iter().map(|it| it.consumed.len()).sum()

@@ -18,7 +18,9 @@ impl Network {
     /// Moves the calling thread, and the threads and processes that it starts later, into the bridge's namespace.
     pub(super) fn enter(nodes: i32) -> Self {
         unshare(CloneFlags::CLONE_NEWNET).expect("create a network namespace");
-        shell("ip link set lo up; ip link add hub type bridge; ip address add 10.0.0.254/24 dev hub; ip link set hub up");
+        shell(
+            "ip link set lo up; ip link add hub type bridge; ip address add 10.0.0.254/24 dev hub; ip link set hub up",
+        );
         let create = || {
             unshare(CloneFlags::CLONE_NEWNET).expect("create a network namespace");
             // Reverse path filtering would make every blackhole route two-way.
