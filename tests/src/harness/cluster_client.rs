@@ -8,8 +8,8 @@ use corelog_client::admin::{self, NewTopic, PartitionDescription};
 use corelog_client::client::ClientConfig;
 use corelog_client::consumer::{Position, ReadEvent};
 use corelog_client::driver::Driver;
-use corelog_client::groups;
 use corelog_client::producer::EnqueueError;
+use corelog_client::{cluster_admin, groups};
 use corelog_wire::record_batch::NewRecord;
 
 use super::{WAIT_MAX, poll};
@@ -54,6 +54,21 @@ impl ClusterClient {
             (last == ids).then_some(())
         });
         assert!(found.is_some(), "the brokers are {last:?} instead of {ids:?}");
+    }
+
+    /// Waits until the voters of the metadata quorum are `ids` and have a leader. Returns the leader.
+    #[track_caller]
+    pub fn wait_for_voters(&mut self, ids: &[i32]) -> i32 {
+        let mut last = None;
+        let leader = poll(WAIT_MAX, || {
+            self.0.poll(DESCRIBE_INTERVAL);
+            let response = self.0.call(cluster_admin::describe_quorum()).ok()?;
+            let quorum = last.insert(cluster_admin::decode_describe_quorum(&response).expect("a valid response"));
+            let quorum = quorum.as_ref().ok()?;
+            let voters = quorum.members.iter().filter(|member| member.is_voter).map(|member| &member.id);
+            quorum.leader.filter(|_| voters.eq(ids))
+        });
+        leader.unwrap_or_else(|| panic!("the voters are not {ids:?}: {last:#?}"))
     }
 
     /// Waits until `condition` holds for every partition of `topic`, and returns the partitions.

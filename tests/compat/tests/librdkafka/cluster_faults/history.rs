@@ -61,9 +61,9 @@ impl History {
                 partitions[partition as usize].committed = offset;
                 true
             }
-            Observation::Failed(_) => false,
+            Observation::Failed(error) => return violations.push(error),
         };
-        if !is_valid && violations.len() < 10 {
+        if !is_valid {
             violations.push(format!("{observation:?}"));
         }
     }
@@ -124,7 +124,7 @@ impl History {
 
     /// Locks the state, or fails the test if a violation was recorded.
     fn checked(&self) -> MutexGuard<'_, State> {
-        let violations = self.state.lock().unwrap().violations.clone();
+        let violations = self.state.lock().unwrap().violations.iter().take(10).cloned().collect::<Vec<_>>();
         assert!(violations.is_empty(), "{}: {violations:#?}", self.name);
         self.state.lock().unwrap()
     }
