@@ -167,6 +167,7 @@ fn run(class_path: &str) {
     client.wait_for_voters(&[1, 2, 3]);
     let (bootstrap, [native, java]) = (scenario.cluster.bootstrap(), scenario.histories.clone());
     [&native, &java].iter().for_each(|history| client.create_topic(history.name, PARTITIONS, 3));
+    scenario.log("start the clients");
     let producers =
         [load::librdkafka_producer(&bootstrap, &native), load::java_producer(class_path, &bootstrap, &java)];
     let consumers =

@@ -19,8 +19,8 @@ pub(super) enum Observation {
 
 #[derive(Clone, Debug, Default)]
 struct Partition {
-    /// Values by offset.
-    acknowledged: BTreeMap<i64, u64>,
+    /// Offsets by value. librdkafka reports a negative offset if it infers success from that of a later batch.
+    acknowledged: BTreeMap<u64, i64>,
     consumed: Vec<u64>,
     committed: i64,
 }
@@ -47,7 +47,7 @@ impl History {
         let State { partitions, violations } = &mut *self.state.lock().unwrap();
         let is_valid = match observation {
             Observation::Acknowledged { partition, offset, value } => {
-                partitions[partition as usize].acknowledged.insert(offset, value).is_none()
+                partitions[partition as usize].acknowledged.insert(value, offset).is_none()
             }
             Observation::Consumed { partition, offset, value } => {
                 let Partition { consumed, committed, .. } = &mut partitions[partition as usize];
@@ -99,10 +99,10 @@ impl History {
             let log: Vec<u64> = log.iter().map(|value| value.trim().parse().unwrap()).collect();
             let name = format!("{}-{index}", self.name);
             assert!(log.is_sorted_by(|a, b| a < b), "{name} has duplicated or reordered records");
-            assert!(
-                *acknowledged == (0..).zip(log.iter().copied()).collect(),
-                "{name} differs from the acknowledgements"
-            );
+            assert!(acknowledged.keys().eq(&log), "{name} differs from the acknowledged records");
+            let moved =
+                (0..).zip(acknowledged.values()).find(|(actual, reported)| **reported >= 0 && actual != *reported);
+            assert_eq!(moved, None, "{name} has a record at another offset than acknowledged");
             assert!(*consumed == log, "{name} differs from the consumed records");
         }
         partitions.iter().map(|it| it.consumed.len()).sum()
