@@ -1,6 +1,7 @@
 //! Load generator, measurements and reports for Kafka-compatible brokers; the library behind `corelog bench`.
 
 mod child;
+pub mod cluster;
 pub mod compare;
 pub mod cost;
 mod error;

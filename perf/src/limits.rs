@@ -68,6 +68,15 @@ impl MachineLimits {
         Ok(())
     }
 
+    /// Runs only the synced-write loops and returns the highest rate, in bytes per second.
+    pub fn write_limit(&self, stop: &AtomicBool) -> Result<f64> {
+        let file = journal::PreparedFile::create(&self.dir)?;
+        journal::CASES.iter().try_fold(0.0, |best: f64, case| {
+            let outcome = journal::measure(self, stop, &file, case)?;
+            Ok(best.max(outcome.input.bytes as f64 / outcome.seconds))
+        })
+    }
+
     fn should_continue(&self, started: Instant, stop: &AtomicBool) -> bool {
         started.elapsed() < self.duration && !stop.load(Ordering::Relaxed)
     }

@@ -98,6 +98,19 @@ impl Server {
         Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail())))
     }
 
+    /// Waits for the broker to exit after a [`Self::signal`]. Fails on timeout.
+    pub fn wait_for_exit(mut self) -> Result<()> {
+        let start_time = Instant::now();
+        while self.check().is_ok() {
+            if start_time.elapsed() > STOP_TIMEOUT {
+                self.signal(Signal::SIGKILL);
+                return Err(Error::Timeout(format!("the broker did not stop: {}", self.log_tail())));
+            }
+            sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
     /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
@@ -113,7 +126,8 @@ impl Server {
         }
     }
 
-    fn signal(&self, signal: Signal) {
+    /// Sends a signal to the broker's process group.
+    pub fn signal(&self, signal: Signal) {
         // The group may be gone already.
         let _ = killpg(Pid::from_raw(self.child.id() as i32), signal);
     }

@@ -7,6 +7,7 @@ pub mod clients;
 pub mod commits;
 pub mod connections;
 pub mod consume;
+pub mod failover;
 pub mod fill;
 pub mod generator;
 pub mod groups;
@@ -33,6 +34,9 @@ use topic::Topic;
 
 /// Metric name for the load generator's CPU utilization. Near 100, the generator is the bottleneck.
 pub const GENERATOR_CPU_PERCENT: &str = "load generator CPU %";
+
+/// Metric name for the longest time between two acknowledgements on one producer connection or partition.
+pub const LONGEST_GAP_MS: &str = "longest gap between acks, ms";
 
 /// Metric name for CPU steal time, which causes stalls unrelated to the broker.
 const STEAL_PERCENT: &str = "CPU steal %";
@@ -117,6 +121,9 @@ pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measu
         .map(|(name, times)| Latency { name: (*name).to_owned(), histogram: histogram::encode(times) })
         .collect();
     outcome.metrics.insert(GENERATOR_CPU_PERCENT.to_owned(), measured.generator_utilization() * 100.0);
+    if measured.stats.longest_gap > 0 {
+        outcome.metrics.insert(LONGEST_GAP_MS.to_owned(), measured.stats.longest_gap as f64 / 1e6);
+    }
     if measured.steal > 0.0 {
         let available = measured.seconds * f64::from(outcome.machine.cores.max(1));
         outcome.metrics.insert(STEAL_PERCENT.to_owned(), measured.steal / available * 100.0);

@@ -71,6 +71,8 @@ pub struct IntervalStats {
     pub times: BTreeMap<&'static str, Histogram<u64>>,
     /// Additional counters by name.
     pub counts: BTreeMap<&'static str, u64>,
+    /// Longest time between two acknowledgements that ended in this interval, in nanoseconds.
+    pub longest_gap: u64,
 }
 
 impl IntervalStats {
@@ -96,6 +98,7 @@ impl IntervalStats {
             sum.records += one.records;
             sum.bytes += one.bytes;
         }
+        self.longest_gap = self.longest_gap.max(other.longest_gap);
         other.counts.iter().for_each(|(name, count)| self.count(name, *count));
         for (name, times) in &other.times {
             let sum = self.times.entry(name).or_insert_with(histogram);

@@ -103,6 +103,8 @@ pub struct Producer {
     writing: Option<PendingWrite>,
     in_flight: VecDeque<InFlightRequest>,
     served: u64,
+    /// Time of the last acknowledgement.
+    acknowledged_at: Option<u64>,
     cursor: PoolCursor,
     /// Key and size of a verifiable record that did not fit in the previous batch.
     carry_over: Option<(Option<Vec<u8>>, usize)>,
@@ -139,6 +141,7 @@ impl Producer {
             writing: None,
             in_flight: VecDeque::new(),
             served: 0,
+            acknowledged_at: None,
             cursor: PoolCursor::new(number as usize, producers as usize),
             carry_over: None,
             rng: Rng::with_seed(u64::from(number)),
@@ -309,7 +312,7 @@ impl Producer {
 
     /// Processes available responses. Fails on a connection failure or an error response.
     pub fn receive(&mut self, context: &mut Context) -> Result<()> {
-        let mut scratch = std::mem::take(&mut context.scratch);
+        let (mut scratch, served_before) = (std::mem::take(&mut context.scratch), self.served);
         let (in_flight, served) = (&mut self.in_flight, &mut self.served);
         let result = self.socket.read(&mut scratch, |bytes| {
             let mut taken = ReadProgress { needed: 4, ..ReadProgress::default() };
@@ -329,6 +332,11 @@ impl Producer {
             Ok(taken)
         });
         context.scratch = scratch;
+        if self.served > served_before {
+            let now = context.last_progress_at;
+            let gap = now - self.acknowledged_at.replace(now).unwrap_or(now);
+            context.stats.longest_gap = context.stats.longest_gap.max(gap);
+        }
         result
     }
 

@@ -257,7 +257,11 @@ impl Aggregator {
         let seconds = |nanoseconds: u64| nanoseconds as f64 / SECOND as f64;
         if interval == LATE {
             // Responses after the window count towards latency but not throughput.
-            let mut late = IntervalStats { times: stats.times.clone(), ..IntervalStats::default() };
+            let mut late = IntervalStats {
+                times: stats.times.clone(),
+                longest_gap: stats.longest_gap,
+                ..IntervalStats::default()
+            };
             late.count(OVERDUE, stats.counts.get(OVERDUE).copied().unwrap_or(0));
             self.write_log(&late, self.window.ends, end);
             self.measured.stats.add(&late);

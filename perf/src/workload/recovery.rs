@@ -153,10 +153,10 @@ impl Recovery {
     }
 }
 
-fn run_shell(command: &str) -> Result<Child> {
+pub(super) fn run_shell(command: &str) -> Result<Child> {
     let mut shell = Command::new("sh");
     spawn(shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::null()))
-        .map_err(|error| Error::context("cannot run the --restart command", error))
+        .map_err(|error| Error::context(format!("cannot run `{command}`"), error))
 }
 
 impl Probe<'_> {

@@ -49,7 +49,7 @@ pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Response> {
     driver.call(call).map_err(Error::other)
 }
 
-fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription> {
+pub(crate) fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription> {
     let response = call(driver, admin::describe_topics(Some(vec![name.to_owned()])))?;
     let mut topics = admin::decode_describe_topics(&response).map_err(Error::protocol)?;
     topics.pop().ok_or_else(|| Error::protocol("topic missing from response"))

@@ -39,7 +39,7 @@ use crate::connection::Response;
 const DELETE_TOPIC_STATES_VERSION: i16 = 6;
 
 /// Broker-side timeout of mutating requests.
-const OPERATION_TIMEOUT_MS: i32 = 30_000;
+pub(crate) const OPERATION_TIMEOUT_MS: i32 = 30_000;
 
 /// An error code and message returned by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,6 +300,8 @@ pub struct BrokerDescription {
     pub address: Address,
     /// The broker's `broker.rack`.
     pub rack: Option<String>,
+    /// Whether the broker is fenced. Fenced brokers are listed only by [`describe_cluster_with_fenced`].
+    pub is_fenced: bool,
 }
 
 /// Cluster metadata.
@@ -318,6 +320,14 @@ pub fn describe_cluster() -> Call {
     Call::new(ApiKey::DescribeCluster, |header| encode_request(header, &DescribeClusterRequest::default()))
 }
 
+/// Builds a DescribeCluster request that also lists fenced brokers, if the broker supports it (KIP-1073).
+pub fn describe_cluster_with_fenced() -> Call {
+    Call::new(ApiKey::DescribeCluster, |header| {
+        let include_fenced_brokers = header.request_api_version >= 2;
+        encode_request(header, &DescribeClusterRequest { include_fenced_brokers, ..Default::default() })
+    })
+}
+
 /// Decodes the response to [`describe_cluster`].
 pub fn decode_describe_cluster(response: &Response) -> Result<Result<ClusterDescription, ApiError>, DecodeError> {
     let response: DescribeClusterResponse<'_> = response.decode()?;
@@ -328,6 +338,7 @@ pub fn decode_describe_cluster(response: &Response) -> Result<Result<ClusterDesc
         id: broker.broker_id,
         address: Address::new(broker.host, u16::try_from(broker.port).unwrap_or(0)),
         rack: broker.rack.map(str::to_owned),
+        is_fenced: broker.is_fenced,
     };
     let mut brokers: Vec<_> = response.brokers.iter().map(broker).collect();
     brokers.sort_by_key(|broker| broker.id);

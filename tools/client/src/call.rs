@@ -97,6 +97,9 @@ pub enum CallError {
     /// A mutating request was sent but got no response, so it may have been applied.
     #[error("no response to {0} ({1}); the outcome is unknown")]
     OutcomeUnknown(ApiKey, ConnectionError),
+    /// The target broker is fenced or unknown.
+    #[error("broker {0} is not available")]
+    BrokerUnavailable(i32),
     /// The broker does not support the request.
     #[error(transparent)]
     Unsendable(SendError),
@@ -105,6 +108,7 @@ pub enum CallError {
 #[derive(Debug)]
 struct Pending {
     call: Call,
+    started_at: Duration,
     deadline: Duration,
     is_in_flight: bool,
     last_failure: Option<String>,
@@ -128,7 +132,7 @@ impl Calls {
         let id = self.next;
         self.next += 1;
         let deadline = call.timeout.map_or_else(|| cluster.request_deadline(now), |timeout| now + timeout);
-        self.pending.insert(id, Pending { call, deadline, is_in_flight: false, last_failure: None });
+        self.pending.insert(id, Pending { call, started_at: now, deadline, is_in_flight: false, last_failure: None });
         CallId(id)
     }
 
@@ -143,6 +147,11 @@ impl Calls {
                     CallError::TimedOut(api, pending.last_failure.take().or_else(|| cluster.first_failure()))
                 };
                 failed.push((*id, error));
+            } else if let Target::Broker(broker) = pending.call.target
+                && !pending.is_in_flight
+                && cluster.metadata.is_broker_absent(broker, pending.started_at)
+            {
+                failed.push((*id, CallError::BrokerUnavailable(broker)));
             } else if !pending.is_in_flight
                 && let Some(connection) = connection_to(now, cluster, &pending.call.target)
             {

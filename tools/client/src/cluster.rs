@@ -95,6 +95,8 @@ pub(crate) struct Cluster {
     bootstrap: Vec<Address>,
     /// Round-robin index of the next address to try.
     next_bootstrap: usize,
+    /// The connection that carried the last Metadata request.
+    last_refreshed_by: Option<ConnectionId>,
     endpoints: BTreeMap<(Address, Purpose), Endpoint>,
     links: BTreeMap<ConnectionId, Link>,
     next_id: u64,
@@ -121,6 +123,7 @@ impl Cluster {
             may_create_topics,
             bootstrap,
             next_bootstrap: 0,
+            last_refreshed_by: None,
             endpoints: BTreeMap::new(),
             links: BTreeMap::new(),
             next_id: 0,
@@ -203,6 +206,20 @@ impl Cluster {
         let (skipped, endpoint) = endpoints.find(|(_, to)| is_eligible(self.endpoints.get(to)))?;
         self.next_bootstrap = (self.next_bootstrap + skipped + 1) % count;
         self.address(now, endpoint)
+    }
+
+    /// Returns the least busy connection, in rotation, so that neither a blocked request nor one broker with stale
+    /// metadata can hide a leader change.
+    fn metadata_connection(&mut self, now: Duration) -> Option<&mut Connection<Tag>> {
+        let ready = self.links.iter().filter_map(|(id, link)| match &link.state {
+            LinkState::Open(connection) if link.endpoint.1 == Purpose::Data && connection.is_ready() => {
+                Some((connection.in_flight(), Some(*id) <= self.last_refreshed_by, *id))
+            }
+            LinkState::Open(_) | LinkState::Connecting { .. } => None,
+        });
+        let Some((.., id)) = ready.min() else { return self.any(now) };
+        self.last_refreshed_by = Some(id);
+        self.address(now, self.links[&id].endpoint.clone())
     }
 
     fn data_links(&self) -> impl Iterator<Item = &Link> {
@@ -336,7 +353,9 @@ impl Cluster {
             allow_auto_topic_creation: may_create,
             ..Default::default()
         };
-        let sent = self.any(now).map(|connection| connection.send(&request, i16::MAX, Some(deadline), Tag::Metadata));
+        let sent = self
+            .metadata_connection(now)
+            .map(|connection| connection.send(&request, i16::MAX, Some(deadline), Tag::Metadata));
         if let Some(sent) = sent {
             self.metadata.mark_requested(now);
             if sent.is_err() {

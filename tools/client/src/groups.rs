@@ -403,7 +403,10 @@ pub fn call_coordinator<T>(
             CoordinatorLookup::Found(id, _) => {
                 let call = call(id);
                 let api = call.api;
-                let response = driver.call(call).map_err(CoordinatorError::Call)?;
+                let response = match driver.call(call) {
+                    Err(CallError::BrokerUnavailable(_)) if Instant::now() < deadline => continue,
+                    result => result.map_err(CoordinatorError::Call)?,
+                };
                 let value = read(&response).map_err(|error| CoordinatorError::Malformed(api, error.to_string()))?;
                 let should_retry = matches!(
                     error(&value),

@@ -12,6 +12,7 @@ pub mod admin;
 pub mod call;
 pub mod client;
 pub mod cluster;
+pub mod cluster_admin;
 pub mod connection;
 pub mod consumer;
 pub mod driver;

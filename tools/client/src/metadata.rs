@@ -155,6 +155,34 @@ impl Metadata {
         self.updated_at.is_some()
     }
 
+    /// Returns whether a refresh that completed after `since` did not list the broker.
+    pub(crate) fn is_broker_absent(&self, id: i32, since: Duration) -> bool {
+        self.updated_at.is_some_and(|at| at > since) && !self.brokers.contains_key(&id)
+    }
+
+    /// Applies the current leader from a Produce or Fetch response (KIP-951). Returns whether the hint is newer than
+    /// the request, which was sent to `previous`, so that a retry needs no backoff.
+    pub(crate) fn apply_leader_hint(&mut self, topic: &str, partition: i32, hint: (i32, i32), previous: i32) -> bool {
+        let (leader, leader_epoch) = hint;
+        let index = usize::try_from(partition).ok();
+        let Some(known) = index.and_then(|index| self.topics.get_mut(topic)?.partitions.get_mut(index)) else {
+            return false;
+        };
+        if leader >= 0 && leader_epoch > known.leader_epoch {
+            *known = Partition { leader: Some(leader), leader_epoch };
+            return true;
+        }
+        // An earlier response in the pipeline carried the same hint.
+        leader != previous && *known == Partition { leader: Some(leader), leader_epoch }
+    }
+
+    /// Records the address of a hinted leader.
+    pub(crate) fn apply_endpoint_hint(&mut self, id: i32, host: &str, port: i32) {
+        if let Ok(port) = u16::try_from(port) {
+            self.brokers.insert(id, Address::new(host, port));
+        }
+    }
+
     /// Schedules an early refresh.
     pub fn mark_stale(&mut self) {
         self.is_stale = true;

@@ -96,7 +96,11 @@ pub fn offsets(
             let response = driver
                 .until(Duration::MAX, |client| client.take_response(id))
                 .expect("every call completes by its deadline");
-            merge_response(&response.map_err(OffsetsError::Call)?, &mut known, &mut last_error)?;
+            match response {
+                Ok(response) => merge_response(&response, &mut known, &mut last_error)?,
+                Err(error @ CallError::BrokerUnavailable(_)) => last_error = Some(error.to_string()),
+                Err(error) => return Err(OffsetsError::Call(error)),
+            }
         }
         if partitions.iter().all(|partition| known.contains_key(partition)) {
             return Ok(known);

@@ -12,6 +12,7 @@ use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
+use corelog_perf::cluster::ClusterBench;
 use corelog_perf::file::check_writable;
 use corelog_perf::limits::MachineLimits;
 use corelog_perf::load::worker_pool;
@@ -52,6 +53,8 @@ enum BenchCommand {
     Load(Box<Workload>),
     /// Compare two brokers and report statistically significant differences
     Compare(compare::Compare),
+    /// Start three Corelog nodes and three Kafka nodes, and compare fail-over, replication cost and idle CPU
+    Cluster(Box<ClusterBench>),
     /// Measure the machine's raw network and disk performance, without a broker
     Machine(MachineLimits),
     /// Render saved results as an HTML report
@@ -78,6 +81,8 @@ enum Workload {
     Commits(workload::commits::Commits),
     /// Measure how long producers are stalled by a broker restart
     Recovery(workload::recovery::Recovery),
+    /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
+    Failover(workload::failover::Failover),
     /// Measure the load generator's own throughput, without a broker
     Generator(workload::generator::Generator),
 }
@@ -98,6 +103,7 @@ impl Bench {
                 limits.run(&stop, announce, &mut outcomes).map_err(Failure::new)
             }
             BenchCommand::Compare(compare) => return compare::run(compare, &stop, self.json, output),
+            BenchCommand::Cluster(cluster) => return compare_clusters(cluster, &stop, self.json, output),
             BenchCommand::Report(report) => return report.run(self.json),
         };
         let saved = output.map_or(Ok(()), |file| outcomes.iter().try_for_each(|outcome| append(file, outcome)));
@@ -140,10 +146,35 @@ impl Workload {
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
+            Self::Failover(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),
             Self::Partitions(_) => unreachable!("the partitions workload has several outcomes"),
         }
     }
+}
+
+/// Runs `bench cluster`. The table is printed even if some measurements failed.
+fn compare_clusters(
+    bench: &ClusterBench,
+    stop: &AtomicBool,
+    is_json: bool,
+    file: Option<&Path>,
+) -> Result<(), Failure> {
+    let results = bench.run(stop, &mut |line| drop(writeln!(std::io::stderr(), "{line}"))).map_err(Failure::new)?;
+    let saved = file.map_or(Ok(()), |file| results.outcomes.iter().try_for_each(|outcome| append(file, outcome)));
+    show(|output| {
+        if is_json {
+            let entry = |[name, corelog, kafka]: &[String; 3]| {
+                serde_json::json!({ "measurement": name, "corelog": corelog, "kafka": kafka })
+            };
+            return output.json(&results.rows.iter().map(entry).collect());
+        }
+        let mut table = Table::new(&["MEASUREMENT", "CORELOG", "KAFKA"]);
+        results.rows.iter().for_each(|row| table.row(row.clone()));
+        output.table(&table)
+    })
+    .and(saved)?;
+    if results.failures.is_empty() { Ok(()) } else { Err(Failure::new(results.failures.join("\ncorelog: "))) }
 }
 
 fn json(outcome: &Outcome) -> Result<String, Failure> {

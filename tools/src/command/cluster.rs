@@ -1,19 +1,29 @@
-//! `corelog cluster`: describes brokers and log directories.
+//! `corelog cluster`: describes the cluster, moves replicas and removes nodes.
 
+mod admin;
+mod membership;
+mod planner;
+mod reassign;
+mod status;
+
+use self::admin::Admin;
+use self::planner::Goal;
+use self::reassign::Reassign;
 use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Output, OutputError, Table, count, show};
 use crate::size;
 use clap::{Args, Subcommand};
-use corelog_client::admin::{self, ClusterDescription, LogDir, LogDirReplica, TopicDescription};
+use corelog_client::admin::{self as requests, ClusterDescription, LogDir, LogDirReplica, TopicDescription};
 use corelog_client::driver::Driver;
 use serde_json::json;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Examples:\n  corelog cluster info\n  corelog cluster info --bootstrap broker.example:9092 --json\n  \
+    "Examples:\n  corelog cluster status\n  corelog cluster status --bootstrap broker.example:9092 --json\n  \
+     corelog cluster balance --execute --throttle 50MiB\n  corelog cluster drain 3 --execute\n  \
      corelog cluster log-dirs --topic orders\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Cluster {
@@ -28,10 +38,42 @@ pub(crate) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
+    /// Show nodes, the metadata quorum and unhealthy partitions (columns: node, address, rack, state, quorum role,
+    /// leader count, replica count, replicas out of sync)
+    Status,
+    /// Spread replicas and preferred leaders evenly over the brokers and racks
+    #[command(after_help = format!("{PLAN_HELP}\n\n\
+        Examples:\n  corelog cluster balance\n  corelog cluster balance --execute --throttle 50MiB\n  \
+        corelog cluster balance --cancel"))]
+    Balance(Reassign),
+    /// Cordon a node, so that it gets no new replicas, and move its replicas to other brokers
+    #[command(after_help = format!("{PLAN_HELP}\n\n\
+        Examples:\n  corelog cluster drain 3\n  corelog cluster drain 3 --execute --throttle 50MiB\n  \
+        corelog cluster drain 3 --cancel"))]
+    Drain {
+        #[command(flatten)]
+        node: Node,
+        #[command(flatten)]
+        options: Reassign,
+    },
+    /// Allow new replicas on a drained node again
+    Uncordon(Node),
+    /// Remove a drained node from the cluster and its metadata quorum
+    Remove(Node),
     /// List brokers (columns: id, address, rack, controller, leader count, replica count)
     Info,
     /// Show log sizes (columns: broker, directory, topic, partition, bytes)
     LogDirs(LogDirs),
+}
+
+const PLAN_HELP: &str = "Columns: topic, partition, replicas, target replicas, bytes to copy. Nothing changes without\n\
+    --execute. Cordoned brokers receive no replicas, and lose those of the reassigned partitions.";
+
+#[derive(Debug, Args)]
+struct Node {
+    /// Node id; see `corelog cluster status`
+    #[arg(value_name = "NODE", value_parser = clap::value_parser!(i32).range(0..))]
+    id: i32,
 }
 
 #[derive(Debug, Args)]
@@ -46,15 +88,25 @@ struct LogDirs {
 
 impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut driver = self.connect.connect()?;
-        let cluster = request(&mut driver, admin::describe_cluster(), admin::decode_describe_cluster)?;
-        let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
+        let mut admin = Admin { driver: self.connect.connect()?, timeout: self.connect.timeout() };
+        let describe = |admin: &mut Admin| {
+            admin.request("describe the cluster", requests::describe_cluster, requests::decode_describe_cluster)
+        };
         match &self.command {
+            ClusterCommand::Status => status::run(&mut admin, self.json),
+            ClusterCommand::Balance(options) => options.run(&mut admin, Goal::Balance, self.json),
+            ClusterCommand::Drain { node, options } => options.run(&mut admin, Goal::Drain(node.id), self.json),
+            ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin, node.id, self.json),
+            ClusterCommand::Remove(node) => membership::remove(&mut admin, node.id, self.json),
             ClusterCommand::Info => {
-                let topics = request(&mut driver, admin::describe_topics(None), admin::decode_describe_topics)?;
-                self.show(&cluster, &topics)
+                let cluster = describe(&mut admin)?;
+                let call = requests::describe_topics(None);
+                self.show(&cluster, &request(&mut admin.driver, call, requests::decode_describe_topics)?)
             }
-            ClusterCommand::LogDirs(log_dirs) => log_dirs.run(&mut driver, &cluster, self.json),
+            ClusterCommand::LogDirs(log_dirs) => {
+                let cluster = describe(&mut admin)?;
+                log_dirs.run(&mut admin.driver, &cluster, self.json)
+            }
         }
     }
 
@@ -115,7 +167,7 @@ impl LogDirs {
     fn run(&self, driver: &mut Driver, cluster: &ClusterDescription, json: bool) -> Result<(), Failure> {
         let mut directories: Vec<(i32, LogDir)> = Vec::new();
         for broker in &cluster.brokers {
-            let found = request(driver, admin::describe_log_dirs(broker.id), admin::decode_describe_log_dirs)?;
+            let found = request(driver, requests::describe_log_dirs(broker.id), requests::decode_describe_log_dirs)?;
             let found = found.map_err(|rejected| {
                 Failure::new(format!("cannot describe the log directories of broker {}: {rejected}", broker.id))
             })?;

@@ -244,6 +244,9 @@ impl Consumer {
         let response = result.as_ref().ok().and_then(|raw_response| raw_response.decode::<FetchResponse<'_>>().ok());
         let error = response.as_ref().map(|response| response.error_code).filter(|error| !error.is_none());
         let response = response.filter(|response| response.error_code.is_none());
+        for node in response.iter().flat_map(|response| response.node_endpoints) {
+            cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
+        }
         // A response has either topic names or ids, in any order.
         let mut responses = Vec::with_capacity(request.partitions.len());
         for topic in response.iter().flat_map(|response| response.responses) {
@@ -270,6 +273,14 @@ impl Consumer {
                 data => {
                     cluster.metadata.mark_stale();
                     assignment.back_off(now, failure(result, data.map(|data| data.error_code).or(error)));
+                    let (topic, partition) = (&assignment.topic, assignment.partition);
+                    let hint = data.map(|data| (data.current_leader.leader_id, data.current_leader.leader_epoch));
+                    if hint
+                        .is_some_and(|hint| cluster.metadata.apply_leader_hint(topic, partition, hint, request.broker))
+                    {
+                        assignment.not_before = now;
+                        cluster.changes += 1;
+                    }
                 }
             }
         }

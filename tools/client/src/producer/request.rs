@@ -152,6 +152,9 @@ impl Producer {
             Ok(raw_response) => raw_response.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
+        for node in response.iter().flat_map(|response| response.node_endpoints) {
+            cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
+        }
         // Brokers normally respond in request order. Search only if they do not.
         let all = || {
             response.iter().flat_map(|response| response.responses.iter()).flat_map(|topic| {
@@ -174,7 +177,7 @@ impl Producer {
                     }
                     batch.may_be_written |= !is_definitely_unwritten(partition.error_code);
                     batch.was_disconnected = false;
-                    self.handle_partition_response(now, cluster, index, batch, &partition);
+                    self.handle_partition_response(now, cluster, request.broker, index, batch, &partition);
                 }
                 (unknown, _) => {
                     let reason = unknown.as_ref().err().cloned();
@@ -203,8 +206,9 @@ impl Producer {
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
+        broker: i32,
         index: usize,
-        batch: Batch,
+        mut batch: Batch,
         response: &PartitionProduceResponse<'_>,
     ) {
         let error = response.error_code;
@@ -238,9 +242,17 @@ impl Producer {
                 self.retry(now, index, batch, error.to_string());
             }
             _ if error.is_retriable() => {
-                self.queues[index].is_rejected = true;
+                let queue = &mut self.queues[index];
+                queue.is_rejected = true;
                 cluster.metadata.mark_stale();
-                self.retry(now, index, batch, error.to_string());
+                let hint = (response.current_leader.leader_id, response.current_leader.leader_epoch);
+                if cluster.metadata.apply_leader_hint(&queue.topic, queue.partition, hint, broker) {
+                    cluster.changes += 1;
+                    batch.last_failure = Some(error.to_string());
+                    queue.requeue(batch);
+                } else {
+                    self.retry(now, index, batch, error.to_string());
+                }
             }
             _ => {
                 let record = response.record_errors.iter().find_map(|record| record.batch_index_error_message);

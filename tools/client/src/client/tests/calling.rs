@@ -101,3 +101,29 @@ fn encodes_for_negotiated_version() {
         assert_eq!((request.topics.len(), request.topic_names.len()), (by_state, 2 - by_state));
     }
 }
+
+#[test]
+fn call_to_absent_broker_fails_after_refresh() {
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    let id = mock.client.call(mock.now, admin::describe_log_dirs(9));
+    mock.advance(Duration::from_secs(1));
+    assert_eq!(mock.client.take_response(id).unwrap().unwrap_err(), CallError::BrokerUnavailable(9));
+}
+
+#[test]
+fn metadata_refresh_avoids_busy_connection() {
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    mock.client.call(mock.now, admin::describe_log_dirs(1));
+    mock.client.call(mock.now, admin::describe_log_dirs(2));
+    mock.run();
+    mock.sent.retain(|sent| mock.open[&sent.connection] == address(2));
+    let sent = mock.next(ApiKey::DescribeLogDirs);
+    mock.respond(&sent, &corelog_wire::api::describe_log_dirs::DescribeLogDirsResponse::default());
+    // Broker 1 never responds.
+    for leader in [2, 3] {
+        mock.leaders = vec![leader];
+        mock.client.refresh_metadata();
+        mock.advance(Duration::from_secs(1));
+        assert_eq!(mock.client.metadata().leader(TOPIC, 0), Some((leader, 3)));
+    }
+}

@@ -443,3 +443,19 @@ fn recreated_topic_invalidates_position() {
         assert_eq!(request.topics.first().unwrap().topic_id, mock.topic_id);
     }
 }
+
+#[test]
+fn leader_hint_redirects_without_backoff_or_refresh() {
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    // Start the refresh backoff, so that only the hint can name the new leader.
+    mock.client.refresh_metadata();
+    mock.run();
+    mock.client.assign(TOPIC, 0, Position::Offset(5));
+    mock.run();
+    let (sent, _) = mock.fetch();
+    let mut data = PartitionData { error_code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..Default::default() };
+    (data.current_leader.leader_id, data.current_leader.leader_epoch) = (2, 4);
+    mock.respond_fetch(&sent, &[data]);
+    let (sent, offsets) = mock.fetch();
+    assert_eq!((mock.broker_of(&sent), offsets), (2, vec![(0, 5)]));
+}

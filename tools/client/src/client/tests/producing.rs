@@ -701,3 +701,32 @@ fn sequence_gap_resends_only_unwritten_batches() {
         assert_eq!(lost, if may_be_written { vec![(vec![1], Err(rejected))] } else { vec![] });
     }
 }
+
+#[test]
+fn leader_hint_redirects_without_backoff_or_refresh() {
+    use corelog_wire::api::produce::{LeaderIdAndEpoch, NodeEndpoint};
+    // The cached leader epoch is 3, so the second hint is stale.
+    for (leader_epoch, is_followed) in [(4, true), (2, false)] {
+        let mut mock = MockCluster::ready(&[1], non_idempotent);
+        // Start the refresh backoff, so that only the hint can name the new leader.
+        mock.client.refresh_metadata();
+        mock.run();
+        mock.produce(0, "1");
+        mock.run();
+        let sent = mock.next_produce();
+        let partitions = [PartitionProduceResponse {
+            error_code: ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            current_leader: LeaderIdAndEpoch { leader_id: 7, leader_epoch },
+            ..Default::default()
+        }];
+        let topics =
+            [TopicProduceResponse { name: TOPIC, topic_id: TOPIC_ID, partition_responses: (&partitions).into() }];
+        let nodes = [NodeEndpoint { node_id: 7, host: "b", port: 9007, rack: None }];
+        let response =
+            ProduceResponse { responses: (&topics).into(), node_endpoints: (&nodes).into(), ..Default::default() };
+        mock.respond(&sent, &response);
+        mock.run();
+        let retried: Vec<_> = mock.sent.iter().map(|sent| mock.broker_of(sent)).collect();
+        assert_eq!(retried, if is_followed { vec![7] } else { vec![] });
+    }
+}

@@ -1,0 +1,358 @@
+//! `corelog bench cluster`: measures three local nodes of Corelog, then of Kafka.
+//!
+//! Each scenario gets a new cluster. A failed scenario keeps the rows that it completed and does not stop the others.
+
+mod nodes;
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use corelog_client::cluster_admin;
+use corelog_client::driver::Driver;
+use nix::sys::signal::Signal;
+
+use crate::limits::MachineLimits;
+use crate::load::context::ACK;
+use crate::load::worker_pool::Progress;
+use crate::metrics::percentiles_ms;
+use crate::outcome::Outcome;
+use crate::run::Run;
+use crate::workload::failover::{Failover, write_to_all};
+use crate::workload::options::TopicOptions;
+use crate::workload::produce::Produce;
+use crate::workload::topic::{Topic, call, describe};
+use crate::workload::{Bench, LONGEST_GAP_MS};
+use crate::{Error, Result};
+use nodes::{IDS, Nodes, System, quorum};
+
+const TOPIC: &str = "corelog-bench";
+
+/// Partitions and producers of the full load: two per node.
+const LOAD_PARTITIONS: i32 = 6;
+
+/// Partitions of the small idle cluster.
+const FEW_PARTITIONS: i32 = 10;
+
+/// Keep the disk usage of a long run bounded.
+const RETENTION_SETTINGS: &[&str] = &[
+    "log.retention.check.interval.ms=2000",
+    "log.retention.bytes=134217728",
+    "log.segment.bytes=134217728",
+    "log.segment.delete.delay.ms=1000",
+];
+
+/// A group of measurements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Scenario {
+    /// Longest gap between acknowledgements after SIGKILL and SIGTERM of a leader
+    Failover,
+    /// Throughput and CPU cost with replication factor 3 and acks=all
+    Throughput,
+    /// Idle CPU with 10 and with many partitions, and fail-over with many
+    Partitions,
+    /// Leader changes during --load-minutes of full load
+    Stability,
+}
+
+/// Options of `corelog bench cluster`.
+#[derive(Clone, Debug, Args)]
+pub struct ClusterBench {
+    /// Scenarios to run
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "failover,throughput,partitions")]
+    scenarios: Vec<Scenario>,
+    /// Corelog binary [default: this one]
+    #[arg(long, value_name = "FILE")]
+    corelog: Option<PathBuf>,
+    /// Additional argument of `corelog start`, such as --corelog-arg=--cores=1; may be repeated
+    #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
+    corelog_arg: Vec<String>,
+    /// Directory with the jars of Apache Kafka, such as libs/ of a release [default: skip Kafka]
+    #[arg(long, value_name = "DIR")]
+    kafka: Option<PathBuf>,
+    /// Measure only this system
+    #[arg(long, value_name = "SYSTEM", value_parser = ["corelog", "kafka"], requires_if("kafka", "kafka"))]
+    only: Option<String>,
+    /// Directory for the nodes' temporary data, on the disk to measure
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+    /// Duration of the throughput and idle measurements, and of the warm-up before each
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = clap::value_parser!(u32).range(1..=3600))]
+    seconds: u32,
+    /// Repetitions of each fail-over
+    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Partition count of the partitions scenario
+    #[arg(long, value_name = "N", default_value = "10000", value_parser = clap::value_parser!(i32).range(20..))]
+    partitions: i32,
+    /// Duration of the stability scenario
+    #[arg(long, value_name = "MINUTES", default_value = "10")]
+    load_minutes: f64,
+}
+
+/// Results of [`ClusterBench::run`].
+#[derive(Debug, Default)]
+pub struct Results {
+    /// Measurement name, Corelog's values and Kafka's values.
+    pub rows: Vec<[String; 3]>,
+    /// The runs behind the rows, for a report.
+    pub outcomes: Vec<Outcome>,
+    /// Errors of the failed scenarios.
+    pub failures: Vec<String>,
+}
+
+/// One scenario of one system.
+struct Trial<'a> {
+    options: &'a ClusterBench,
+    system: &'a System,
+    nodes: Nodes<'a>,
+    stop: &'a AtomicBool,
+    results: &'a mut Results,
+    log: &'a mut dyn FnMut(&str),
+}
+
+impl ClusterBench {
+    /// Runs the scenarios, passing progress lines to `log`. Fails only if the options are invalid.
+    pub fn run(&self, stop: &AtomicBool, log: &mut dyn FnMut(&str)) -> Result<Results> {
+        let binary = self.corelog.clone().map_or_else(std::env::current_exe, Ok).map_err(Error::other)?;
+        let mut systems = vec![System::Corelog { binary, arguments: self.corelog_arg.clone() }];
+        systems.extend(self.kafka.clone().map(|jars| System::Kafka { jars }));
+        systems.retain(|system| self.only.as_ref().is_none_or(|only| system.name().eq_ignore_ascii_case(only)));
+        self.load_duration()?;
+        std::fs::create_dir_all(&self.dir).map_err(Error::at_path(&self.dir))?;
+        let mut results = Results::default();
+        for (scenario, system) in self.scenarios.iter().flat_map(|one| systems.iter().map(move |system| (one, system)))
+        {
+            let start_time = Instant::now();
+            let settings = if *scenario == Scenario::Stability { RETENTION_SETTINGS } else { &[] };
+            // Do not charge the previous scenario's writes to this one.
+            nix::unistd::sync();
+            let result = Nodes::start(system, &self.dir, settings, stop).and_then(|nodes| {
+                let mut trial = Trial { options: self, system, nodes, stop, results: &mut results, log };
+                let result = match scenario {
+                    Scenario::Failover => trial.failover(),
+                    Scenario::Throughput => trial.throughput(),
+                    Scenario::Partitions => trial.partitions(),
+                    Scenario::Stability => trial.stability(),
+                };
+                // A crash explains more than the client's error.
+                trial.nodes.check().and(result)
+            });
+            let label = format!("{} {}", system.name(), format!("{scenario:?}").to_lowercase());
+            let status = result.as_ref().map_or_else(ToString::to_string, |()| "done".to_owned());
+            log(&format!("{label}: {status} after {} s", start_time.elapsed().as_secs()));
+            results.failures.extend(result.err().map(|error| format!("{label}: {error}")));
+            if stop.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        Ok(results)
+    }
+
+    fn load_duration(&self) -> Result<Duration> {
+        let duration = Duration::try_from_secs_f64(self.load_minutes * 60.0).ok();
+        let valid = duration.filter(|duration| (1..=86_400).contains(&duration.as_secs()));
+        valid.ok_or_else(|| Error::Options("--load-minutes must be between one second and one day".to_owned()))
+    }
+}
+
+/// Parses the options of a workload.
+fn workload<T: Args>(name: &str, arguments: &str) -> Result<T> {
+    let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments.split(' ').chain(["--existing", "--name", name]));
+    matches.and_then(|matches| T::from_arg_matches(&matches)).map_err(Error::other)
+}
+
+/// Fails if the run ended early.
+fn completed(outcome: Outcome) -> Result<Outcome> {
+    outcome.interrupted.clone().map_or(Ok(outcome), |reason| Err(Error::Aborted(reason)))
+}
+
+/// Returns the sum of the topic's leader epochs, and the epoch of the metadata quorum.
+fn epochs(driver: &mut Driver) -> Result<Option<(i64, i32)>> {
+    let leaders = describe(driver, TOPIC)?.partitions.iter().map(|partition| i64::from(partition.leader_epoch)).sum();
+    Ok(Some((leaders, quorum(driver)?.leader_epoch)))
+}
+
+impl Trial<'_> {
+    /// Adds a value to a row of the table.
+    fn record(&mut self, name: &str, value: &str) {
+        (self.log)(&format!("{}: {name}: {value}", self.system.name()));
+        let rows = &mut self.results.rows;
+        let index = rows.iter().position(|row| row[0] == name).unwrap_or_else(|| {
+            rows.push([name, "-", "-"].map(str::to_owned));
+            rows.len() - 1
+        });
+        let cell = &mut rows[index][if matches!(self.system, System::Corelog { .. }) { 1 } else { 2 }];
+        *cell = if cell == "-" { value.to_owned() } else { format!("{cell}, {value}") };
+    }
+
+    fn bench<'b>(&'b self, progress: &'b mut dyn FnMut(&Progress)) -> Bench<'b> {
+        Bench { driver: self.nodes.driver(), bootstrap: self.nodes.bootstrap(), stop: self.stop, progress }
+    }
+
+    fn create_topic(&mut self, name: &str, partitions: i32) -> Result<Topic> {
+        let (topic, partitions) = (name.to_owned(), Some(partitions));
+        let options = TopicOptions { topic, partitions, replication_factor: Some(3), ..TopicOptions::default() };
+        let topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
+        // Returns once all replicas exist.
+        write_to_all(&self.bench(&mut |_| {}), &topic, || {})?;
+        self.wait_until_balanced(name)?;
+        Ok(topic)
+    }
+
+    /// Waits until all replicas are in sync and the preferred ones lead, and returns the active controller.
+    fn wait_until_balanced(&mut self, topic: &str) -> Result<i32> {
+        self.nodes.wait_for("in-sync replicas and preferred leaders", |driver| {
+            let partitions = describe(driver, topic)?.partitions;
+            if partitions.is_empty() || partitions.iter().any(|partition| partition.isr.len() < IDS.len()) {
+                return Ok(None);
+            }
+            let displaced =
+                partitions.iter().filter(|partition| partition.leader != partition.replicas.first().copied());
+            let displaced: Vec<_> =
+                displaced.map(|partition| (topic.to_owned(), partition.index)).take(1_000).collect();
+            if displaced.is_empty() {
+                return Ok(Some(()));
+            }
+            call(driver, cluster_admin::elect_preferred_leaders(displaced)).map(|_| None)
+        })?;
+        self.nodes.wait_until_complete()
+    }
+
+    fn failover(&mut self) -> Result<()> {
+        // Each node leads one partition.
+        self.create_topic(TOPIC, 3)?;
+        let cases = [Signal::SIGKILL, Signal::SIGTERM].map(|signal| [(signal, false), (signal, true)]);
+        let mut stopped = None;
+        for round in 1..=self.options.rounds {
+            for (signal, is_controller) in cases.into_iter().flatten() {
+                stopped.map_or(Ok(()), |id| self.nodes.spawn(id))?;
+                let controller = self.wait_until_balanced(TOPIC)?;
+                // Prefer a node that was not just restarted.
+                let candidates = IDS.into_iter().filter(|id| (*id == controller) == is_controller);
+                let victim = candidates.min_by_key(|id| Some(*id) == stopped).expect("there are three nodes");
+                let case = format!("{signal} of a leader{}", if is_controller { " and controller" } else { "" });
+                let name = format!("{}, {case}, round {round}", self.system.name());
+                let arguments = "--rate 300 --warm-up 2 --fault-at 2 --duration 90 --until-recovered";
+                let server = self.nodes.take(victim);
+                stopped = Some(victim);
+                let outcome = workload::<Failover>(&name, arguments)?.run_with(&mut self.bench(&mut |_| {}), || {
+                    server.signal(signal);
+                    server.wait_for_exit()
+                });
+                let outcome = completed(outcome?)?;
+                let gap = outcome.metrics.get(LONGEST_GAP_MS).copied().unwrap_or(f64::NAN);
+                self.record(&format!("longest gap after {case}, s"), &format!("{:.2}", gap / 1e3));
+                self.results.outcomes.push(outcome);
+            }
+        }
+        Ok(())
+    }
+
+    /// Produces at the maximum rate.
+    fn load(
+        &self,
+        name: &str,
+        warm_up: u32,
+        duration: Duration,
+        progress: &mut dyn FnMut(&Progress),
+    ) -> Result<Outcome> {
+        let arguments =
+            format!("--clients {LOAD_PARTITIONS} --warm-up {warm_up} --duration {}", duration.as_secs_f64());
+        workload::<Produce>(&format!("{}, {name}", self.system.name()), &arguments)?.run(&mut self.bench(progress))
+    }
+
+    fn throughput(&mut self) -> Result<()> {
+        let disk = MachineLimits { dir: self.options.dir.clone(), duration: Duration::from_millis(500), pin: 0 };
+        let disk = disk.write_limit(self.stop)?;
+        self.create_topic(TOPIC, LOAD_PARTITIONS)?;
+        // CPU seconds and bytes written to the disk, at the end of the warm-up and of the measurement.
+        let (usage, mut samples) = (self.nodes.usage(), [None, None]);
+        let seconds = Duration::from_secs(self.options.seconds.into());
+        let outcome = self.load("throughput", self.options.seconds, seconds, &mut |progress| {
+            samples[usize::from(progress.is_measured)] = usage().ok();
+        });
+        let outcome = completed(outcome?)?;
+        let [Some(before), Some(after)] = samples else {
+            return Err(Error::Process("cannot read the brokers' CPU time".to_owned()));
+        };
+        let (cpu, written) = (after.cpu - before.cpu, after.written.saturating_sub(before.written));
+        let per_second = |amount: u64| amount as f64 / outcome.seconds;
+        let p99 = Run::new(outcome.clone())?.latency(ACK).map_or(f64::NAN, |times| percentiles_ms(times)[1]);
+        for (name, value) in [
+            ("RF 3, acks=all, 200 bytes: records/s", format!("{:.0}", per_second(outcome.input.records))),
+            ("  MB/s acknowledged", format!("{:.0}", per_second(outcome.input.bytes) / 1e6)),
+            ("  p99 latency, ms", format!("{p99:.1}")),
+            ("  CPU seconds per GB, all nodes", format!("{:.2}", cpu / (outcome.input.bytes as f64 / 1e9))),
+            ("  cores used, all nodes", format!("{:.2}", cpu / outcome.seconds)),
+            ("  MB/s written to files, all nodes", format!("{:.0}", per_second(written) / 1e6)),
+            ("  MB/s of synced writes that the disk allows", format!("{:.0}", disk / 1e6)),
+        ] {
+            self.record(name, &value);
+        }
+        self.results.outcomes.push(outcome);
+        Ok(())
+    }
+
+    fn idle(&mut self, partitions: i32) -> Result<()> {
+        let (usage, seconds) = (self.nodes.usage(), Duration::from_secs(self.options.seconds.into()));
+        self.nodes.pause(seconds)?;
+        let before = usage()?.cpu;
+        self.nodes.pause(seconds)?;
+        let percent = (usage()?.cpu - before) / seconds.as_secs_f64() * 100.0;
+        self.record(
+            &format!("idle CPU with {partitions} partitions, all nodes, % of a core"),
+            &format!("{percent:.2}"),
+        );
+        Ok(())
+    }
+
+    fn partitions(&mut self) -> Result<()> {
+        let count = self.options.partitions;
+        self.create_topic("few", FEW_PARTITIONS)?;
+        self.idle(FEW_PARTITIONS)?;
+        let start_time = Instant::now();
+        let topic = self.create_topic(TOPIC, count - FEW_PARTITIONS)?;
+        let seconds = |time: Duration| format!("{:.2}", time.as_secs_f64());
+        self.record(&format!("creating {count} partitions and writing to each, s"), &seconds(start_time.elapsed()));
+        self.idle(count)?;
+        let controller = self.wait_until_balanced(TOPIC)?;
+        let healthy = write_to_all(&self.bench(&mut |_| {}), &topic, || {})?;
+        self.record(&format!("writing to each of {count} partitions, s"), &seconds(healthy));
+        let server = self.nodes.take(IDS.into_iter().find(|id| *id != controller).expect("there are three nodes"));
+        let failing = write_to_all(&self.bench(&mut |_| {}), &topic, || server.signal(Signal::SIGKILL))?;
+        self.record("  the same, from SIGKILL of a leader, s", &seconds(failing));
+        Ok(())
+    }
+
+    fn stability(&mut self) -> Result<()> {
+        self.create_topic(TOPIC, LOAD_PARTITIONS)?;
+        let before = self.nodes.wait_for("the epochs", epochs)?;
+        let (duration, start_time) = (self.options.load_duration()?, Instant::now());
+        let (mut errors, mut bytes, mut gap) = (0, 0, 0.0);
+        // The load generator does not retry, so it is restarted after an error.
+        while let Some(left) = duration.checked_sub(start_time.elapsed()) {
+            let outcome = self.load(&format!("stability {}", errors + 1), 0, left, &mut |_| {});
+            if let Ok(outcome) = &outcome {
+                bytes += outcome.input.bytes;
+                gap = outcome.metrics.get(LONGEST_GAP_MS).map_or(gap, |longest| longest.max(gap));
+                self.results.outcomes.push(outcome.clone());
+            }
+            let Err(error) = outcome.and_then(completed) else { break };
+            (self.log)(&format!("{}: restarting the load: {error}", self.system.name()));
+            errors += 1;
+            self.nodes.check()?;
+            self.nodes.pause(Duration::from_secs(1))?;
+        }
+        let after = self.nodes.wait_for("the epochs", epochs)?;
+        let name = format!("leader epoch changes in {} minutes of full load", self.options.load_minutes);
+        self.record(&name, &(after.0 - before.0).to_string());
+        self.record("  controller elections", &(after.1 - before.1).to_string());
+        self.record("  producer errors", &errors.to_string());
+        self.record("  longest gap between acknowledgements, s", &format!("{:.2}", gap / 1e3));
+        self.record("  mean MB/s acknowledged", &format!("{:.0}", bytes as f64 / duration.as_secs_f64() / 1e6));
+        Ok(())
+    }
+}

@@ -1,0 +1,258 @@
+//! A local cluster of three combined broker and controller processes.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use corelog_client::address::Address;
+use corelog_client::client::ClientConfig;
+use corelog_client::cluster_admin::{self, Quorum};
+use corelog_client::driver::Driver;
+use nix::sys::signal::Signal;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+use procfs::process::Process;
+
+use crate::server::{Server, command};
+use crate::workload::topic::{call, cluster};
+use crate::{Error, Result};
+
+/// Node ids.
+pub(super) const IDS: [i32; 3] = [1, 2, 3];
+
+const WAIT_MAX: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Below Linux's ephemeral range, so that no client takes the port of a stopped node.
+const PORTS: std::ops::Range<u16> = 20_000..30_000;
+
+/// The broker software.
+#[derive(Clone, Debug)]
+pub(super) enum System {
+    Corelog { binary: PathBuf, arguments: Vec<String> },
+    Kafka { jars: PathBuf },
+}
+
+impl System {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Self::Corelog { .. } => "Corelog",
+            Self::Kafka { .. } => "Kafka",
+        }
+    }
+}
+
+/// Resources used since the processes started.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    /// CPU seconds.
+    pub(super) cpu: f64,
+    /// Bytes written to the disk or the page cache; 0 if the kernel does not account for them.
+    pub(super) written: u64,
+}
+
+/// Running nodes. Dropping them kills the processes and deletes their data.
+pub(super) struct Nodes<'a> {
+    system: &'a System,
+    dir: PathBuf,
+    /// Broker settings as `KEY=VALUE`.
+    settings: &'a [&'a str],
+    /// Client and peer port of each node.
+    ports: [[u16; 2]; 3],
+    servers: [Option<Server>; 3],
+    stop: &'a AtomicBool,
+}
+
+fn index(id: i32) -> usize {
+    IDS.iter().position(|known| *known == id).expect("the id is one of IDS")
+}
+
+impl<'a> Nodes<'a> {
+    /// Forms a new cluster in a new subdirectory of `parent`.
+    pub(super) fn start(
+        system: &'a System,
+        parent: &Path,
+        settings: &'a [&'a str],
+        stop: &'a AtomicBool,
+    ) -> Result<Self> {
+        let first = PORTS.start + (std::process::id() % 1_000 * 6) as u16;
+        let mut free = (first..PORTS.end).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
+        let mut ports = [[0; 2]; 3];
+        for port in ports.as_flattened_mut() {
+            *port = free.next().ok_or_else(|| Error::Options("no free port".to_owned()))?;
+        }
+        let dir = parent.join(format!("corelog-bench-{}", std::process::id()));
+        fs::create_dir(&dir).map_err(Error::at_path(&dir))?;
+        let mut nodes = Self { system, dir, settings, ports, servers: [None, None, None], stop };
+        if let System::Kafka { jars } = system {
+            nodes.format_kafka(jars)?;
+        }
+        IDS.into_iter().try_for_each(|id| nodes.spawn(id))?;
+        nodes.wait_until_complete()?;
+        Ok(nodes)
+    }
+
+    fn path(&self, id: i32, suffix: &str) -> PathBuf {
+        self.dir.join(format!("node-{id}{suffix}"))
+    }
+
+    fn format_kafka(&self, jars: &Path) -> Result<()> {
+        let voters = IDS.map(|id| format!("{id}@127.0.0.1:{}", self.ports[index(id)][1])).join(",");
+        let mut formatting = Vec::new();
+        for id in IDS {
+            let ([client, peer], file) = (self.ports[index(id)], self.path(id, ".properties"));
+            let properties = format!(
+                "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={voters}\n\
+                 listeners=PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{peer}\n\
+                 controller.listener.names=CONTROLLER\nlog.dirs={}\n{}\n",
+                self.path(id, "").display(),
+                self.settings.join("\n"),
+            );
+            fs::write(&file, properties).map_err(Error::at_path(&file))?;
+            let mut format = java(jars, &["-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool"]);
+            format.args(["format", "-t", "AAAAAAAAAAAAAAAAAAAAAA", "-c"]).arg(file);
+            formatting.push((id, Server::start(&mut format, &self.path(id, ".log"))?));
+        }
+        for (id, mut tool) in formatting {
+            let exit = loop {
+                match tool.check() {
+                    Ok(()) => self.pause(POLL_INTERVAL)?,
+                    Err(exit) => break exit,
+                }
+            };
+            if !self.path(id, "").join("meta.properties").exists() {
+                return Err(Error::context("cannot format Kafka's storage", exit));
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a node without waiting for it.
+    pub(super) fn spawn(&mut self, id: i32) -> Result<()> {
+        let mut start = match self.system {
+            System::Corelog { binary, arguments } => {
+                let [client, peer] = self.ports[index(id)].map(|port| format!("127.0.0.1:{port}"));
+                let seeds = self.ports.map(|[_, peer]| format!("127.0.0.1:{peer}")).join(",");
+                let mut start = command(binary, None);
+                start.args(["start", "--node-id", &id.to_string(), "--listen", &client, "--peer-listen", &peer]);
+                start.args(["--seeds", &seeds, "--memory", "1G", "--metrics", "off", "--data-dir"]);
+                start.arg(self.path(id, "")).args(self.settings.iter().flat_map(|setting| ["--set", setting]));
+                start.args(arguments);
+                start
+            }
+            System::Kafka { jars } => {
+                // The heap and collector of kafka-server-start.sh.
+                let mut start =
+                    java(jars, &["-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "kafka.Kafka"]);
+                start.arg(self.path(id, ".properties"));
+                start
+            }
+        };
+        self.servers[index(id)] = Some(Server::start(&mut start, &self.path(id, ".log"))?);
+        Ok(())
+    }
+
+    /// Takes a node's process, in order to stop it.
+    pub(super) fn take(&mut self, id: i32) -> Server {
+        self.servers[index(id)].take().expect("the node is running")
+    }
+
+    pub(super) fn bootstrap(&self) -> Vec<Address> {
+        self.ports.iter().map(|[client, _]| Address::new("127.0.0.1", *client)).collect()
+    }
+
+    /// Creates a client, which connects on demand.
+    pub(super) fn driver(&self) -> Driver {
+        Driver::new(ClientConfig { request_timeout: REQUEST_TIMEOUT, ..ClientConfig::new(self.bootstrap()) })
+    }
+
+    /// Sleeps. Fails on an interrupt.
+    pub(super) fn pause(&self, time: Duration) -> Result<()> {
+        let until = Instant::now() + time;
+        while !self.stop.load(Ordering::Relaxed) {
+            match until.checked_duration_since(Instant::now()) {
+                Some(left) => sleep(left.min(POLL_INTERVAL)),
+                None => return Ok(()),
+            }
+        }
+        Err(Error::Interrupted)
+    }
+
+    /// Fails with its last log lines if a node has exited.
+    pub(super) fn check(&mut self) -> Result<()> {
+        self.servers.iter_mut().flatten().try_for_each(Server::check)
+    }
+
+    /// Polls until `condition` returns a value. Its errors are retried.
+    pub(super) fn wait_for<T>(
+        &mut self,
+        what: &str,
+        mut condition: impl FnMut(&mut Driver) -> Result<Option<T>>,
+    ) -> Result<T> {
+        let (start_time, mut driver) = (Instant::now(), self.driver());
+        loop {
+            let last = match driver.connect(POLL_INTERVAL).map_err(Error::other).and_then(|()| condition(&mut driver)) {
+                Ok(Some(value)) => return Ok(value),
+                Ok(None) => String::new(),
+                Err(error) => format!(": {error}"),
+            };
+            self.check()?;
+            if start_time.elapsed() > WAIT_MAX {
+                return Err(Error::Timeout(format!("timed out waiting for {what}{last}")));
+            }
+            self.pause(POLL_INTERVAL)?;
+            // Reconnect if all nodes were unreachable.
+            driver.poll(Duration::ZERO);
+        }
+    }
+
+    /// Waits until all nodes are unfenced voters, and returns the id of the active controller.
+    pub(super) fn wait_until_complete(&mut self) -> Result<i32> {
+        for (server, [client, _]) in self.servers.iter_mut().zip(self.ports) {
+            server.as_mut().map_or(Ok(()), |server| server.wait_for(client, self.stop))?;
+        }
+        self.wait_for("three brokers and voters", |driver| {
+            let quorum = quorum(driver)?;
+            let voters = quorum.members.iter().filter(|member| member.is_voter).count();
+            let is_complete = voters == IDS.len() && cluster(driver)?.brokers.len() == IDS.len();
+            Ok(quorum.leader.filter(|leader| is_complete && IDS.contains(leader)))
+        })
+    }
+
+    /// Returns a function that reads the summed usage of the running nodes.
+    pub(super) fn usage(&self) -> impl Fn() -> Result<Usage> + use<> {
+        let pids: Vec<i32> = self.servers.iter().flatten().map(|server| server.pid().cast_signed()).collect();
+        move || {
+            pids.iter().try_fold(Usage { cpu: 0.0, written: 0 }, |sum, pid| {
+                // The clock ticks in /proc are too coarse for an idle process.
+                let cpu = Duration::from(clock_getcpuclockid(Pid::from_raw(*pid))?.now()?).as_secs_f64();
+                let written = Process::new(*pid)?.io().map_or(0, |io| io.write_bytes);
+                Ok(Usage { cpu: sum.cpu + cpu, written: sum.written + written })
+            })
+        }
+    }
+}
+
+impl Drop for Nodes<'_> {
+    fn drop(&mut self) {
+        self.servers.iter().flatten().for_each(|server| server.signal(Signal::SIGKILL));
+        self.servers = [None, None, None];
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+pub(super) fn quorum(driver: &mut Driver) -> Result<Quorum> {
+    let response = call(driver, cluster_admin::describe_quorum())?;
+    cluster_admin::decode_describe_quorum(&response).map_err(Error::protocol)?.map_err(Error::other)
+}
+
+fn java(jars: &Path, arguments: &[&str]) -> Command {
+    let mut java = command(Path::new("java"), None);
+    java.arg("-cp").arg(jars.join("*")).args(arguments);
+    java
+}

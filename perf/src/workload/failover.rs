@@ -1,0 +1,262 @@
+//! Fail-over workload: produces at a fixed rate through a fault and measures the longest gap per partition.
+//!
+//! Unlike the load generator's producers, this one is a complete idempotent client that retries and follows leaders.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Sender;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use corelog_client::address::Address;
+use corelog_client::client::ClientConfig;
+use corelog_client::driver::Driver;
+use corelog_client::producer::Delivery;
+use corelog_client::wire::record_batch::NewRecord;
+
+use super::options::{RecordedOptions, RunOptions, TopicOptions};
+use super::recovery::run_shell;
+use super::topic::Topic;
+use super::{Bench, GENERATOR_CPU_PERCENT, outcome, with_topic};
+use crate::load::CLIENT_ID;
+use crate::load::context::{ACK, Clock};
+use crate::load::interval_stats::{IntervalStats, Window};
+use crate::load::schedule::{Due, SECOND, Schedule};
+use crate::load::worker::IntervalReport;
+use crate::load::worker_pool::{RunConfig, run_threads};
+use crate::outcome::Outcome;
+use crate::{Error, Result};
+
+/// Reporting interval, short enough to show a fast fail-over.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time that `--until-recovered` keeps measuring after the recovery, in nanoseconds.
+const AFTER_RECOVERY: u64 = 2 * SECOND;
+
+const VALUE: [u8; 200] = [b'x'; 200];
+
+/// Options of `corelog bench failover`.
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    /// Shell command that causes the fault, such as "kill -9 4711" [default: none, for an external fault]
+    #[arg(long, value_name = "COMMAND")]
+    fault: Option<String>,
+    /// Time of the fault after the warm-up
+    #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = clap::value_parser!(u32).range(0..=86_400))]
+    fault_at: u32,
+    /// End before --duration, two seconds after the fault is over and every partition has acknowledged a record
+    #[arg(long)]
+    until_recovered: bool,
+    /// Total 200-byte records per second, sent to the partitions in turn with acks=all
+    #[arg(long, value_name = "RECORDS", default_value = "400", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    rate: u64,
+    #[command(flatten)]
+    topic: TopicOptions,
+    #[command(flatten)]
+    run: RunOptions,
+}
+
+impl Failover {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
+        self.run_with(bench, || {
+            let Some(command) = &self.fault else { return Ok(()) };
+            match run_shell(command)?.wait().map_err(Error::other)? {
+                status if status.success() => Ok(()),
+                status => Err(Error::Process(format!("--fault command failed with {status}"))),
+            }
+        })
+    }
+
+    /// Like [`Self::run`], with `fault` instead of `--fault`. It runs on a thread of its own.
+    pub fn run_with(&self, bench: &mut Bench<'_>, fault: impl FnOnce() -> Result<()> + Send) -> Result<Outcome> {
+        let timing = RunConfig { interval: INTERVAL, ..self.run.timing()? };
+        let fault_at = Duration::from_secs(self.fault_at.into());
+        if fault_at >= timing.duration {
+            return Err(Error::Options("--fault-at must be less than --duration".to_owned()));
+        }
+        with_topic(bench, &self.topic, |bench, topic| {
+            let driver = connect(&bench.bootstrap, topic)?;
+            let (is_fault_over, is_run_over) = (&AtomicBool::new(false), AtomicBool::new(false));
+            let (measured, fault_result) = std::thread::scope(|scope| {
+                let injector = scope.spawn(|| {
+                    let due = Instant::now() + timing.warm_up + fault_at;
+                    while Instant::now() < due {
+                        if is_run_over.load(Ordering::Relaxed) {
+                            return Ok(());
+                        }
+                        sleep(due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
+                    }
+                    let result = fault();
+                    is_fault_over.store(self.until_recovered, Ordering::Relaxed);
+                    result
+                });
+                let measured = run_threads(&timing, bench.stop, bench.progress, |clock, window, reports| {
+                    let probe = Probe::new(driver, topic, self.rate, clock, window);
+                    let reports = reports.clone();
+                    Ok(vec![move |abort: &AtomicBool| probe.work(&reports, is_fault_over, abort)])
+                });
+                is_run_over.store(true, Ordering::Relaxed);
+                (measured, injector.join().expect("the fault thread panicked"))
+            });
+            fault_result?;
+            let recorded = RecordedOptions::default()
+                .with("rate", self.rate)
+                .with("partitions", topic.leaders.len())
+                .with("fault-at", self.fault_at);
+            let mut outcome = outcome("failover", &self.run, recorded, measured?);
+            outcome.metrics.remove(GENERATOR_CPU_PERCENT);
+            Ok(outcome)
+        })
+    }
+}
+
+/// Connects a producer that does not linger and knows the topic's partitions.
+fn connect(bootstrap: &[Address], topic: &Topic) -> Result<Driver> {
+    let mut config = ClientConfig::new(bootstrap.to_vec());
+    CLIENT_ID.clone_into(&mut config.client_id);
+    (config.producer.linger, config.producer.delivery_timeout) = (Duration::ZERO, DELIVERY_TIMEOUT);
+    let mut driver = Driver::new(config);
+    driver.client_mut().0.track_topic(&topic.name);
+    let known = driver.until(DELIVERY_TIMEOUT, |client| {
+        client.refresh_metadata();
+        client.metadata().partition_count(&topic.name).filter(|count| *count >= topic.leaders.len())
+    });
+    known.map(|_| driver).ok_or_else(|| Error::Timeout(format!("no metadata for topic {}", topic.name)))
+}
+
+/// Queues a record, and returns false if the buffer is full.
+fn enqueue(driver: &mut Driver, topic: &Topic, partition: usize, timestamp: i64, token: u64) -> bool {
+    let record = NewRecord { timestamp, value: Some(&VALUE), ..Default::default() };
+    let (client, now) = driver.client_mut();
+    client.produce(now, &topic.name, Some(partition as i32), &record, token).is_ok()
+}
+
+fn base_offset(delivery: &Delivery) -> Result<i64> {
+    delivery.result.clone().map_err(|error| Error::context(format!("partition {}", delivery.partition), error))
+}
+
+/// Calls `start`, writes one record to every partition, and returns the time until all are acknowledged.
+pub(crate) fn write_to_all(bench: &Bench<'_>, topic: &Topic, start: impl FnOnce()) -> Result<Duration> {
+    let mut driver = connect(&bench.bootstrap, topic)?;
+    let clock = Clock::start();
+    start();
+    let mut queued = 0;
+    while queued < topic.leaders.len() || !driver.client().is_drained() {
+        while queued < topic.leaders.len() && enqueue(&mut driver, topic, queued, clock.wall_ms(0), 0) {
+            queued += 1;
+        }
+        driver.poll(POLL_INTERVAL);
+        while let Some(delivery) = driver.client_mut().0.take_delivery() {
+            base_offset(&delivery)?;
+        }
+        if bench.stop.load(Ordering::Relaxed) {
+            return Err(Error::Interrupted);
+        }
+        if u128::from(clock.now()) > 2 * DELIVERY_TIMEOUT.as_nanos() {
+            return Err(Error::Timeout("not all partitions acknowledged a record".to_owned()));
+        }
+    }
+    Ok(Duration::from_nanos(clock.now()))
+}
+
+/// The latest acknowledgement of a partition.
+#[derive(Clone, Copy)]
+struct Acknowledged {
+    at: u64,
+    /// Scheduled send time of the last record.
+    due: u64,
+    next_offset: i64,
+}
+
+struct Probe<'a> {
+    driver: Driver,
+    topic: &'a Topic,
+    schedule: Schedule,
+    clock: Clock,
+    window: Window,
+    stats: IntervalStats,
+    partitions: Vec<Option<Acknowledged>>,
+}
+
+impl<'a> Probe<'a> {
+    fn new(driver: Driver, topic: &'a Topic, rate: u64, clock: Clock, window: Window) -> Self {
+        let schedule = Schedule { rate, clients: 1, client: 0, begins: 0, linger: 0, taken: 0 };
+        let partitions = vec![None; topic.leaders.len()];
+        Self { driver, topic, schedule, clock, window, stats: IntervalStats::default(), partitions }
+    }
+
+    fn work(mut self, reports: &Sender<IntervalReport>, is_fault_over: &AtomicBool, abort: &AtomicBool) -> Result<()> {
+        let mut interval = self.window.interval_of(0);
+        let (mut fault_over_at, mut ends) = (None, self.window.ends);
+        loop {
+            let result = self.poll(ends);
+            let now = self.clock.now();
+            if is_fault_over.load(Ordering::Relaxed) {
+                let since = *fault_over_at.get_or_insert(now);
+                if self.partitions.iter().all(|last| last.is_some_and(|last| last.due >= since)) {
+                    ends = ends.min(now + AFTER_RECOVERY);
+                }
+            }
+            let is_done = now >= ends && self.driver.client().is_drained();
+            let is_last = is_done || result.is_err() || abort.load(Ordering::Relaxed);
+            if is_last || self.window.interval_of(now) != interval {
+                // The receiver is gone if the run was aborted.
+                let _ =
+                    reports.send(IntervalReport { interval, stats: std::mem::take(&mut self.stats), served: vec![] });
+                interval = self.window.interval_of(now);
+            }
+            if is_last {
+                return result;
+            }
+        }
+    }
+
+    /// Sends the records that are due before `ends` and processes acknowledgements.
+    fn poll(&mut self, ends: u64) -> Result<()> {
+        let now = self.clock.now();
+        let mut wait = POLL_INTERVAL;
+        while let due = self.schedule.due_at(0)
+            && due < ends
+        {
+            if due > now {
+                wait = wait.min(Duration::from_nanos(due - now));
+                break;
+            }
+            let partition = self.schedule.taken as usize % self.partitions.len();
+            if !enqueue(&mut self.driver, self.topic, partition, self.clock.wall_ms(now), due) {
+                break;
+            }
+            self.schedule.take(1);
+        }
+        self.driver.poll(wait);
+        while let Some(delivery) = self.driver.client_mut().0.take_delivery() {
+            self.record(&delivery)?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, delivery: &Delivery) -> Result<()> {
+        let (now, offset, records) = (self.clock.now(), base_offset(delivery)?, delivery.tokens.len() as u64);
+        let due = delivery.tokens.last().copied().unwrap_or(now);
+        let latest = Acknowledged { at: now, due, next_offset: offset.saturating_add_unsigned(records) };
+        if let Some(previous) = self.partitions[delivery.partition as usize].replace(latest) {
+            // The offset of a deduplicated retry may be unknown.
+            if (0..previous.next_offset).contains(&offset) {
+                return Err(Error::Verification(format!(
+                    "acknowledged records are lost: offset {offset} of partition {} was assigned twice",
+                    delivery.partition
+                )));
+            }
+            self.stats.longest_gap = self.stats.longest_gap.max(now - previous.at.max(self.window.begins).min(now));
+        }
+        self.stats.input.records += records;
+        self.stats.input.bytes += records * VALUE.len() as u64;
+        delivery.tokens.iter().for_each(|due| self.stats.time(&self.window, ACK, Due::now(*due, 1), now));
+        Ok(())
+    }
+}

@@ -1,0 +1,250 @@
+//! Cluster state and configuration, read and changed through Kafka's admin APIs.
+
+use crate::exit::Failure;
+use corelog_client::admin::{self, ApiError, BrokerDescription, ConfigChange, PartitionDescription, Resource};
+use corelog_client::call::{Call, CallError, Target};
+use corelog_client::cluster_admin::{self, Decoded, Quorum, Reassignment, TopicPartition};
+use corelog_client::connection::Response;
+use corelog_client::driver::Driver;
+use corelog_client::limits::RETRY_BACKOFF;
+use corelog_wire::api::describe_configs::{BROKER_RESOURCE, DYNAMIC_BROKER_SOURCE, TOPIC_RESOURCE, TOPIC_SOURCE};
+use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// Partitions or topics per request. Kafka rejects requests that generate more than 10,000 metadata records.
+pub(super) const ENTRIES_PER_REQUEST: usize = 1_000;
+
+const CORDON_KEY: &str = "cordoned.log.dirs";
+const RATE_KEYS: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+const REPLICA_KEYS: [&str; 2] = ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// A longer list of throttled replicas is replaced by `*`. Config values must fit in a 16-bit length.
+const REPLICA_LIST_BYTES_MAX: usize = 30_000;
+
+/// All partitions of a cluster.
+pub(super) type Partitions = BTreeMap<TopicPartition, PartitionDescription>;
+
+/// Log sizes by partition and broker.
+pub(super) type Sizes = BTreeMap<TopicPartition, BTreeMap<i32, u64>>;
+
+/// An admin client that retries transient errors until its timeout.
+pub(super) struct Admin {
+    pub(super) driver: Driver,
+    pub(super) timeout: Duration,
+}
+
+impl Admin {
+    /// Runs an idempotent request. `action` completes the error message "cannot ...".
+    pub(super) fn request<T>(
+        &mut self,
+        action: &str,
+        build: impl Fn() -> Call,
+        decode: impl Fn(&Response) -> Decoded<T>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            let call = Call { timeout: Some(self.timeout), ..build() };
+            let (reason, is_retriable) = match self.driver.call(call).as_ref().map(&decode) {
+                Ok(Ok(Ok(value))) => return Ok(value),
+                Ok(Ok(Err(rejected))) => (rejected.to_string(), rejected.error.is_retriable()),
+                Ok(Err(error)) => (format!("malformed response: {error}"), false),
+                Err(error) => (error.to_string(), matches!(error, CallError::OutcomeUnknown(..))),
+            };
+            if !is_retriable || Instant::now() >= deadline {
+                return Err(Failure::new(format!("cannot {action}: {reason}")));
+            }
+            self.sleep(RETRY_BACKOFF);
+        }
+    }
+
+    /// Runs `work` with a timeout of at most `timeout`, for information that is not essential.
+    pub(super) fn within<T>(&mut self, timeout: Duration, work: impl FnOnce(&mut Self) -> T) -> T {
+        let original = self.timeout;
+        self.timeout = timeout.min(original);
+        let result = work(self);
+        self.timeout = original;
+        result
+    }
+
+    /// Waits while keeping the connections serviced.
+    pub(super) fn sleep(&mut self, time: Duration) {
+        self.driver.until(time, |_| None::<()>);
+    }
+
+    /// Returns the cluster id and all registered brokers, including fenced ones.
+    pub(super) fn brokers(&mut self) -> Result<(String, Vec<BrokerDescription>), Failure> {
+        let cluster =
+            self.request("describe the cluster", admin::describe_cluster_with_fenced, admin::decode_describe_cluster)?;
+        Ok((cluster.id, cluster.brokers))
+    }
+
+    pub(super) fn partitions(&mut self) -> Result<Partitions, Failure> {
+        let decode = |response: &Response| admin::decode_describe_topics(response).map(Ok);
+        let mut partitions = Partitions::new();
+        for topic in self.request("describe the topics", || admin::describe_topics(None), decode)? {
+            partitions.extend(topic.partitions.into_iter().map(|state| ((topic.name.clone(), state.index), state)));
+        }
+        Ok(partitions)
+    }
+
+    pub(super) fn reassignments(&mut self) -> Result<Vec<Reassignment>, Failure> {
+        self.request("list reassignments", cluster_admin::list_reassignments, cluster_admin::decode_list_reassignments)
+    }
+
+    pub(super) fn quorum(&mut self) -> Result<Quorum, Failure> {
+        self.request("describe the quorum", cluster_admin::describe_quorum, cluster_admin::decode_describe_quorum)
+    }
+
+    /// Returns the log sizes on the given brokers.
+    pub(super) fn sizes(&mut self, brokers: impl IntoIterator<Item = i32>) -> Result<Sizes, Failure> {
+        let mut sizes = Sizes::new();
+        for id in brokers {
+            let action = format!("describe the log directories of broker {id}");
+            let directories =
+                self.request(&action, || admin::describe_log_dirs(id), admin::decode_describe_log_dirs)?;
+            for replica in directories.into_iter().flat_map(|directory| directory.replicas) {
+                let bytes = u64::try_from(replica.bytes).unwrap_or(0);
+                sizes.entry((replica.topic, replica.partition)).or_default().insert(id, bytes);
+            }
+        }
+        Ok(sizes)
+    }
+
+    /// Starts reassignments, or cancels those whose target is `None`.
+    pub(super) fn reassign(&mut self, targets: &[(TopicPartition, Option<Vec<i32>>)]) -> Result<(), Failure> {
+        targets.chunks(ENTRIES_PER_REQUEST).try_for_each(|chunk| {
+            self.request("reassign", || cluster_admin::reassign(chunk.to_vec()), cluster_admin::decode_reassign)
+        })
+    }
+
+    /// Returns the given settings of a running broker that have a value, with their config sources.
+    fn broker_settings(&mut self, id: i32, keys: &[&str]) -> Result<Vec<(String, i8)>, Failure> {
+        let build = || admin::describe_configs(vec![broker(id)], Some(owned(keys)), false).to(Target::Broker(id));
+        let decode = |response: &Response| {
+            let resources = admin::decode_describe_configs(response)?.into_iter();
+            Ok(resources.map(|(_, settings)| settings).collect::<Result<Vec<_>, ApiError>>())
+        };
+        let settings = self.request(&format!("read the settings of broker {id}"), build, decode)?.into_iter().flatten();
+        Ok(settings
+            .filter_map(|setting| Some((setting.value.filter(|value| !value.is_empty())?, setting.source)))
+            .collect())
+    }
+
+    /// Returns whether a running broker has a cordoned log directory (KIP-1066).
+    pub(super) fn is_cordoned(&mut self, id: i32) -> Result<bool, Failure> {
+        Ok(!self.broker_settings(id, &[CORDON_KEY])?.is_empty())
+    }
+
+    pub(super) fn set_cordoned(&mut self, id: i32, is_cordoned: bool) -> Result<(), Failure> {
+        let action = format!("{} broker {id}", if is_cordoned { "cordon" } else { "uncordon" });
+        let change = change(CORDON_KEY, is_cordoned.then(|| "*".to_owned()));
+        self.alter(&action, &Target::Broker(id), &[(broker(id), vec![change])])
+    }
+
+    /// Returns the replication throttle that is set on a running broker, in bytes per second.
+    pub(super) fn throttle(&mut self, id: i32) -> Result<Option<u64>, Failure> {
+        let rates = self.broker_settings(id, &RATE_KEYS)?.into_iter();
+        Ok(rates.filter(|(_, source)| *source == DYNAMIC_BROKER_SOURCE).filter_map(|(rate, _)| rate.parse().ok()).min())
+    }
+
+    /// Throttles the given reassignments, which must be sorted by partition, to `rate` bytes per second and broker.
+    pub(super) fn set_throttle(&mut self, brokers: &[i32], moves: &[Reassignment], rate: u64) -> Result<(), Failure> {
+        let topics = moves.chunk_by(|a, b| a.partition.0 == b.partition.0).map(|moves| {
+            let list = |replicas: fn(&Reassignment) -> Vec<i32>| {
+                let entries = moves.iter().flat_map(|one| {
+                    replicas(one).into_iter().map(move |replica| format!("{}:{replica}", one.partition.1))
+                });
+                let list = entries.collect::<Vec<_>>().join(",");
+                Some(if list.len() > REPLICA_LIST_BYTES_MAX { "*".to_owned() } else { list })
+            };
+            let [leaders, followers] = REPLICA_KEYS;
+            let changes =
+                [change(leaders, list(Reassignment::original)), change(followers, list(|one| one.adding.clone()))];
+            (topic(&moves[0].partition.0), changes.to_vec())
+        });
+        self.alter("set the throttle", &Target::Any, &topics.collect::<Vec<_>>())?;
+        brokers.iter().try_for_each(|id| {
+            let changes = RATE_KEYS.map(|key| change(key, Some(rate.to_string()))).to_vec();
+            self.alter(&format!("set the throttle of broker {id}"), &Target::Broker(*id), &[(broker(*id), changes)])
+        })
+    }
+
+    /// Removes the replication throttles of all topics and running brokers.
+    pub(super) fn remove_throttles(&mut self) -> Result<(), Failure> {
+        let names: BTreeSet<String> = self.partitions()?.into_keys().map(|(name, _)| name).collect();
+        let topics: Vec<Resource> = names.iter().map(|name| topic(name)).collect();
+        let mut throttled = Vec::new();
+        for chunk in topics.chunks(ENTRIES_PER_REQUEST) {
+            let build = || admin::describe_configs(chunk.to_vec(), Some(owned(&REPLICA_KEYS)), false);
+            let decode = |response: &Response| admin::decode_describe_configs(response).map(Ok);
+            for (resource, settings) in self.request("read the topic settings", build, decode)? {
+                // A topic that was deleted meanwhile has an error instead of settings.
+                if settings.is_ok_and(|settings| settings.iter().any(|setting| setting.source == TOPIC_SOURCE)) {
+                    throttled.push((resource, REPLICA_KEYS.map(|key| change(key, None)).to_vec()));
+                }
+            }
+        }
+        self.alter("remove the throttle", &Target::Any, &throttled)?;
+        for id in running(&self.brokers()?.1) {
+            if self.throttle(id)?.is_some() {
+                let changes = RATE_KEYS.map(|key| change(key, None)).to_vec();
+                self.alter(
+                    &format!("remove the throttle of broker {id}"),
+                    &Target::Broker(id),
+                    &[(broker(id), changes)],
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn alter(
+        &mut self,
+        action: &str,
+        target: &Target,
+        changes: &[(Resource, Vec<ConfigChange>)],
+    ) -> Result<(), Failure> {
+        let decode = |response: &Response| {
+            Ok(admin::decode_alter_configs(response)?.into_iter().try_for_each(|(_, result)| result))
+        };
+        changes.chunks(ENTRIES_PER_REQUEST).try_for_each(|chunk| {
+            self.request(action, || admin::alter_configs(chunk.to_vec(), false).to(target.clone()), decode)
+        })
+    }
+}
+
+/// Returns the ids of the brokers that are not fenced.
+pub(super) fn running(brokers: &[BrokerDescription]) -> Vec<i32> {
+    brokers.iter().filter(|broker| !broker.is_fenced).map(|broker| broker.id).collect()
+}
+
+/// Formats node ids as `1,2,3`.
+pub(super) fn id_list(ids: &[i32]) -> String {
+    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+pub(super) fn no_such_node(id: i32) -> Failure {
+    Failure::new(format!("node {id} is not in the cluster; see `corelog cluster status`"))
+}
+
+fn broker(id: i32) -> Resource {
+    Resource { kind: BROKER_RESOURCE, name: id.to_string() }
+}
+
+fn topic(name: &str) -> Resource {
+    Resource { kind: TOPIC_RESOURCE, name: name.to_owned() }
+}
+
+/// Sets a key, or deletes it if there is no value.
+fn change(key: &str, value: Option<String>) -> ConfigChange {
+    ConfigChange {
+        name: key.to_owned(),
+        operation: if value.is_some() { SET_OPERATION } else { DELETE_OPERATION },
+        value,
+    }
+}
+
+fn owned(keys: &[&str]) -> Vec<String> {
+    keys.iter().map(|key| (*key).to_owned()).collect()
+}

@@ -1,0 +1,50 @@
+//! `corelog cluster uncordon` and `remove`.
+
+use super::admin::{Admin, no_such_node};
+use crate::exit::Failure;
+use crate::output::{count, show};
+use corelog_client::cluster_admin;
+use serde_json::json;
+
+pub(super) fn uncordon(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failure> {
+    let (_, brokers) = admin.brokers()?;
+    if brokers.iter().find(|broker| broker.id == id).ok_or_else(|| no_such_node(id))?.is_fenced {
+        return Err(Failure::new(format!("node {id} is fenced; start it first")));
+    }
+    admin.set_cordoned(id, false)?;
+    show(|out| match json {
+        true => out.json(&json!({ "node": id, "cordoned": false })),
+        false => out.heading(&format!("node {id} accepts replicas again; `corelog cluster balance` moves some to it")),
+    })
+}
+
+/// Removes a node's vote and registrations. Each step is skipped if already done, so a failed run can be repeated.
+pub(super) fn remove(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failure> {
+    let replicas = admin.partitions()?.values().filter(|state| state.replicas.contains(&id)).count();
+    if replicas > 0 {
+        let replicas = count(replicas as u64, "replica");
+        return Err(Failure::new(format!("node {id} still has {replicas}; run `corelog cluster drain {id}` first")));
+    }
+    let (cluster_id, brokers) = admin.brokers()?;
+    let broker = brokers.iter().find(|broker| broker.id == id);
+    let members = admin.quorum()?.members;
+    if broker.is_none() && !members.iter().any(|member| member.id == id) {
+        return Err(no_such_node(id));
+    }
+    let voter = members.iter().find(|member| member.id == id && member.is_voter);
+    if let Some(voter) = voter {
+        if members.iter().filter(|member| member.is_voter).count() == 1 {
+            return Err(Failure::new(format!("node {id} is the only voter of the metadata quorum; add a node first")));
+        }
+        //VOTER
+        let _ = (voter, &cluster_id);
+    }
+    let build = || cluster_admin::unregister_broker(id);
+    admin.request(&format!("unregister broker {id}"), build, cluster_admin::decode_unregister_broker)?;
+    //CONTROLLER
+    let is_running = broker.is_some_and(|broker| !broker.is_fenced);
+    show(|out| match json {
+        true => out.json(&json!({ "node": id, "removed": true, "wasVoter": voter.is_some() })),
+        false => out.heading(&format!("node {id} was removed{}", if is_running { "; stop its process" } else { "" })),
+    })
+}

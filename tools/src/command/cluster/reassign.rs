@@ -1,0 +1,386 @@
+//! `corelog cluster balance` and `drain`.
+//!
+//! The commands keep no state of their own. A plan starts from the targets of the reassignments in progress, so a
+//! rerun after an interrupt resumes waiting and then cleans up.
+
+use super::admin::{Admin, ENTRIES_PER_REQUEST, Partitions, Sizes, id_list, no_such_node, running};
+use super::planner::{self, Goal, TooFewBrokers};
+use crate::exit::Failure;
+use crate::interrupt::on_interrupt;
+use crate::output::{Table, count, notice, show};
+use crate::size;
+use clap::Args;
+use corelog_client::admin::BrokerDescription;
+use corelog_client::cluster_admin::{self, Reassignment, TopicPartition};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time allowed for a broker's metadata to show a change that the controller has made.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time allowed for reading log sizes for the progress bar.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Options of `balance` and `drain`.
+#[derive(Debug, Args)]
+pub(super) struct Reassign {
+    /// Apply the plan and wait for it, instead of only printing it; safe to interrupt and run again
+    #[arg(long)]
+    execute: bool,
+    /// Limit the copying to this many bytes per second and broker, such as 50MiB. All replication throttles are
+    /// removed when no reassignment remains
+    #[arg(long, value_name = "SIZE", value_parser = rate, requires = "execute")]
+    throttle: Option<u64>,
+    /// Cancel the reassignments in progress; for `drain`, only those off the node, which is also uncordoned
+    #[arg(long, conflicts_with = "execute")]
+    cancel: bool,
+}
+
+fn rate(text: &str) -> Result<u64, String> {
+    match size::parse(text)? {
+        rate if (1024..=i64::MAX as u64).contains(&rate) => Ok(rate),
+        _ => Err("expected at least 1KiB per second".to_owned()),
+    }
+}
+
+/// A change of one partition's replicas.
+struct Move {
+    change: Reassignment,
+    /// The replicas before the change, in their order.
+    original: Vec<i32>,
+    /// Size of the partition.
+    bytes: u64,
+    /// Whether the cluster is already making this change.
+    is_started: bool,
+}
+
+impl Move {
+    fn bytes_to_copy(&self) -> u64 {
+        self.bytes.saturating_mul(self.change.adding.len() as u64)
+    }
+}
+
+/// Moves sorted by partition, and the state that they were computed from.
+struct Plan {
+    brokers: Vec<BrokerDescription>,
+    moves: Vec<Move>,
+    /// The replicas of all partitions before and after the moves.
+    assignments: Vec<(Vec<i32>, Vec<i32>)>,
+}
+
+impl Reassign {
+    pub(super) fn run(&self, admin: &mut Admin, goal: Goal, json: bool) -> Result<(), Failure> {
+        if self.cancel {
+            return cancel(admin, goal, json);
+        }
+        let plan = Plan::compute(admin, goal)?;
+        if !json {
+            plan.print()?;
+        }
+        if self.execute {
+            self.execute(admin, goal, &plan)?;
+        }
+        if json {
+            return show(|out| out.json(&plan.to_json(self.execute)));
+        }
+        let summary =
+            format!("{} and copy {}", count(plan.moves.len() as u64, "partition"), size::show(plan.bytes_to_copy()));
+        match (self.execute, goal, plan.moves.is_empty()) {
+            (false, Goal::Balance, false) => notice(format!("dry run; use --execute to reassign {summary}")),
+            (false, Goal::Balance, true) => notice("no replicas need to move; --execute elects the preferred leaders"),
+            (false, Goal::Drain(id), _) => {
+                notice(format!("dry run; use --execute to cordon node {id}, reassign {summary}"));
+            }
+            (true, Goal::Balance, _) => notice("the cluster is balanced"),
+            (true, Goal::Drain(id), _) => {
+                notice(format!(
+                    "node {id} is drained; to take it out of the cluster, run `corelog cluster remove {id}`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn execute(&self, admin: &mut Admin, goal: Goal, plan: &Plan) -> Result<(), Failure> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopping = stop.clone();
+        on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
+        let brokers = running(&plan.brokers);
+        if let Goal::Drain(id) = goal
+            && brokers.contains(&id)
+        {
+            admin.set_cordoned(id, true)?;
+        }
+        if let Some(rate) = self.throttle {
+            let copying = plan.moves.iter().map(|one| one.change.clone()).filter(|change| !change.adding.is_empty());
+            admin.set_throttle(&brokers, &copying.collect::<Vec<_>>(), rate)?;
+        }
+        let new = plan.moves.iter().filter(|one| !one.is_started);
+        admin
+            .reassign(&new.map(|one| (one.change.partition.clone(), Some(one.change.target()))).collect::<Vec<_>>())?;
+        let partitions = plan.wait(admin, &stop)?;
+        if admin.reassignments()?.is_empty() {
+            admin.remove_throttles()?;
+        }
+        elect_preferred_leaders(admin, &partitions)?;
+        // A topic created between planning and cordoning may have been placed on the node.
+        match goal {
+            Goal::Drain(id) if partitions.values().any(|state| state.replicas.contains(&id)) => {
+                Err(Failure::new(format!("node {id} received new replicas meanwhile; run the command again")))
+            }
+            Goal::Drain(_) | Goal::Balance => Ok(()),
+        }
+    }
+}
+
+impl Plan {
+    fn compute(admin: &mut Admin, goal: Goal) -> Result<Self, Failure> {
+        let (_, brokers) = admin.brokers()?;
+        let ongoing = admin.reassignments()?;
+        let ongoing: BTreeMap<_, _> = ongoing.iter().map(|change| (&change.partition, change)).collect();
+        let partitions = admin.partitions()?;
+        if let Goal::Drain(id) = goal
+            && !brokers.iter().any(|broker| broker.id == id)
+            && !partitions.values().any(|state| state.replicas.contains(&id))
+        {
+            return Err(no_such_node(id));
+        }
+        let usable = usable_brokers(admin, &brokers, &partitions, goal)?;
+        let sizes = admin.sizes(running(&brokers))?;
+        let mut topics = BTreeMap::new();
+        let mut inputs = Vec::new();
+        for (partition, state) in &partitions {
+            let next = topics.len();
+            inputs.push(planner::Partition {
+                topic: *topics.entry(&partition.0).or_insert(next),
+                replicas: ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.target()),
+                bytes: sizes.get(partition).and_then(|sizes| sizes.values().copied().max()).unwrap_or(0),
+            });
+        }
+        let targets = planner::plan(&usable, &inputs, goal).map_err(|TooFewBrokers(index)| {
+            let (topic, _) = partitions.keys().nth(index).expect("the planner's input has one entry per partition");
+            let remaining = count(usable.iter().filter(|broker| !broker.is_fenced).count() as u64, "broker");
+            Failure::new(format!(
+                "too few brokers: topic {topic} has replication factor {}, but only {remaining} would be running and \
+                 not cordoned; add a node first",
+                inputs[index].replicas.len()
+            ))
+        })?;
+        let mut plan = Self { brokers, moves: Vec::new(), assignments: Vec::new() };
+        for (((partition, state), input), target) in partitions.iter().zip(inputs).zip(targets) {
+            let original = ongoing.get(partition).map_or_else(|| state.replicas.clone(), |change| change.original());
+            plan.assignments.push((original.clone(), target.clone()));
+            let is_started = target == input.replicas;
+            if is_started && !ongoing.contains_key(partition) {
+                continue;
+            }
+            let missing_from =
+                |all: &[i32], other: &[i32]| all.iter().copied().filter(|id| !other.contains(id)).collect();
+            let (adding, removing): (Vec<_>, Vec<_>) =
+                (missing_from(&target, &original), missing_from(&original, &target));
+            if state.leader.is_none() && !adding.is_empty() {
+                return Err(Failure::new(format!(
+                    "partition {}-{} is offline and cannot be copied; start one of its replicas ({}) or delete the topic",
+                    partition.0,
+                    partition.1,
+                    id_list(&original)
+                )));
+            }
+            let replicas = [&target[..], &removing].concat();
+            let change = Reassignment { partition: partition.clone(), replicas, adding, removing };
+            plan.moves.push(Move { change, original, bytes: input.bytes, is_started });
+        }
+        Ok(plan)
+    }
+
+    fn bytes_to_copy(&self) -> u64 {
+        self.moves.iter().map(Move::bytes_to_copy).fold(0, u64::saturating_add)
+    }
+
+    /// Returns a broker's replica and preferred leader counts, each before and after the moves.
+    fn load(&self, id: i32) -> [[usize; 2]; 2] {
+        let tests: [fn(&[i32], i32) -> bool; 2] =
+            [|replicas, id| replicas.contains(&id), |replicas, id| replicas.first() == Some(&id)];
+        tests.map(|is_held| {
+            let before = self.assignments.iter().filter(|(before, _)| is_held(before, id)).count();
+            [before, self.assignments.iter().filter(|(_, after)| is_held(after, id)).count()]
+        })
+    }
+
+    fn print(&self) -> Result<(), Failure> {
+        if self.moves.is_empty() {
+            return Ok(());
+        }
+        let mut moves = Table::new(&["TOPIC", "PARTITION", "REPLICAS", "TARGET", "BYTES TO COPY"]);
+        for one in &self.moves {
+            let (topic, index) = &one.change.partition;
+            let (from, to) = (id_list(&one.original), id_list(&one.change.target()));
+            moves.row([topic.clone(), index.to_string(), from, to, one.bytes_to_copy().to_string()]);
+        }
+        let mut loads = Table::new(&["NODE", "RACK", "REPLICAS", "PREFERRED LEADERS"]);
+        for broker in &self.brokers {
+            let [replicas, leaders] = self.load(broker.id).map(|[before, after]| format!("{before} -> {after}"));
+            loads.row([
+                broker.id.to_string(),
+                broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
+                replicas,
+                leaders,
+            ]);
+        }
+        show(|out| {
+            out.table(&moves)?;
+            if out.is_terminal() {
+                out.line("")?;
+                out.table(&loads)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn to_json(&self, is_executed: bool) -> serde_json::Value {
+        let moves = self.moves.iter().map(|one| {
+            json!({
+                "topic": one.change.partition.0,
+                "partition": one.change.partition.1,
+                "replicas": one.original,
+                "target": one.change.target(),
+                "bytes": one.bytes_to_copy(),
+                "started": one.is_started,
+            })
+        });
+        let nodes = self.brokers.iter().map(|broker| {
+            let [replicas, leaders] =
+                self.load(broker.id).map(|[before, after]| json!({ "before": before, "after": after }));
+            json!({ "id": broker.id, "replicas": replicas, "preferredLeaders": leaders })
+        });
+        let (moves, nodes): (Vec<_>, Vec<_>) = (moves.collect(), nodes.collect());
+        json!({ "executed": is_executed, "bytes": self.bytes_to_copy(), "moves": moves, "nodes": nodes })
+    }
+
+    /// Waits until every partition has its target replicas, and returns the final metadata.
+    fn wait(&self, admin: &mut Admin, stop: &AtomicBool) -> Result<Partitions, Failure> {
+        let style = ProgressStyle::with_template("{wide_bar} {binary_bytes}/{binary_total_bytes}, {msg}, {eta} left");
+        let bar = ProgressBar::new(self.bytes_to_copy()).with_finish(ProgressFinish::AndClear);
+        bar.set_style(style.expect("valid template"));
+        let mut active_at = Instant::now();
+        loop {
+            let ongoing: BTreeSet<_> = admin.reassignments()?.into_iter().map(|change| change.partition).collect();
+            let remaining = self.moves.iter().filter(|one| ongoing.contains(&one.change.partition)).count();
+            if remaining > 0 {
+                active_at = Instant::now();
+            } else {
+                let partitions = admin.partitions()?;
+                let differs = |change: &&Reassignment| {
+                    partitions.get(&change.partition).is_some_and(|state| state.replicas != change.target())
+                };
+                match self.moves.iter().map(|one| &one.change).find(differs) {
+                    None => return Ok(partitions),
+                    Some(Reassignment { partition: (topic, index), .. })
+                        if active_at.elapsed() > PROPAGATION_TIMEOUT =>
+                    {
+                        return Err(Failure::new(format!(
+                            "the reassignment of {topic}-{index} was cancelled or replaced"
+                        )));
+                    }
+                    Some(_) => {}
+                }
+            }
+            if !bar.is_hidden() {
+                bar.set_message(format!("{}/{} partitions", self.moves.len() - remaining, self.moves.len()));
+                let receivers: BTreeSet<i32> = self.moves.iter().flat_map(|one| one.change.adding.clone()).collect();
+                if let Ok(sizes) = admin.within(PROGRESS_TIMEOUT, |admin| admin.sizes(receivers)) {
+                    bar.set_position(self.bytes_copied(&ongoing, &sizes));
+                }
+            }
+            admin.sleep(POLL_INTERVAL);
+            if stop.load(Ordering::Relaxed) {
+                return Err(Failure::new(
+                    "interrupted; the reassignments continue: run the command again to finish, or use --cancel",
+                ));
+            }
+        }
+    }
+
+    fn bytes_copied(&self, ongoing: &BTreeSet<TopicPartition>, sizes: &Sizes) -> u64 {
+        let copied = |one: &Move| {
+            let size = |id| sizes.get(&one.change.partition)?.get(id).map(|size| one.bytes.min(*size));
+            match ongoing.contains(&one.change.partition) {
+                true => one.change.adding.iter().filter_map(size).fold(0, u64::saturating_add),
+                false => one.bytes_to_copy(),
+            }
+        };
+        self.moves.iter().map(copied).fold(0, u64::saturating_add)
+    }
+}
+
+/// Returns the brokers that may keep replicas: those that are neither cordoned nor being drained.
+fn usable_brokers(
+    admin: &mut Admin,
+    brokers: &[BrokerDescription],
+    partitions: &Partitions,
+    goal: Goal,
+) -> Result<Vec<planner::Broker>, Failure> {
+    let mut usable = Vec::new();
+    for BrokerDescription { id, rack, is_fenced, .. } in brokers.iter().cloned() {
+        match goal {
+            Goal::Drain(drained) if drained == id => {}
+            Goal::Balance if is_fenced && partitions.values().any(|state| state.replicas.contains(&id)) => {
+                let hint = format!("start it, or move its replicas with `corelog cluster drain {id}`");
+                return Err(Failure::new(format!("node {id} is fenced; {hint}")));
+            }
+            _ if !is_fenced && admin.is_cordoned(id)? => {}
+            _ => usable.push(planner::Broker { id, rack, is_fenced }),
+        }
+    }
+    Ok(usable)
+}
+
+/// Elects the preferred leaders that are in sync, and waits briefly until the metadata shows them.
+fn elect_preferred_leaders(admin: &mut Admin, partitions: &Partitions) -> Result<(), Failure> {
+    let electable = |partitions: &Partitions| -> Vec<TopicPartition> {
+        let found = partitions.iter().filter(|(_, state)| {
+            state.replicas.first().is_some_and(|first| state.leader != Some(*first) && state.isr.contains(first))
+        });
+        found.map(|(partition, _)| partition.clone()).collect()
+    };
+    for chunk in electable(partitions).chunks(ENTRIES_PER_REQUEST) {
+        let build = || cluster_admin::elect_preferred_leaders(chunk.to_vec());
+        admin.request("elect the preferred leaders", build, cluster_admin::decode_elect_leaders)?;
+    }
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    while !electable(&admin.partitions()?).is_empty() && Instant::now() < deadline {
+        admin.sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn cancel(admin: &mut Admin, goal: Goal, json: bool) -> Result<(), Failure> {
+    let (cancelled, others): (Vec<_>, Vec<_>) = admin.reassignments()?.into_iter().partition(|change| match goal {
+        Goal::Balance => true,
+        Goal::Drain(id) => change.removing.contains(&id),
+    });
+    if let Goal::Drain(id) = goal {
+        let (_, brokers) = admin.brokers()?;
+        match brokers.iter().find(|broker| broker.id == id) {
+            Some(broker) if !broker.is_fenced => admin.set_cordoned(id, false)?,
+            None if cancelled.is_empty() => return Err(no_such_node(id)),
+            Some(_) | None => {}
+        }
+    }
+    admin.reassign(&cancelled.iter().map(|change| (change.partition.clone(), None)).collect::<Vec<_>>())?;
+    if others.is_empty() {
+        admin.remove_throttles()?;
+    }
+    if !json {
+        notice(format!("cancelled {}", count(cancelled.len() as u64, "reassignment")));
+        return Ok(());
+    }
+    let entry = |change: &Reassignment| json!({ "topic": change.partition.0, "partition": change.partition.1 });
+    show(|out| out.json(&json!({ "cancelled": cancelled.iter().map(entry).collect::<Vec<_>>() })))
+}
