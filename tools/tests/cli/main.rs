@@ -12,6 +12,7 @@ mod compare;
 mod dump;
 mod groups;
 mod listeners;
+mod multi_node;
 mod outages;
 mod startup;
 
@@ -183,6 +184,10 @@ fn cluster_info() {
     assert_eq!(info["controller"], 1);
     assert_eq!(info["cluster"].as_str().unwrap().len(), 22);
     assert_eq!(info["brokers"][0]["id"], 1);
+    let status = cluster.run_ok(&["cluster", "status"]);
+    assert_eq!(rows(&status)[0][..5], ["1", cluster.bootstrap.as_str(), "-", "up", "leader"]);
+    assert_eq!(cluster.json(&["cluster", "balance"])["moves"], serde_json::json!([]));
+    cluster.assert_fails(&["cluster", "drain", "1"], 1, "too few brokers");
 }
 
 #[test]
@@ -452,6 +457,7 @@ fn unreachable_broker_error() {
         &["config", "get", "broker"],
         &["cluster", "info"],
         &["cluster", "log-dirs"],
+        &["cluster", "status"],
         &["group", "list"],
         &["group", "delete", "a"],
         &["produce", "a"],
