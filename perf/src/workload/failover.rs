@@ -173,21 +173,31 @@ struct Acknowledged {
     next_offset: i64,
 }
 
+struct Partition {
+    schedule: Schedule,
+    /// Unacknowledged records. Later ones wait for them, so that an outage leaves a few large batches to catch up on.
+    outstanding: u64,
+    latest: Option<Acknowledged>,
+}
+
 struct Probe<'a> {
     driver: Driver,
     topic: &'a Topic,
-    schedule: Schedule,
     clock: Clock,
     window: Window,
     stats: IntervalStats,
-    partitions: Vec<Option<Acknowledged>>,
+    partitions: Vec<Partition>,
 }
 
 impl<'a> Probe<'a> {
     fn new(driver: Driver, topic: &'a Topic, rate: u64, clock: Clock, window: Window) -> Self {
-        let schedule = Schedule { rate, clients: 1, client: 0, begins: 0, linger: 0, taken: 0 };
-        let partitions = vec![None; topic.leaders.len()];
-        Self { driver, topic, schedule, clock, window, stats: IntervalStats::default(), partitions }
+        let clients = topic.leaders.len() as u64;
+        let partition = |client| {
+            let schedule = Schedule { rate, clients, client, begins: 0, linger: 0, taken: 0 };
+            Partition { schedule, outstanding: 0, latest: None }
+        };
+        let partitions = (0..clients).map(partition).collect();
+        Self { driver, topic, clock, window, stats: IntervalStats::default(), partitions }
     }
 
     fn work(mut self, reports: &Sender<IntervalReport>, is_fault_over: &AtomicBool, abort: &AtomicBool) -> Result<()> {
@@ -198,11 +208,12 @@ impl<'a> Probe<'a> {
             let now = self.clock.now();
             if is_fault_over.load(Ordering::Relaxed) {
                 let since = *fault_over_at.get_or_insert(now);
-                if self.partitions.iter().all(|last| last.is_some_and(|last| last.due >= since)) {
+                if self.partitions.iter().all(|partition| partition.latest.is_some_and(|last| last.due >= since)) {
                     ends = ends.min(now + AFTER_RECOVERY);
                 }
             }
-            let is_done = now >= ends && self.driver.client().is_drained();
+            let is_done =
+                now >= ends && self.partitions.iter().all(|one| one.outstanding == 0 && one.schedule.due_at(0) >= ends);
             let is_last = is_done || result.is_err() || abort.load(Ordering::Relaxed);
             if is_last || self.window.interval_of(now) != interval {
                 // The receiver is gone if the run was aborted.
@@ -220,18 +231,20 @@ impl<'a> Probe<'a> {
     fn poll(&mut self, ends: u64) -> Result<()> {
         let now = self.clock.now();
         let mut wait = POLL_INTERVAL;
-        while let due = self.schedule.due_at(0)
-            && due < ends
-        {
-            if due > now {
-                wait = wait.min(Duration::from_nanos(due - now));
-                break;
+        for (index, partition) in self.partitions.iter_mut().enumerate().filter(|(_, state)| state.outstanding == 0) {
+            while let due = partition.schedule.due_at(0)
+                && due < ends
+            {
+                if due > now {
+                    wait = wait.min(Duration::from_nanos(due - now));
+                    break;
+                }
+                if !enqueue(&mut self.driver, self.topic, index, self.clock.wall_ms(now), due) {
+                    break;
+                }
+                partition.schedule.take(1);
+                partition.outstanding += 1;
             }
-            let partition = self.schedule.taken as usize % self.partitions.len();
-            if !enqueue(&mut self.driver, self.topic, partition, self.clock.wall_ms(now), due) {
-                break;
-            }
-            self.schedule.take(1);
         }
         self.driver.poll(wait);
         while let Some(delivery) = self.driver.client_mut().0.take_delivery() {
@@ -244,7 +257,9 @@ impl<'a> Probe<'a> {
         let (now, offset, records) = (self.clock.now(), base_offset(delivery)?, delivery.tokens.len() as u64);
         let due = delivery.tokens.last().copied().unwrap_or(now);
         let latest = Acknowledged { at: now, due, next_offset: offset.saturating_add_unsigned(records) };
-        if let Some(previous) = self.partitions[delivery.partition as usize].replace(latest) {
+        let partition = &mut self.partitions[delivery.partition as usize];
+        partition.outstanding -= records;
+        if let Some(previous) = partition.latest.replace(latest) {
             // The offset of a deduplicated retry may be unknown.
             if (0..previous.next_offset).contains(&offset) {
                 return Err(Error::Verification(format!(
