@@ -12,7 +12,9 @@ use corelog_wire::api::elect_leaders::{
 use corelog_wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
+use corelog_wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use corelog_wire::api::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
 use corelog_wire::decoder::DecodeError;
@@ -236,6 +238,33 @@ pub fn unregister_broker(broker_id: i32) -> Call {
 pub fn decode_unregister_broker(response: &Response) -> Decoded<bool> {
     let response: UnregisterBrokerResponse<'_> = response.decode()?;
     Ok(was_removed(response.error_code, response.error_message, ErrorCode::BROKER_ID_NOT_REGISTERED))
+}
+
+/// Builds a RemoveRaftVoter request.
+pub fn remove_voter(cluster_id: String, voter: QuorumMember) -> Call {
+    Call::new(ApiKey::RemoveRaftVoter, move |header| {
+        let (voter_id, voter_directory_id) = (voter.id, voter.directory_id);
+        encode_request(header, &RemoveRaftVoterRequest { cluster_id: Some(&cluster_id), voter_id, voter_directory_id })
+    })
+}
+
+/// Decodes the response to [`remove_voter`] and returns whether the node was a voter.
+pub fn decode_remove_voter(response: &Response) -> Decoded<bool> {
+    let response: RemoveRaftVoterResponse<'_> = response.decode()?;
+    Ok(was_removed(response.error_code, response.error_message, ErrorCode::VOTER_NOT_FOUND))
+}
+
+/// Builds an UnregisterController request.
+pub fn unregister_controller(controller_id: i32) -> Call {
+    Call::new(ApiKey::UnregisterController, move |header| {
+        encode_request(header, &UnregisterControllerRequest { controller_id })
+    })
+}
+
+/// Decodes the response to [`unregister_controller`] and returns whether the controller was registered.
+pub fn decode_unregister_controller(response: &Response) -> Decoded<bool> {
+    let response: UnregisterControllerResponse<'_> = response.decode()?;
+    Ok(was_removed(response.error_code, response.error_message, ErrorCode::CONTROLLER_ID_NOT_REGISTERED))
 }
 
 fn was_removed(error: ErrorCode, message: Option<&str>, not_found: ErrorCode) -> Result<bool, ApiError> {

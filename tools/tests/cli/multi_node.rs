@@ -38,10 +38,11 @@ fn column(status: &Value, field: &str) -> Value {
     status["nodes"].as_array().unwrap().iter().map(|node| node[field].clone()).collect()
 }
 
-fn start_voters(count: i32) -> (Nodes, Cluster) {
+fn start_nodes(count: i32) -> (Nodes, Cluster) {
     let nodes = Nodes::start(count);
     let cli = client(&nodes);
-    let all: Value = (1..=count).collect();
+    // The number of voters is odd.
+    let all: Value = (1..=count - (1 - count % 2)).collect();
     await_status(&cli, |status| {
         status["voters"] == all && column(status, "state") == json!(vec!["up"; count as usize])
     });
@@ -64,7 +65,7 @@ fn consume_sorted(cli: &Cluster, arguments: &[&str]) -> Vec<String> {
 
 #[test]
 fn balance_drain_and_remove() {
-    let (mut nodes, cli) = start_voters(2);
+    let (mut nodes, cli) = start_nodes(2);
     create_topic(&cli, "orders", 6, 2);
     fill(&cli, "orders", 6, 20);
     let records = consume_sorted(&cli, &["orders", "--exit"]);
@@ -106,7 +107,7 @@ fn balance_drain_and_remove() {
 
 #[test]
 fn throttled_drain_is_interrupted_cancelled_and_resumed() {
-    let (_nodes, cli) = start_voters(2);
+    let (_nodes, cli) = start_nodes(2);
     create_topic(&cli, "big", 2, 1);
     // At 1 KiB/s, copying a partition takes hours.
     let lines = format!("{}\n", "x".repeat(9_999)).repeat(1_000);
@@ -142,7 +143,7 @@ fn throttled_drain_is_interrupted_cancelled_and_resumed() {
 
 #[test]
 fn commands_survive_a_killed_node_which_is_then_replaced() {
-    let (mut nodes, cli) = start_voters(3);
+    let (mut nodes, cli) = start_nodes(3);
     create_topic(&cli, "orders", 3, 3);
     let mut producer =
         cli.command(&["produce", "orders", "--key-separator", ":"]).stdin(Stdio::piped()).spawn().unwrap();
@@ -183,7 +184,7 @@ fn commands_survive_a_killed_node_which_is_then_replaced() {
 
 #[test]
 fn bench_runs_across_brokers_and_through_a_kill() {
-    let (nodes, cli) = start_voters(3);
+    let (nodes, cli) = start_nodes(3);
     let bench = |arguments: &str, more: &[&str]| {
         let common = "bench --json".split(' ').chain(arguments.split(' '));
         let common = common.chain("--partitions 3 --replication-factor 3 --warm-up 0".split(' '));

@@ -1,10 +1,13 @@
 //! `corelog cluster uncordon` and `remove`.
 
-use super::admin::{Admin, no_such_node};
+use super::admin::{Admin, no_such_node, running};
 use crate::exit::Failure;
 use crate::output::{count, show};
+use corelog_client::call::Target;
 use corelog_client::cluster_admin;
+use corelog_client::limits::RETRY_BACKOFF;
 use serde_json::json;
+use std::time::Instant;
 
 pub(super) fn uncordon(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failure> {
     let (_, brokers) = admin.brokers()?;
@@ -31,17 +34,26 @@ pub(super) fn remove(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failu
     if broker.is_none() && !members.iter().any(|member| member.id == id) {
         return Err(no_such_node(id));
     }
+    // The node itself stops serving requests once it has left.
+    let other = running(&brokers).into_iter().find(|other| *other != id);
+    let other = Target::Broker(other.ok_or_else(|| Failure::new(format!("no broker other than {id} is running")))?);
     let voter = members.iter().find(|member| member.id == id && member.is_voter);
     if let Some(voter) = voter {
         if members.iter().filter(|member| member.is_voter).count() == 1 {
-            return Err(Failure::new(format!("node {id} is the only voter of the metadata quorum; add a node first")));
+            return Err(Failure::new(format!("node {id} is the only voter of the metadata quorum; add nodes first")));
         }
-        //VOTER
-        let _ = (voter, &cluster_id);
+        let build = || cluster_admin::remove_voter(cluster_id.clone(), *voter).to(other.clone());
+        admin.request(&format!("remove voter {id}"), build, cluster_admin::decode_remove_voter)?;
+        // The active controller cannot be unregistered, and resigns only after its removal.
+        let deadline = Instant::now() + admin.timeout;
+        while admin.quorum()?.leader.is_none_or(|leader| leader == id) && Instant::now() < deadline {
+            admin.sleep(RETRY_BACKOFF);
+        }
     }
-    let build = || cluster_admin::unregister_broker(id);
+    let build = || cluster_admin::unregister_controller(id).to(other.clone());
+    admin.request(&format!("unregister controller {id}"), build, cluster_admin::decode_unregister_controller)?;
+    let build = || cluster_admin::unregister_broker(id).to(other.clone());
     admin.request(&format!("unregister broker {id}"), build, cluster_admin::decode_unregister_broker)?;
-    //CONTROLLER
     let is_running = broker.is_some_and(|broker| !broker.is_fenced);
     show(|out| match json {
         true => out.json(&json!({ "node": id, "removed": true, "wasVoter": voter.is_some() })),
