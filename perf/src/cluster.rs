@@ -12,6 +12,7 @@ use clap::{Args, ValueEnum};
 use corelog_client::cluster_admin;
 use corelog_client::driver::Driver;
 use nix::sys::signal::Signal;
+use nix::sys::statvfs::statvfs;
 
 use crate::limits::MachineLimits;
 use crate::load::context::ACK;
@@ -34,6 +35,9 @@ const LOAD_PARTITIONS: i32 = 6;
 
 /// Partitions of the small idle cluster.
 const FEW_PARTITIONS: i32 = 10;
+
+/// Bytes per second of full load for which disk space must be free.
+const WRITE_RATE_ESTIMATE: u64 = 700_000_000;
 
 /// Keep the disk usage of a long run bounded.
 const RETENTION_SETTINGS: &[&str] = &[
@@ -265,6 +269,12 @@ impl Trial<'_> {
     }
 
     fn throughput(&mut self) -> Result<()> {
+        let space = statvfs(&self.options.dir)?;
+        let needed = 2 * u64::from(self.options.seconds) * WRITE_RATE_ESTIMATE;
+        if space.blocks_available() * space.fragment_size() < needed {
+            let needed = crate::number::bytes(needed);
+            return Err(Error::Options(format!("needs {needed} of free disk space; change --dir or reduce --seconds")));
+        }
         let disk = MachineLimits { dir: self.options.dir.clone(), duration: Duration::from_millis(500), pin: 0 };
         let disk = disk.write_limit(self.stop)?;
         self.create_topic(TOPIC, LOAD_PARTITIONS)?;

@@ -39,7 +39,8 @@ fn column(status: &Value, field: &str) -> Value {
 }
 
 fn start_nodes(count: i32) -> (Nodes, Cluster) {
-    let nodes = Nodes::start(count);
+    // A loaded machine must not fence a node. A killed one is detected without the timeout.
+    let nodes = Nodes::start_with(count, Nodes::small().set("broker.session.timeout.ms", "30000"));
     let cli = client(&nodes);
     // The number of voters is odd.
     let all: Value = (1..=count - (1 - count % 2)).collect();
@@ -192,8 +193,8 @@ fn bench_runs_across_brokers_and_through_a_kill() {
     };
     let verified = bench("end-to-end --verify --idempotent --rate 500 --duration 1 --topic verified", &[]);
     assert_eq!(verified["interrupted"], Value::Null);
-    let fault = format!("kill -9 {}", nodes.node(2).pid());
-    let failover = bench("failover --fault-at 1 --duration 120 --until-recovered --keep --fault", &[&fault]);
+    let fault = format!("kill -9 {}", nodes.node(2).process_id());
+    let failover = bench("failover --fault-at 1 --duration 120 --until-recovered --keep", &["--fault", &fault]);
     assert!(failover["figures"]["longest gap between acks, ms"].as_f64().unwrap() > 0.0, "{failover}");
     let leaders = column(&await_status(&cli, |status| column(status, "state")[1] == "fenced"), "leaders");
     assert_eq!(leaders[1], 0);
