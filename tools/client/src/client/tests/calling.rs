@@ -54,7 +54,7 @@ fn does_not_retry_mutating_call() {
 #[test]
 fn times_out_at_deadline() {
     let mut mock = MockCluster::ready(&[1], |config| config.request_timeout = Duration::from_secs(5));
-    let id = mock.client.call(mock.now, admin::describe_cluster().to(Target::Broker(9)));
+    let id = mock.client.call(mock.now, admin::describe_cluster().to(Target::Leader(Arc::from(TOPIC), 9)));
     mock.advance(Duration::from_millis(4990));
     assert!(mock.client.take_response(id).is_none());
     mock.advance(Duration::from_millis(20));
