@@ -5,6 +5,7 @@
 mod dev;
 mod membership;
 mod refusals;
+mod repair;
 mod replication;
 
 /// Returns `count` distinct values of about 1 KB.

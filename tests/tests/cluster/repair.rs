@@ -1,0 +1,68 @@
+//! Replicas repair themselves from the other brokers.
+
+use std::fs;
+
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::{WAIT_MAX, poll};
+
+use crate::values;
+
+const SEGMENT: &str = "topics/t-0/00000000000000000000.log";
+
+/// Produces to a partition with three replicas, then restarts each node, so that reads go to the segments. Returns the
+/// values and the segment's contents.
+fn cold_cluster() -> (Cluster, ClusterClient, Vec<String>, Vec<u8>) {
+    let mut cluster = Cluster::start(3);
+    let mut client = ClusterClient::new(&cluster.bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", 1, 3);
+    client.wait_in_sync("t", 3);
+    let expected = values("v", 2_000);
+    client.produce("t", 0, &expected);
+    for id in cluster.ids() {
+        assert!(cluster.node_mut(id).stop().success());
+        cluster.restart(id);
+        client = ClusterClient::new(&cluster.node(id).bootstrap());
+        client.wait_in_sync("t", 3);
+    }
+    let segment = fs::read(cluster.node(1).data_dir().join(SEGMENT)).unwrap();
+    (cluster, client, expected, segment)
+}
+
+/// Waits until a node is back in the ISR, then stops it and compares its segment.
+fn assert_repaired(cluster: &mut Cluster, id: i32, original: &[u8]) {
+    ClusterClient::new(&cluster.node(id).bootstrap()).wait_in_sync("t", 3);
+    assert!(cluster.node_mut(id).stop().success());
+    assert!(fs::read(cluster.node(id).data_dir().join(SEGMENT)).unwrap() == original);
+}
+
+#[test]
+fn leader_with_a_corrupt_segment_steps_down_and_rejoins() {
+    let (mut cluster, mut client, expected, original) = cold_cluster();
+    let leader = client.wait_in_sync("t", 3)[0].leader.unwrap();
+    let mut corrupt = original.clone();
+    corrupt[original.len() / 4] ^= 1;
+    fs::write(cluster.node(leader).data_dir().join(SEGMENT), corrupt).unwrap();
+    assert!(client.read("t", 0, expected.len()) == expected);
+    cluster.node(leader).stderr_when(|log| log.contains("t-0 is corrupt: repairing it"));
+    ClusterClient::new(&cluster.node(leader).bootstrap()).wait_for_partitions("t", |it| it.leader != Some(leader));
+    assert_repaired(&mut cluster, leader, &original);
+}
+
+#[test]
+fn node_that_lost_shard_data_starts_and_fetches_it_again() {
+    let (mut cluster, _, expected, original) = cold_cluster();
+    let dir = cluster.node(2).data_dir();
+    for lost in ["topics/t-0", "shard-0"] {
+        cluster.node_mut(2).kill();
+        fs::remove_dir_all(dir.join(lost)).unwrap();
+        cluster.restart(2);
+        cluster.node(2).stderr_when(|log| log.contains("repairing from other replicas"));
+        assert!(poll(WAIT_MAX, || (!dir.join("needs-repair").exists()).then_some(())).is_some(), "{lost}");
+        assert_repaired(&mut cluster, 2, &original);
+        cluster.restart(2);
+    }
+    assert!(ClusterClient::new(&cluster.bootstrap()).read("t", 0, expected.len()) == expected);
+}
