@@ -5,16 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_client::admin::{self, NewTopic, PartitionDescription};
-use corelog_client::call::Call;
 use corelog_client::client::ClientConfig;
 use corelog_client::consumer::{Position, ReadEvent};
 use corelog_client::driver::Driver;
-use corelog_client::groups;
 use corelog_client::producer::EnqueueError;
-use corelog_wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
-use corelog_wire::api_key::ApiKey;
-use corelog_wire::frame::encode_request;
-use corelog_wire::header::RequestHeader;
+use corelog_client::{cluster_admin, groups};
 use corelog_wire::record_batch::NewRecord;
 
 use super::{WAIT_MAX, poll};
@@ -64,22 +59,16 @@ impl ClusterClient {
     /// Waits until the voters of the metadata quorum are `ids` and have a leader. Returns the leader.
     #[track_caller]
     pub fn wait_for_voters(&mut self, ids: &[i32]) -> i32 {
-        let request = |header: &RequestHeader<'_>| {
-            let partitions = [PartitionData { partition_index: 0 }];
-            let topics = [TopicData { topic_name: "__cluster_metadata", partitions: (&partitions).into() }];
-            encode_request(header, &DescribeQuorumRequest { topics: (&topics).into() })
-        };
-        let mut last = Vec::new();
+        let mut last = None;
         let leader = poll(WAIT_MAX, || {
             self.0.poll(DESCRIBE_INTERVAL);
-            let response = self.0.call(Call::new(ApiKey::DescribeQuorum, request)).ok()?;
-            let response: DescribeQuorumResponse<'_> = response.decode().expect("a valid response");
-            let quorum = response.topics.first()?.partitions.first()?;
-            last = quorum.current_voters.iter().map(|voter| voter.replica_id).collect();
-            last.sort_unstable();
-            (quorum.error_code.is_none() && quorum.leader_id >= 0 && last == ids).then_some(quorum.leader_id)
+            let response = self.0.call(cluster_admin::describe_quorum()).ok()?;
+            let quorum = last.insert(cluster_admin::decode_describe_quorum(&response).expect("a valid response"));
+            let quorum = quorum.as_ref().ok()?;
+            let voters = quorum.members.iter().filter(|member| member.is_voter).map(|member| &member.id);
+            quorum.leader.filter(|_| voters.eq(ids))
         });
-        leader.unwrap_or_else(|| panic!("the voters are {last:?} instead of {ids:?}, or have no leader"))
+        leader.unwrap_or_else(|| panic!("the voters are not {ids:?}: {last:#?}"))
     }
 
     /// Waits until `condition` holds for every partition of `topic`, and returns the partitions.
