@@ -51,7 +51,7 @@ impl Drop for Dev {
 
 #[test]
 fn nodes_keep_their_data_and_end_with_the_supervisor() {
-    // The cluster harness does not use this host. The ports are below the ephemeral range.
+    // The reserved port number makes the host unique. The nodes' own ports are below the ephemeral range.
     let reserved = Cluster::new(0, Cluster::small());
     let [high, low] = reserved.address(0).port().to_be_bytes();
     let (dir, listen) = (new_work_dir(), format!("127.2.{high}.{low}:21092"));

@@ -92,3 +92,22 @@ fn node_is_not_ready_without_its_seeds_or_a_quorum() {
     assert!(is_not_ready("waiting to register") && cluster.node(1).stdout().is_empty());
     assert!(cluster.node_mut(1).stop().success());
 }
+
+#[test]
+fn forced_quorum_recovers_from_the_loss_of_a_majority() {
+    let mut cluster = Cluster::start(3);
+    let mut client = ClusterClient::new(&cluster.node(3).bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", 1, 3);
+    let expected = values("v", 10);
+    client.produce("t", 0, &expected);
+    cluster.node_mut(3).kill();
+    [1, 2].into_iter().for_each(|id| drop(cluster.remove(id)));
+    cluster.node_mut(3).change_options(|options| options.argument("--force-new-quorum"));
+    cluster.restart(3);
+    client.wait_for_voters(&[3]);
+    [1, 2].into_iter().for_each(|id| cluster.add(id));
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, expected.len()) == expected);
+}

@@ -291,8 +291,7 @@ fn ignored_keys_are_accepted_and_listed() {
     ])
     .unwrap();
     let unused: Vec<_> = config.unused().collect();
-    let expected =
-        ["listener.name.internal.ssl.keystore.location", "num.network.threads", "process.roles", "zookeeper.connect"];
+    let expected = ["listener.name.internal.ssl.keystore.location", "num.network.threads", "zookeeper.connect"];
     assert_eq!(unused, expected);
     assert_eq!(config.explicit("num.partitions").as_deref(), Some("4"));
     assert_eq!(config.explicit("node.id"), None);
