@@ -15,7 +15,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::ids::TopicId;
 use crate::metadata::encoding::EncodeError;
-use crate::metadata::{MetadataImage, PartitionAssignment, snapshot};
+use crate::metadata::{BrokerEndpoint, BrokerImage, MetadataImage, PartitionAssignment, snapshot};
 
 const NODE: BrokerId = BrokerId(1);
 
@@ -263,6 +263,9 @@ fn recovers_after_restart() {
 #[test]
 fn handles_ten_thousand_topics() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let endpoints = vec![BrokerEndpoint::plaintext("localhost", 9092)];
+    let broker = BrokerImage { id: NODE, endpoints, ..BrokerImage::default() };
+    quorum.propose(&crate::controller::start_broker(&broker, true)).expect("proposal is accepted");
     for number in 0..10_000_u32 {
         let mut id = [9; 16];
         id[..4].copy_from_slice(&number.to_be_bytes());
@@ -271,7 +274,7 @@ fn handles_ten_thousand_topics() {
         let topic = MetadataRecord::Topic { name, topic_id: TopicId(id), partitions: vec![partition] };
         quorum.propose(&[topic]).expect("proposal is accepted");
     }
-    assert_eq!(run_until_idle(&mut quorum, &mut disk, &mut image).len(), 10_001);
+    assert_eq!(run_until_idle(&mut quorum, &mut disk, &mut image).len(), 10_002);
     assert_eq!(image.topics().len(), 10_000);
     assert!(disk.entries.values().map(Vec::len).sum::<usize>() < 1_000_000, "a topic takes less than 100 bytes");
 

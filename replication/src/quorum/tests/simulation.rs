@@ -35,6 +35,7 @@ fn run_with_faults(seed: u64, corruption: u32) -> Cluster {
                 let change = match cluster.quorum(leader).membership().role(id(any)) {
                     None => MembershipChange::AddLearner,
                     Some(_) if rng.u32(..3) == 0 => MembershipChange::Remove,
+                    Some(Role::Voter) if rng.u32(..4) == 0 => MembershipChange::Demote,
                     Some(_) => MembershipChange::Promote,
                 };
                 _ = cluster.change(leader, change(id(any)));
