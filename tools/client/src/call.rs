@@ -144,7 +144,11 @@ impl Calls {
                 let error = if pending.is_in_flight && pending.call.is_mutating {
                     CallError::OutcomeUnknown(api, ConnectionError::TimedOut(api))
                 } else {
-                    CallError::TimedOut(api, pending.last_failure.take().or_else(|| cluster.first_failure()))
+                    let connection_failure = || match pending.call.target {
+                        Target::Broker(broker) if cluster.metadata.is_known() => cluster.broker_failure(broker),
+                        _ => cluster.first_failure(),
+                    };
+                    CallError::TimedOut(api, pending.last_failure.take().or_else(connection_failure))
                 };
                 failed.push((*id, error));
             } else if let Target::Broker(broker) = pending.call.target

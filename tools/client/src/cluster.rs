@@ -429,6 +429,13 @@ impl Cluster {
         self.endpoints.iter().filter_map(|((address, _), endpoint)| Some((address, endpoint.failure.as_ref()?)))
     }
 
+    /// Describes the last failure of a broker's connection.
+    pub(crate) fn broker_failure(&self, broker: i32) -> Option<String> {
+        let address = self.metadata.broker(broker)?;
+        let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data))?;
+        Some(format!("{address}: {}", self.reason(address, endpoint)?))
+    }
+
     /// Describes the first failed address.
     pub(crate) fn first_failure(&self) -> Option<String> {
         let mut endpoints = self.endpoints.iter();

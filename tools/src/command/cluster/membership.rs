@@ -57,6 +57,9 @@ pub(super) fn remove(admin: &mut Admin, id: i32, json: bool) -> Result<(), Failu
     let is_running = broker.is_some_and(|broker| !broker.is_fenced);
     show(|out| match json {
         true => out.json(&json!({ "node": id, "removed": true, "wasVoter": voter.is_some() })),
-        false => out.heading(&format!("node {id} was removed{}", if is_running { "; stop its process" } else { "" })),
+        false => out.heading(&format!(
+            "node {id} was removed{}",
+            if is_running { "; make sure that it is stopped and not restarted" } else { "" }
+        )),
     })
 }

@@ -23,6 +23,8 @@ const LISTED_MAX: usize = 20;
 struct Node {
     broker: Option<BrokerDescription>,
     member: Option<QuorumMember>,
+    /// Not fenced, but did not respond.
+    is_unreachable: bool,
     is_cordoned: bool,
     throttle: Option<u64>,
     leaders: usize,
@@ -34,6 +36,7 @@ impl Node {
     fn state(&self) -> &'static str {
         match &self.broker {
             Some(broker) if broker.is_fenced => "fenced",
+            Some(_) if self.is_unreachable => "unreachable",
             Some(_) if self.is_cordoned => "cordoned",
             Some(_) => "up",
             None if self.replicas > 0 => "unregistered",
@@ -71,6 +74,7 @@ impl Status {
             let (id, node) = (broker.id, nodes.entry(broker.id).or_default());
             if !broker.is_fenced {
                 let settings = optional(admin, |admin| Ok((admin.is_cordoned(id)?, admin.throttle(id)?)));
+                node.is_unreachable = settings.is_none();
                 (node.is_cordoned, node.throttle) = settings.unwrap_or_default();
             }
             node.broker = Some(broker);
