@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use corelog_client::cluster_admin;
 use corelog_client::driver::Driver;
+use corelog_client::{admin, cluster_admin};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
 
@@ -35,6 +35,9 @@ const LOAD_PARTITIONS: i32 = 6;
 
 /// Partitions of the small idle cluster.
 const FEW_PARTITIONS: i32 = 10;
+
+/// Partitions created at a time. Kafka's brokers fall minutes behind when they create many more at once.
+const PARTITIONS_PER_STEP: i32 = 1_000;
 
 /// Bytes per second of full load for which disk space must be free.
 const WRITE_RATE_ESTIMATE: u64 = 700_000_000;
@@ -197,9 +200,22 @@ impl Trial<'_> {
     }
 
     fn create_topic(&mut self, name: &str, partitions: i32) -> Result<Topic> {
-        let (topic, partitions) = (name.to_owned(), Some(partitions));
-        let options = TopicOptions { topic, partitions, replication_factor: Some(3), ..TopicOptions::default() };
-        let topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
+        let first = Some(partitions.min(PARTITIONS_PER_STEP));
+        let defaults = TopicOptions { topic: name.to_owned(), ..TopicOptions::default() };
+        let options = TopicOptions { partitions: first, replication_factor: Some(3), ..defaults };
+        let mut topic = Topic::prepare(&mut self.nodes.driver(), &options)?;
+        while topic.leaders.len() < partitions as usize {
+            let count = partitions.min(topic.leaders.len() as i32 + PARTITIONS_PER_STEP);
+            let grow = admin::create_partitions(vec![(name.to_owned(), count)], false);
+            let grown =
+                admin::decode_create_partitions(&call(&mut self.nodes.driver(), grow)?).map_err(Error::protocol)?;
+            grown.into_iter().try_for_each(|topic| topic.result).map_err(Error::other)?;
+            topic = self.nodes.wait_for("the new partitions", |driver| {
+                let grown = topic.refresh_leaders(driver)?;
+                // ListOffsets succeeds once the leaders have created their logs.
+                (grown.leaders.len() >= count as usize).then(|| grown.range(driver).map(|_| grown)).transpose()
+            })?;
+        }
         // Returns once all replicas exist.
         write_to_all(&self.bench(&mut |_| {}), &topic, || {})?;
         self.wait_until_balanced(name)?;
