@@ -3,7 +3,7 @@
 //! - Metadata images with the same offset are identical, and a leader epoch has one leader.
 //! - Only that leader appends in an epoch, in one process, and it never assigns an offset twice.
 //! - All replicas agree below their high watermarks.
-//! - Every member of the ISR and ELR durably holds all committed records.
+//! - Every member of the ISR and ELR durably holds all committed records, and none that DeleteRecords has deleted.
 //!
 //! A partition may lose committed records in two cases: all members of its ISR and ELR have lost data, or its topic
 //! allows an unclean election. From then on it is *lossy*, and the last two invariants are checked only at the end.
@@ -163,7 +163,8 @@ impl ReplicaChecker {
                 if is_lossy || is_exhausted {
                     partition.set_lossy(now_us, topic, assignment.index, history);
                 }
-                if let Err(message) = partition.check_candidates(assignment) {
+                let deleted = history.deleted_below(topic.name(), assignment.index.0);
+                if let Err(message) = partition.check_candidates(assignment, Offset(deleted)) {
                     history.fail(format!("{}: {message}", describe(topic.name(), assignment)));
                 }
             }
@@ -202,7 +203,7 @@ impl ReplicaChecker {
         };
         if !partition.is_lossy {
             partition.check_committed(log, before.map_or(log_start, |before| before.high_watermark.max(log_start)))?;
-            let checked = partition.check_candidates(assignment);
+            let checked = partition.check_candidates(assignment, Offset(history.deleted_below(&log.topic, log.index)));
             checked.map_err(|message| format!("{message}; {}", describe(&log.topic, assignment)))?;
             history.set_committed(&log.topic, log.index, partition.committed.len() as i64);
         }
@@ -322,13 +323,16 @@ impl Partition {
         }
     }
 
-    /// Checks that the running members of the ISR and ELR hold all committed records.
-    fn check_candidates(&self, assignment: &PartitionAssignment) -> Result<(), String> {
+    /// Checks that the running members of the ISR and ELR hold all committed records, and none below `deleted`.
+    fn check_candidates(&self, assignment: &PartitionAssignment, deleted: Offset) -> Result<(), String> {
         let committed = Offset(self.committed.len() as i64);
         for id in candidates(assignment).filter(|id| !self.is_lossy && !self.damaged.contains(id)) {
-            if let Some(replica) = self.replicas.get(&id).filter(|replica| replica.durable_end < committed) {
-                let end = replica.durable_end;
+            let Some(&Replica { log_start, durable_end: end, .. }) = self.replicas.get(&id) else { continue };
+            if end < committed {
                 return Err(format!("records up to {committed} are committed, but node {id} is durable up to {end}"));
+            }
+            if log_start < deleted {
+                return Err(format!("records below {deleted} are deleted, but node {id} starts at {log_start}"));
             }
         }
         Ok(())
