@@ -146,6 +146,8 @@ pub struct History {
     pub metadata: MetadataImage,
     /// The broker that is being removed from the cluster.
     pub retiring: Option<BrokerId>,
+    /// That broker has been told to stop for good.
+    pub has_retired: bool,
     /// The node and partition directory of an injected corruption.
     pub corrupt_replica: Option<(BrokerId, String)>,
     /// The disk corrupts data silently, so only integrity violations count.

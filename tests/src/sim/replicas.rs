@@ -224,6 +224,13 @@ impl ReplicaChecker {
         let image = history.metadata.clone();
         for (&(id, index), partition) in &mut self.partitions {
             partition.replicas.remove(&node);
+            // A sole replica keeps its epoch over a clean restart.
+            let assignment = image.partition(id, PartitionIndex(index));
+            if end == ShutdownKind::Stopped
+                && let Some(it) = assignment.filter(|it| it.replicas[..] == [node])
+            {
+                partition.leaders.entry(it.leader_epoch).and_modify(|(_, process)| *process = None);
+            }
             if is_wiped || !end.preserves(partition.level) {
                 partition.damaged.insert(node);
                 let (Some(topic), index) = (image.topic_by_id(id), PartitionIndex(index)) else { continue };
@@ -291,8 +298,7 @@ impl Partition {
             match self.leaders.get_mut(&epoch) {
                 _ if known.is_some() => {}
                 Some((leader, process)) if *leader == node => {
-                    // A sole replica keeps its epoch over a clean restart.
-                    if process.replace(incarnation).is_some_and(|it| it != incarnation) && self.replicas.len() > 1 {
+                    if process.replace(incarnation).is_some_and(|it| it != incarnation) {
                         return Err(format!("appended in leader epoch {epoch} both before and after a restart"));
                     }
                 }

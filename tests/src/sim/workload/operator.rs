@@ -105,10 +105,10 @@ impl Operator {
         self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(delay_max_us) as u64));
         if self.calls.len() < CALLS_MAX {
             self.elect_after_loss(cx);
+            self.retire(cx);
             if cx.history.is_healed {
                 return self.lift_throttles(cx);
             }
-            self.retire(cx);
             if !self.operations.is_empty() {
                 self.send_random_request(cx);
             }
@@ -232,7 +232,7 @@ impl Operator {
                 }
             }
         }
-        if is_drained && image.brokers().get(&id).is_some_and(|broker| broker.is_fenced) {
+        if is_drained && cx.history.has_retired && image.brokers().get(&id).is_some_and(|broker| broker.is_fenced) {
             let request = UnregisterBrokerRequest { broker_id: id.0 };
             let call = Call::new(ApiKey::UnregisterBroker, move |header| encode_request(header, &request));
             self.send(format!("unregister broker {id}"), call, cx);

@@ -75,14 +75,7 @@ impl World {
     }
 
     /// Describes a node that should be running but is not a registered, unfenced member with current metadata.
-    fn pending_membership(&mut self) -> Option<String> {
-        for node in 0..self.nodes.len() {
-            if !self.nodes[node].is_enabled && self.hosts_replica(node) {
-                // A request that was in flight assigned a replica to a retired node.
-                self.history.retiring = None;
-                self.join(node);
-            }
-        }
+    fn pending_membership(&self) -> Option<String> {
         let image = &self.history.metadata;
         self.nodes.iter().enumerate().filter(|(_, node)| node.is_enabled).find_map(|(index, node)| {
             let is_broker = node.config.cluster.as_ref().is_some_and(|cluster| cluster.is_broker);
@@ -247,6 +240,7 @@ impl World {
         } else {
             trace::record(self.now_us, || format!("node {node} is drained and stops for good"));
             self.report.increment("node retired");
+            self.history.has_retired = true;
             self.nodes[node].is_enabled = false;
             self.request_stop(node);
         }
