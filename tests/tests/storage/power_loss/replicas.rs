@@ -172,12 +172,15 @@ fn remove_dir(disk: &mut FaultDisk, path: &str) {
     run_chain(disk, [Step::RemoveDir { path: path.to_owned() }, Step::SyncAll]).unwrap();
 }
 
-fn corrupt_files(disk: &mut FaultDisk, prefix: &str, change: fn(&mut Vec<u8>)) {
-    disk.paths().iter().filter(|path| path.starts_with(prefix)).for_each(|path| disk.corrupt(path, change));
+fn corrupt_files(disk: &mut FaultDisk, prefix: &str, change: fn(&mut [u8])) {
+    disk.paths()
+        .iter()
+        .filter(|path| path.starts_with(prefix))
+        .for_each(|path| disk.corrupt(path, |bytes| change(bytes)));
 }
 
 /// Corrupts the value of the first batch that [`killed_disk`] leaves in the journal.
-fn corrupt_value(bytes: &mut Vec<u8>) {
+fn corrupt_value(bytes: &mut [u8]) {
     if let Some(at) = bytes.windows(500).position(|window| window == [500_u16 as u8; 500]) {
         bytes[at] ^= 1;
     }
