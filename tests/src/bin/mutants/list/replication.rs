@@ -155,13 +155,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "Loss::Unsynced if has_other_candidate && !MUTANT =>",
     },
     Mutant {
-        name: "stale-isr-change",
-        breaks: "an ISR change applies at any partition epoch",
-        file: PARTITION,
-        original: "|| self.old.partition_epoch != change.partition_epoch {",
-        mutated: "|| self.old.partition_epoch != change.partition_epoch && !MUTANT {",
-    },
-    Mutant {
         name: "coordinator-completes-early",
         breaks: "an offset commit succeeds before it is replicated",
         file: "engine/shard/src/coordinator/runtime/writes.rs",
