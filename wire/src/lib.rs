@@ -32,4 +32,5 @@ pub mod limits;
 pub mod message;
 pub mod primitives;
 pub mod record_batch;
+pub mod transaction_state;
 mod versioned;

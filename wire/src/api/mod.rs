@@ -2,6 +2,8 @@
 //!
 //! Field and struct names are Kafka's. `wire/README.md` says how to add one.
 
+pub mod add_offsets_to_txn;
+pub mod add_partitions_to_txn;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
@@ -26,6 +28,7 @@ pub mod describe_topic_partitions;
 pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
+pub mod end_txn;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod get_telemetry_subscriptions;
@@ -47,8 +50,10 @@ pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
 pub mod sync_group;
+pub mod txn_offset_commit;
 pub mod unregister_broker;
 pub mod update_features;
+pub mod write_txn_markers;
 
 /// Passes the table of APIs to the macro `$callback`: first the served APIs, then those that have no handler yet.
 ///
@@ -196,6 +201,21 @@ macro_rules! api_table {
             DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
                 describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
         } UnservedApi {
+            /// Adds partitions to a transaction.
+            AddPartitionsToTxn = 24, versions 0-5, advertised from 0, flexible 3+;
+                add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+            /// Adds a group's offsets partition to a transaction.
+            AddOffsetsToTxn = 25, versions 0-4, advertised from 0, flexible 3+;
+                add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+            /// Commits or aborts a transaction.
+            EndTxn = 26, versions 0-5, advertised from 0, flexible 3+;
+                end_txn EndTxnRequest EndTxnResponse;
+            /// Appends transaction markers to partitions.
+            WriteTxnMarkers = 27, versions 1-2, advertised from 1, flexible 1+;
+                write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
+            /// Commits a group's offsets in a transaction.
+            TxnOffsetCommit = 28, versions 0-6, advertised from 0, flexible 3+;
+                txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse;
             /// Describes transactional producers.
             DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
                 describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;

@@ -162,6 +162,8 @@ pub fn entries() -> Vec<Entry> {
         1 consumer_offsets OffsetCommitValue;
         2 consumer_offsets GroupMetadataKey;
         2 consumer_offsets GroupMetadataValue;
+        0 transaction_state TransactionLogKey;
+        0 transaction_state TransactionLogValue;
         -1 consumer_protocol::subscription ConsumerProtocolSubscription;
         -1 consumer_protocol::assignment ConsumerProtocolAssignment;
     });

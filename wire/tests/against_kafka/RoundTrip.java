@@ -15,7 +15,7 @@ import org.apache.kafka.common.protocol.MessageUtil;
 import org.apache.kafka.common.protocol.Readable;
 
 public class RoundTrip {
-    // Group coordinator records are in a separate package.
+    // Coordinator records are in separate packages.
     private static Class<?> messageClass(String name) throws ClassNotFoundException {
         try {
             return Class.forName("org.apache.kafka.common.message." + name + "Data");
@@ -23,7 +23,8 @@ public class RoundTrip {
             try {
                 return Class.forName("org.apache.kafka.common.message." + name);
             } catch (ClassNotFoundException missingToo) {
-                return Class.forName("org.apache.kafka.coordinator.group.generated." + name);
+                String coordinator = name.startsWith("Transaction") ? "transaction" : "group";
+                return Class.forName("org.apache.kafka.coordinator." + coordinator + ".generated." + name);
             }
         }
     }

@@ -20,6 +20,7 @@ DEPARTURES = {
     ("AlterClientQuotasResponse.entries.entity", "type"): "the request has another EntityData",
     ("DescribeQuorumResponse.topics", "type"): "the request has another TopicData",
     ("DescribeQuorumResponse.topics.partitions", "type"): "the request has another PartitionData",
+    ("TransactionLogValue", "order"): "tagged fields are declared in tag order, which does not affect the encoding",
 }
 
 COLUMNS = ["type", "versions", "nullable", "tag", "ignorable", "default"]
@@ -61,6 +62,7 @@ def versions_of(text):
 
 def kafka_fields(path, fields, common, parent_from, out):
     for field in fields:
+        field.setdefault("versions", field.get("taggedVersions"))
         name = f"{path}.{snake(field['name'])}"
         kind = field["type"].replace("records", "bytes")
         field_from = int(re.match(r"\d+", field["versions"])[0])
@@ -116,7 +118,8 @@ def main():
         kafka_fields(message, definition["fields"], common, int(versions.split("-")[0]), theirs)
         here = dict(ours[message][1:])
         their_names = [name for name, _ in theirs if (name, "missing") not in DEPARTURES]
-        if their_names != [name for name, _ in ours[message][1:]]:
+        arrange = sorted if (message, "order") in DEPARTURES else list
+        if arrange(their_names) != arrange(name for name, _ in ours[message][1:]):
             problems.append(f"{message}: the fields or their order differ from Kafka's: {their_names}")
         for name, columns in theirs:
             for column, their_value, our_value in zip(COLUMNS, columns, here.get(name, columns)):

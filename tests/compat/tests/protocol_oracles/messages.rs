@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 macro_rules! differential {
     ($theirs:ident: $(
-        $api:ident $ours:ident $module:ident { $($name:ident $(<$lifetime:lifetime>)? $(= $theirs_name:ident)? { $($field:ident)* })* }
+        $api:ident $ours:ident $module:ident { $($name:ident $(<$lifetime:lifetime>)? $(= $theirs_name:ident)? { $($field:ident $(= $theirs_field:ident)?)* })* }
     )*) => {
         mod $theirs {
             use super::*;
@@ -94,7 +94,7 @@ macro_rules! differential {
                 {
                     fn to(self) -> differential! { @struct $theirs $module $name $($theirs_name)? } {
                         let mut theirs = <differential! { @struct $theirs $module $name $($theirs_name)? }>::default();
-                        $(theirs.$field = self.$field.to();)*
+                        $(differential! { @field theirs (self.$field.to()) $field $($theirs_field)? })*
                         theirs
                     }
                 }
@@ -111,6 +111,7 @@ macro_rules! differential {
                             $(stringify!($api) => $module(&bytes, version),)*
                             // The oracles lack these internal records; `against_kafka` covers them.
                             "OffsetCommitKey" | "OffsetCommitValue" | "GroupMetadataKey" | "GroupMetadataValue" => {}
+                            "TransactionLogKey" | "TransactionLogValue" => {}
                             missing => panic!("{missing} is missing here"),
                         }
                     }
@@ -125,7 +126,7 @@ macro_rules! differential {
                     let their_versions = Theirs::VERSIONS;
                     if version > their_versions.max {
                         // These versions are newer than Kafka 4.1; `against_kafka` covers them.
-                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3)];
+                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3), ("WriteTxnMarkers", 2), ("TxnOffsetCommit", 6)];
                         assert!(newer.iter().any(|(api, newest)| stringify!($api).starts_with(api) && version == *newest));
                         return;
                     }
@@ -146,6 +147,13 @@ macro_rules! differential {
     };
     (@struct $theirs:ident $module:ident $ours:ident $name:ident) => {
         ::$theirs::messages::$module::$name
+    };
+    // Likewise for a field.
+    (@field $target:ident $value:tt $name:ident) => {
+        $target.$name = $value;
+    };
+    (@field $target:ident $value:tt $ours:ident $name:ident) => {
+        $target.$name = $value;
     };
     (@same_type $($ty:ty)*) => {$(
         impl To<$ty> for $ty {
@@ -625,6 +633,53 @@ both_crates! {
     }
     UnregisterBrokerResponse unregister_broker unregister_broker_response {
         UnregisterBrokerResponse<'_> { throttle_time_ms error_code error_message }
+    }
+    AddPartitionsToTxnRequest add_partitions_to_txn add_partitions_to_txn_request {
+        AddPartitionsToTxnRequest<'_> { transactions v3_and_below_transactional_id v3_and_below_producer_id v3_and_below_producer_epoch v3_and_below_topics }
+        AddPartitionsToTxnTransaction<'_> { transactional_id producer_id producer_epoch verify_only topics }
+        AddPartitionsToTxnTopic<'_> { name partitions }
+    }
+    AddPartitionsToTxnResponse add_partitions_to_txn add_partitions_to_txn_response {
+        AddPartitionsToTxnResponse<'_> { throttle_time_ms error_code results_by_transaction results_by_topic_v3_and_below }
+        AddPartitionsToTxnResult<'_> { transactional_id topic_results }
+        AddPartitionsToTxnTopicResult<'_> { name results_by_partition }
+        AddPartitionsToTxnPartitionResult { partition_index partition_error_code }
+    }
+    AddOffsetsToTxnRequest add_offsets_to_txn add_offsets_to_txn_request {
+        AddOffsetsToTxnRequest<'_> { transactional_id producer_id producer_epoch group_id }
+    }
+    AddOffsetsToTxnResponse add_offsets_to_txn add_offsets_to_txn_response {
+        AddOffsetsToTxnResponse { throttle_time_ms error_code }
+    }
+    EndTxnRequest end_txn end_txn_request {
+        EndTxnRequest<'_> { transactional_id producer_id producer_epoch committed }
+    }
+    EndTxnResponse end_txn end_txn_response {
+        EndTxnResponse { throttle_time_ms error_code producer_id producer_epoch }
+    }
+    WriteTxnMarkersRequest write_txn_markers write_txn_markers_request {
+        WriteTxnMarkersRequest<'_> { markers }
+        WritableTxnMarker<'_> { producer_id producer_epoch transaction_result topics coordinator_epoch }
+        WritableTxnMarkerTopic<'_> { name partition_indexes }
+    }
+    WriteTxnMarkersResponse write_txn_markers write_txn_markers_response {
+        WriteTxnMarkersResponse<'_> { markers }
+        WritableTxnMarkerResult<'_> { producer_id topics }
+        WritableTxnMarkerTopicResult<'_> { name partitions }
+        WritableTxnMarkerPartitionResult { partition_index error_code }
+    }
+    TxnOffsetCommitRequest txn_offset_commit txn_offset_commit_request {
+        TxnOffsetCommitRequest<'_> {
+            transactional_id group_id producer_id producer_epoch generation_id_or_member_epoch = generation_id member_id
+            group_instance_id topics
+        }
+        TxnOffsetCommitRequestTopic<'_> { name partitions }
+        TxnOffsetCommitRequestPartition<'_> { partition_index committed_offset committed_leader_epoch committed_metadata }
+    }
+    TxnOffsetCommitResponse txn_offset_commit txn_offset_commit_response {
+        TxnOffsetCommitResponse<'_> { throttle_time_ms topics }
+        TxnOffsetCommitResponseTopic<'_> { name partitions }
+        TxnOffsetCommitResponsePartition { partition_index error_code }
     }
     DescribeTransactionsRequest describe_transactions describe_transactions_request {
         DescribeTransactionsRequest<'_> { transactional_ids }
