@@ -37,6 +37,9 @@ pub const PRODUCE_WAIT_MS_MIN: u64 = 1_000;
 /// Lower bound on the timeout for creating topics, deleting topics and deleting records.
 pub const CREATION_WAIT_MS_MIN: u64 = 1_000;
 
+/// Longest wait of a Metadata or FindCoordinator request for the creation of a topic in a cluster.
+pub(crate) const AUTO_CREATION_WAIT_MS_MAX: i64 = 1_000;
+
 /// Upper bound on client-supplied timeouts (one day), so that deadlines cannot overflow.
 pub const WAIT_MS_MAX: u64 = 86_400_000;
 
@@ -154,6 +157,9 @@ pub const GROUPS_FULL_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Coordinator records that may wait for log capacity. Further writes get a retriable error.
 pub const UNWRITTEN_GROUP_BYTES_MAX: usize = 8 << 20;
+
+/// Uncommitted coordinator records per partition, beyond which writes get a retriable error.
+pub const UNCOMMITTED_GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// Target size of a batch of coordinator records. A larger write gets its own batch.
 pub const GROUP_BATCH_BYTES: usize = 128 << 10;

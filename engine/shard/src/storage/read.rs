@@ -23,7 +23,7 @@ use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::storage::partitions::Partitions;
-use crate::storage::read::cache::ReadCache;
+use crate::storage::read::cache::{ReadCache, is_corrupt};
 use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
 use crate::storage::read::zero_copy::HeaderScan;
 use crate::storage::submit::{Io, opened_files};
@@ -100,6 +100,7 @@ struct Job {
     opened: Vec<FileId>,
     /// Whether the result should be a file range.
     is_zero_copy: bool,
+    is_follower: bool,
     /// The segment file, kept open for a zero-copy result.
     file: Option<FileId>,
 }
@@ -174,13 +175,14 @@ impl Reads {
         self.cache.index_bytes
     }
 
-    pub(super) fn partition_of(&self, op: OpId) -> Option<PartitionId> {
-        self.jobs.get(&op).map(|job| job.partition)
+    /// Returns the partition of an operation in flight, and whether it reads for a follower.
+    pub(super) fn reader_of(&self, op: OpId) -> Option<(PartitionId, bool)> {
+        self.jobs.get(&op).map(|job| (job.partition, job.is_follower))
     }
 
     /// Starts a fetch from the segment files.
     pub(super) fn fetch(&mut self, partition: &PartitionLog, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy } = request;
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy, is_follower } = request;
         let segment = segment_for(partition, from);
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let base_offset = segment.base_offset;
@@ -188,6 +190,7 @@ impl Reads {
             && zero_copy::is_eligible(partition, base_offset, end)
             && !self.zero_copy_disabled.contains(&(partition.id, base_offset));
         let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, is_zero_copy);
+        job.is_follower = is_follower;
         match self.cache.take_cursor(partition.id, from) {
             Some((base, position)) if base == base_offset && !is_zero_copy => {
                 job.expected = Some(from);
@@ -316,6 +319,7 @@ impl Reads {
             file_generation: partition.compaction.file_generation,
             opened: Vec::new(),
             is_zero_copy,
+            is_follower: false,
             file: None,
         }
     }
@@ -786,16 +790,4 @@ fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
 /// Bytes of whole batches that the file of a segment holds.
 fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
-}
-
-/// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
-fn is_corrupt(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
-    /// Gaps between index entries up to this size never count as corruption.
-    const GAP_BYTES_MIN: u64 = 4 << 20;
-    let Some(segment) = p.sealed(base_offset) else { return false };
-    let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
-    // Timestamp 0 is never indexed: it is indistinguishable from preallocated space.
-    let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
-    let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
-    times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
 }

@@ -1,12 +1,13 @@
 //! DescribeLogDirs handler. Reports the data directory as the only log directory.
 //!
-//! As in Kafka, partitions not hosted here are omitted. A partition's size is the sum of its segment sizes, including
+//! As in Kafka, it lists the local leaders and followers. A partition's size is the sum of its segment sizes, including
 //! batches not yet written back. There are no future replicas, and the offset lag is always 0.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_replication::ids::BrokerId;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -89,7 +90,7 @@ impl DelayedOperation for DelayedDescribeLogDirs {
             topics: (&topics).into(),
             total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
             usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
-            is_cordoned: false,
+            is_cordoned: cx.metadata.image().is_cordoned(BrokerId(cx.config.node_id)),
         }];
         self.to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
     }
