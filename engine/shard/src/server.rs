@@ -139,7 +139,7 @@ impl KafkaServer {
             self.memory.used_bytes -= bytes;
             if self.purgatory.get_mut(id).is_some() {
                 self.trigger(env, id, Trigger::ReadDone(ReadDone { index, bytes, result: result.clone() }));
-            } else if let Ok(Fetched::FileRange(found)) = result {
+            } else if let Ok(Some(found)) = result.as_ref().map(Fetched::file_range) {
                 env.cx.logs.close_file(found.range.file, env.cx.actions);
             }
         }

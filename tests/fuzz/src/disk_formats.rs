@@ -104,7 +104,7 @@ pub fn checkpoint(input: &[u8]) {
         }
     }
     let content = checkpoint.to_bytes();
-    let copy = Slot { version: 2, generation: 1, first_ordinal: 1, incarnation: 1, content };
+    let copy = Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content };
     assert_eq!(Checkpoint::from_slot(&copy), Ok(checkpoint));
 }
 

@@ -120,6 +120,7 @@ impl DataDir {
             has_gaps: false,
             assigned_at: 0,
             high_watermark_hint: Offset(0),
+            transactions: Default::default(),
         };
         let content = Checkpoint { metadata_offset: 5, journal_end: (1, 0), partitions: vec![partition] }.to_bytes();
         let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };

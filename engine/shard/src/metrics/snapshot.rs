@@ -184,6 +184,10 @@ pub struct PartitionStats {
     pub log_end_offset: Offset,
     /// Offsets below it are visible.
     pub high_watermark: Offset,
+    /// Offsets below it are visible with `read_committed`.
+    pub last_stable_offset: Offset,
+    /// Number of open transactions at the log end.
+    pub open_transactions: u32,
     /// Whether this replica leads.
     pub is_leader: bool,
     /// Whether this replica is in the ISR, so that its high watermark is close to the leader's.

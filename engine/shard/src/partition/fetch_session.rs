@@ -54,6 +54,7 @@ pub(crate) struct FetchPartition {
 pub(crate) struct PartitionResponseState {
     pub(crate) error: ErrorCode,
     pub(crate) high_watermark: Offset,
+    pub(crate) last_stable_offset: Offset,
     pub(crate) log_start_offset: Offset,
     pub(crate) has_records: bool,
     /// Whether the response has a diverging epoch or a preferred read replica.
@@ -120,6 +121,7 @@ struct CachedPartition {
     requested: FetchPartition,
     /// The value last sent; -1 initially and after an error.
     high_watermark: Offset,
+    last_stable_offset: Offset,
     log_start_offset: Offset,
 }
 
@@ -315,6 +317,7 @@ impl FetchSession {
                     let initial = PartitionResponseState {
                         error: ErrorCode::NONE,
                         high_watermark: Offset::NONE,
+                        last_stable_offset: Offset::NONE,
                         log_start_offset: Offset::NONE,
                         has_records: false,
                         is_redirected: false,
@@ -338,7 +341,12 @@ impl FetchSession {
         }
         self.order.insert(
             self.next_position,
-            CachedPartition { requested, high_watermark, log_start_offset: state.log_start_offset },
+            CachedPartition {
+                requested,
+                high_watermark,
+                last_stable_offset: state.last_stable_offset,
+                log_start_offset: state.log_start_offset,
+            },
         );
         self.next_position += 1;
     }
@@ -353,9 +361,11 @@ impl FetchSession {
             || state.is_redirected
             || is_error
             || cached.high_watermark != state.high_watermark
+            || cached.last_stable_offset != state.last_stable_offset
             || cached.log_start_offset != state.log_start_offset;
         // Ensures that the first response after an error includes the partition.
         cached.high_watermark = if is_error { Offset::NONE } else { state.high_watermark };
+        cached.last_stable_offset = state.last_stable_offset;
         cached.log_start_offset = state.log_start_offset;
         // Failing partitions rotate too, or they would use up the byte limit of every fetch.
         if state.has_records || is_error {

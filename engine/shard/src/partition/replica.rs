@@ -16,7 +16,7 @@ use crate::config::BrokerConfig;
 use crate::io::{Action, LogLevel};
 use crate::metadata::Metadata;
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use crate::storage::{LogStore, Lookup, PartitionId, TimestampTarget};
 use crate::types::{LeaderEpoch, Now, Offset, ShardId, ShardTopology};
 
 /// The shard state that replication borrows for the duration of one event.
@@ -208,18 +208,10 @@ pub(crate) fn high_watermark(log: &PartitionLog) -> Offset {
     log.durable_end.min(log.replicated_end)
 }
 
-/// Reads batches below the high watermark. See [`ReadRequest`] for the parameters.
-pub(crate) fn read(
-    logs: &mut LogStore,
-    id: PartitionId,
-    from: Offset,
-    max_bytes: usize,
-    min_one_batch: bool,
-    zero_copy: bool,
-    actions: &mut Vec<Action>,
-) -> Read {
-    let end = high_watermark(logs.partition(id));
-    logs.read(id, ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower: false }, actions)
+/// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
+#[inline]
+pub(crate) fn last_stable_offset(log: &PartitionLog) -> Offset {
+    log.last_stable_offset(high_watermark(log))
 }
 
 /// Finds a record by timestamp below the high watermark.
@@ -230,10 +222,4 @@ pub(crate) fn lookup_timestamp(
     actions: &mut Vec<Action>,
 ) -> Lookup {
     logs.lookup_timestamp(id, target, high_watermark(logs.partition(id)), actions)
-}
-
-/// Estimates the bytes between offset `from` and the high watermark.
-pub(crate) fn available_bytes(logs: &LogStore, id: PartitionId, from: Offset) -> u64 {
-    let log = logs.partition(id);
-    log.available_bytes(from, high_watermark(log))
 }

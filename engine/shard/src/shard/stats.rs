@@ -100,6 +100,8 @@ impl Shard {
                     log_start_offset: partition.log_start,
                     log_end_offset: partition.log_end,
                     high_watermark: replica::high_watermark(partition),
+                    last_stable_offset: replica::last_stable_offset(partition),
+                    open_transactions: u32::try_from(partition.producers.open_transactions()).unwrap_or(u32::MAX),
                     is_leader,
                     is_in_sync: state.is_some_and(|state| state.isr.contains(&self.node)),
                 });

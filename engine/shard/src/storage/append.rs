@@ -7,21 +7,21 @@
 use crate::storage::disk_space::DiskSpace;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::storage::log::producer_state::{ProducerBatch, SequenceCheck};
+use crate::storage::log::producer_state::{BatchKind, ProducerBatch, SequenceCheck};
 use crate::storage::log::segment::can_span;
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::WriteBack;
 use crate::storage::{
-    AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, PartitionId,
+    AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
 };
-use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
-use corelog_wire::record_batch::{self, HeaderPatch, RecordBatch, Validated};
+use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, TimestampType, Validated};
 
 /// Position of the CRC in a record batch header.
 const CRC_FIELD: Range<usize> = 17..21;
@@ -67,7 +67,7 @@ impl Appender {
         Self { awaiting_durable, awaiting_written, slices: Vec::new(), flush_due: None, reached }
     }
 
-    /// See [`super::LogStore::append`].
+    /// See [`super::LogStore::append`]. With `is_reserved`, the free disk space is not checked.
     #[inline]
     pub(super) fn append(
         &mut self,
@@ -75,16 +75,12 @@ impl Appender {
         id: PartitionId,
         batch: &RecordBatch<'_>,
         validated: &Validated,
+        is_reserved: bool,
         cx: &mut AppendContext<'_>,
     ) -> Result<Appended, AppendError> {
         assert!(validated.size == batch.size(), "the validation result belongs to this batch");
         assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
-        let producer = ProducerBatch::new(
-            validated.producer_id,
-            ProducerEpoch(validated.producer_epoch),
-            validated.base_sequence,
-            validated.last_offset_delta,
-        );
+        let producer = ProducerBatch::of(batch);
         let partition = &cx.partitions[id];
         assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
         if let Some(producer) = producer {
@@ -101,7 +97,19 @@ impl Appender {
                 Err(error) => return Err(error),
             }
         }
-        cx.disk.check_append(partition, validated.size, producer)?;
+        let sequenced = producer.filter(|producer| producer.base_sequence >= 0);
+        if validated.is_transactional
+            && partition.open_transaction(validated.producer_id).is_none()
+            && !cx.producer_limit.can_open(cx.partitions)
+        {
+            if let Some(first) = sequenced.filter(|first| !partition.producers.contains(first.producer_id)) {
+                cx.disk.record_refusal(partition.topic_id, partition.index, first);
+            }
+            return Err(AppendError::TooManyTransactions);
+        }
+        if !is_reserved {
+            cx.disk.check_append(partition, validated.size, sequenced)?;
+        }
         let partition = &mut cx.partitions[id];
         let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
         let patch = HeaderPatch {
@@ -130,13 +138,43 @@ impl Appender {
         Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None }, cx))
     }
 
-    /// See [`super::LogStore::append_as_follower`].
+    /// Appends a marker that passed the checks of [`super::LogStore::append_marker`].
+    pub(super) fn append_marker(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        marker: Marker,
+        cx: &mut AppendContext<'_>,
+    ) -> Appended {
+        let Marker { producer_id, producer_epoch, coordinator_epoch, .. } = marker;
+        let outcome = if marker.is_commit { ControlType::Commit } else { ControlType::Abort };
+        let mut bytes = record_batch::end_transaction_marker(
+            outcome,
+            producer_id,
+            producer_epoch.0,
+            coordinator_epoch,
+            now.wall_ms,
+        );
+        let log = &cx.partitions[id];
+        let leader_epoch = log.leader_epoch;
+        let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, now.wall_ms));
+        let patch = HeaderPatch { base_offset: log.log_end.0, leader_epoch: leader_epoch.0, timestamp };
+        let header = record_batch::patched_header(&RecordBatch::split_from(&bytes).expect("it is valid").0, &patch);
+        bytes[..header.len()].copy_from_slice(&header);
+        let (batch, _) = RecordBatch::split_from(&bytes).expect("it is valid");
+        cx.events.appended.extend(log.is_replicated.then_some(id));
+        let (new, pieces) = (NewBatch::of(&batch), [batch.header(), batch.payload()]);
+        self.store(now, id, StampedBatch { new, pieces, leader_epoch, records: 1, after_gap: None }, cx)
+    }
+
+    /// See [`super::LogStore::append_as_follower`] and [`Self::append`].
     #[inline]
     pub(super) fn append_as_follower(
         &mut self,
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
+        is_reserved: bool,
         cx: &mut AppendContext<'_>,
     ) -> Result<Appended, FollowerAppendError> {
         let log = &mut cx.partitions[id];
@@ -156,7 +194,9 @@ impl Appender {
         {
             return Err(FollowerAppendError::TooLarge);
         }
-        cx.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
+        if !is_reserved {
+            cx.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
+        }
         let after_gap = (base > log.log_end).then_some(base);
         if after_gap.is_some() && !can_span(log.active().base_offset, next) {
             log.roll_at(base, now.wall_ms);
@@ -183,7 +223,18 @@ impl Appender {
             partition.skip_to(offset);
         }
         let base_offset = partition.log_end;
-        let level = partition.next_durability(records);
+        let mut level = partition.next_durability(records);
+        match new.producer {
+            None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
+            Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, .. }) => {
+                cx.producer_limit.add_open(partition.open_transaction(producer_id).is_none().into());
+            }
+            Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {
+                partition.unstable_markers.drop_before(partition.durable_end.min(partition.replicated_end));
+                // The coordinator does not resend an acknowledged marker, so losing it would leave the transaction open.
+                level = Durability::Fsync;
+            }
+        }
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
             let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
             self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
@@ -220,7 +271,7 @@ impl Appender {
         cx.tails.closed_chunks.push(id, closed);
         cx.tails.memory += partition.tail.memory() - memory;
         cx.tails.dirty_bytes += u64::from(new.size);
-        cx.disk.available -= u64::from(new.size);
+        cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
         if partition.tracked_ordinal != placed.ordinal {
             partition.tracked_ordinal = placed.ordinal;
             cx.write_back.track(placed.ordinal, id);

@@ -7,6 +7,7 @@
 use crate::storage::FlushPoint;
 use crate::storage::ab_file::{Kind, Slot};
 use crate::storage::journal::format::COUNT_MAX;
+use crate::storage::log::aborted::{self, AbortedSummary};
 use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::leader_epochs::EpochStart;
@@ -17,10 +18,14 @@ use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use rkyv::with::{Inline, Skip};
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 /// Magic number and format version of the checkpoint file.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 3, oldest: 3, name: "checkpoint" };
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 4, oldest: 3, name: "checkpoint" };
+
+/// The last format version without [`TransactionsCheckpoint`].
+const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 
 /// The contents of a checkpoint file.
 #[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
@@ -78,6 +83,53 @@ pub struct PartitionCheckpoint {
     pub assigned_at: u64,
     /// See [`PartitionLog::high_watermark_hint`].
     pub high_watermark_hint: Offset,
+    /// Archived separately, so that the other fields have the same layout in all versions.
+    #[rkyv(with = Skip)]
+    pub transactions: TransactionsCheckpoint,
+}
+
+/// The transaction state of a partition at its flushed offset, apart from its producers.
+#[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
+pub struct TransactionsCheckpoint {
+    /// All transactional batches and markers are below this offset.
+    pub end: Offset,
+    /// See [`crate::storage::log::unstable::UnstableMarkers`].
+    pub unstable_markers: Vec<(Offset, Offset)>,
+    /// Base offset and transaction index of each segment that has one.
+    pub indexes: Vec<(Offset, AbortedSummary)>,
+}
+
+/// The archive of version 4: that of version 3, and the transaction state of partitions by their position in it.
+#[derive(Archive, Deserialize)]
+struct Extended<T>(T, Vec<(u32, TransactionsCheckpoint)>);
+
+/// Serializes as [`Extended`].
+#[derive(Archive, Serialize)]
+struct ExtendedRef<'a, T>(#[rkyv(with = Inline)] &'a T, Vec<(u32, TransactionsCheckpoint)>);
+
+fn transactions_of(partitions: &[PartitionCheckpoint]) -> Vec<(u32, TransactionsCheckpoint)> {
+    let used = (0..).zip(partitions).filter(|(_, p)| p.transactions != TransactionsCheckpoint::default());
+    used.map(|(position, p)| (position, p.transactions.clone())).collect()
+}
+
+/// Adds the transaction state to decoded partitions, and validates them.
+fn complete(
+    partitions: &mut [PartitionCheckpoint],
+    transactions: Vec<(u32, TransactionsCheckpoint)>,
+) -> Result<(), CheckpointError> {
+    for (position, state) in transactions {
+        partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.transactions = state;
+    }
+    let check = |p: &PartitionCheckpoint| {
+        p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))
+    };
+    partitions.iter().try_for_each(check)
+}
+
+fn aligned(bytes: &[u8]) -> rkyv::util::AlignedVec<16> {
+    let mut body = rkyv::util::AlignedVec::with_capacity(bytes.len());
+    body.extend_from_slice(bytes);
+    body
 }
 
 /// A segment that is complete on disk.
@@ -103,7 +155,7 @@ pub struct SealedSegment {
     pub has_gaps: bool,
 }
 
-/// An idempotent producer.
+/// An idempotent or transactional producer.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct ProducerCheckpoint {
     /// Producer id.
@@ -112,9 +164,9 @@ pub struct ProducerCheckpoint {
     pub epoch: ProducerEpoch,
     /// Largest timestamp of the last batch.
     pub last_timestamp_ms: i64,
-    /// Coordinator epoch of the last transaction marker. Reserved for KIP-98; always -1.
+    /// Coordinator epoch of the last transaction marker, or -1.
     pub coordinator_epoch: i32,
-    /// First offset of the open transaction. Reserved for KIP-98; always -1.
+    /// First offset of the open transaction, or -1.
     pub transaction_first_offset: Offset,
     /// Base sequence, last sequence, base offset, last offset, timestamp of its last batches, oldest first.
     pub batches: Vec<(i32, i32, Offset, Offset, i64)>,
@@ -160,12 +212,22 @@ impl PartitionCheckpoint {
             has_gaps: segments[current].has_gaps,
             assigned_at: partition.assigned_at,
             high_watermark_hint: partition.high_watermark_hint,
+            transactions: TransactionsCheckpoint {
+                end: partition.flushed_producers.transactional_end,
+                unstable_markers: (partition.unstable_markers)
+                    .between(partition.high_watermark_hint, flushed.offset)
+                    .collect(),
+                indexes: segments.iter().filter(|s| s.aborted.count > 0).map(|s| (s.base_offset, s.aborted)).collect(),
+            },
         }
     }
 
-    /// Encodes the payload of a truncate, reset, create or drop entry.
+    /// Encodes the payload of a truncate, reset, create or drop entry: an archive and a version byte.
     pub(super) fn encode(&self) -> Bytes {
-        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory"))
+        let extended = ExtendedRef(self, transactions_of(core::slice::from_ref(self)));
+        let mut body = rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory");
+        body.push(KIND.version as u8);
+        Bytes::from_owner(body)
     }
 
     /// Decodes and validates the payload of a truncate, reset, create or drop entry.
@@ -173,10 +235,14 @@ impl PartitionCheckpoint {
     /// # Errors
     /// The archive is malformed or inconsistent.
     pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
-        let mut body = rkyv::util::AlignedVec::<16>::with_capacity(payload.len());
-        body.extend_from_slice(payload);
-        let state = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
-        state.check().map_err(|reason| CheckpointError::Inconsistent(state.topic.clone(), state.index, reason))?;
+        // Version 3 has no version byte. The length of an archive is always even.
+        let decoded = match payload.split_last().filter(|_| !payload.len().is_multiple_of(2)) {
+            None => rkyv::from_bytes::<Self, rancor::Error>(&aligned(payload)).map(|state| Extended(state, Vec::new())),
+            Some((&version, body)) if u16::from(version) == KIND.version => rkyv::from_bytes(&aligned(body)),
+            Some(_) => return Err(CheckpointError::Malformed),
+        };
+        let Extended(mut state, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        complete(core::slice::from_mut(&mut state), transactions)?;
         Ok(state)
     }
 
@@ -212,6 +278,21 @@ impl PartitionCheckpoint {
         let mut batches = self.producers.iter().flat_map(|producer| &producer.batches);
         if batches.any(|&(_, _, base_offset, last_offset, _)| !can_span(base_offset, last_offset)) {
             return Err("a producer batch has an invalid offset range");
+        }
+        let TransactionsCheckpoint { unstable_markers, indexes, .. } = &self.transactions;
+        let is_flushed = |offset: Offset| (Offset(0)..self.flushed_offset).contains(&offset);
+        let mut open = self.producers.iter().map(|p| p.transaction_first_offset).filter(|first| *first != Offset::NONE);
+        if !open.all(is_flushed)
+            || !unstable_markers.is_sorted()
+            || !unstable_markers.iter().all(|&(marker, first)| is_flushed(marker) && is_flushed(first))
+        {
+            return Err("a transaction is outside the log");
+        }
+        let is_segment = |base: Offset| {
+            base == self.flushed_segment || self.sealed.binary_search_by_key(&base, |s| s.base_offset).is_ok()
+        };
+        if !indexes.iter().all(|(base, index)| is_segment(*base) && (1..=aborted::ENTRIES_MAX).contains(&index.count)) {
+            return Err("a transaction index has no segment or an invalid size");
         }
         Ok(())
     }
@@ -261,6 +342,12 @@ impl PartitionCheckpoint {
         );
         let mut producers = ProducerState::default();
         self.producers.iter().for_each(|p| producers.restore(p.id, p.producer()));
+        producers.transactional_end = self.transactions.end;
+        partition.unstable_markers = self.transactions.unstable_markers.iter().copied().collect();
+        for &(base_offset, summary) in &self.transactions.indexes {
+            let at = partition.segment_of(base_offset);
+            partition.segments[at].aborted = summary;
+        }
         partition.compaction = CompactionState::restore(self);
         partition.flushed_producers = producers.clone();
         partition.producers = producers;
@@ -310,26 +397,28 @@ impl ProducerCheckpoint {
             id,
             epoch: producer.epoch,
             last_timestamp_ms: producer.last_timestamp_ms,
-            coordinator_epoch: -1,
-            transaction_first_offset: Offset::NONE,
+            coordinator_epoch: producer.coordinator_epoch,
+            transaction_first_offset: producer.transaction_first_offset.unwrap_or(Offset::NONE),
             batches: producer.batches.iter().map(fields).collect(),
         }
     }
 
     fn producer(&self) -> Producer {
-        let batch = |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(
-            i32,
-            i32,
-            Offset,
-            Offset,
-            i64,
-        )| {
-            AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms, sequence: 0 }
-        };
+        let batch =
+            |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(
+                i32,
+                i32,
+                Offset,
+                Offset,
+                i64,
+            )| { AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms } };
         Producer {
             epoch: self.epoch,
             batches: self.batches.iter().take(crate::storage::log::producer_state::BATCHES_KEPT).map(batch).collect(),
             last_timestamp_ms: self.last_timestamp_ms,
+            last_commit: 0,
+            coordinator_epoch: self.coordinator_epoch,
+            transaction_first_offset: Some(self.transaction_first_offset).filter(|first| *first != Offset::NONE),
         }
     }
 }
@@ -337,8 +426,8 @@ impl ProducerCheckpoint {
 impl Checkpoint {
     /// Serializes the checkpoint.
     pub fn to_bytes(&self) -> Bytes {
-        let body = rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory");
-        Bytes::from_owner(body)
+        let extended = ExtendedRef(self, transactions_of(&self.partitions));
+        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory"))
     }
 
     /// Decodes and validates the contents of an A/B file slot.
@@ -346,12 +435,15 @@ impl Checkpoint {
     /// # Errors
     /// The archive is malformed or inconsistent.
     pub fn from_slot(slot: &Slot) -> Result<Self, CheckpointError> {
-        let mut body = rkyv::util::AlignedVec::<16>::with_capacity(slot.content.len());
-        body.extend_from_slice(&slot.content);
-        let checkpoint = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
-        for p in &checkpoint.partitions {
-            p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))?;
-        }
+        let body = aligned(&slot.content);
+        let decoded = match slot.version {
+            VERSION_WITHOUT_TRANSACTIONS => {
+                rkyv::from_bytes::<Self, rancor::Error>(&body).map(|checkpoint| Extended(checkpoint, Vec::new()))
+            }
+            _ => rkyv::from_bytes(&body),
+        };
+        let Extended(mut checkpoint, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        complete(&mut checkpoint.partitions, transactions)?;
         Ok(checkpoint)
     }
 }
@@ -400,8 +492,8 @@ mod tests {
             }],
             epochs: vec![(0, Offset(0)), (2, Offset(50))],
             producers: vec![ProducerCheckpoint {
-                coordinator_epoch: -1,
-                transaction_first_offset: Offset::NONE,
+                coordinator_epoch: 6,
+                transaction_first_offset: Offset(115),
                 id: 1,
                 epoch: ProducerEpoch(2),
                 last_timestamp_ms: 3,
@@ -412,6 +504,11 @@ mod tests {
             has_gaps: false,
             assigned_at: 0,
             high_watermark_hint: Offset(0),
+            transactions: TransactionsCheckpoint {
+                end: Offset(118),
+                unstable_markers: vec![(Offset(114), Offset(95))],
+                indexes: vec![(Offset(100), AbortedSummary { count: 1, crc: 5, first_offset: Offset(95) })],
+            },
         };
         Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition] }
     }
@@ -425,14 +522,23 @@ mod tests {
     fn round_trips_and_rejects_garbage() {
         let checkpoint = sample();
         let bytes = checkpoint.to_bytes();
-        assert_eq!(Checkpoint::from_slot(&slot(2, &bytes)), Ok(checkpoint));
-        assert!(Checkpoint::from_slot(&slot(2, &bytes[..bytes.len() / 2])).is_err());
-        assert!(Checkpoint::from_slot(&slot(2, &[0xff; 200])).is_err());
+        assert_eq!(Checkpoint::from_slot(&slot(KIND.version, &bytes)), Ok(checkpoint));
+        assert!(Checkpoint::from_slot(&slot(KIND.version, &bytes[..bytes.len() / 2])).is_err());
+        assert!(Checkpoint::from_slot(&slot(KIND.version, &[0xff; 200])).is_err());
+    }
+
+    #[test]
+    fn journal_payloads_of_both_versions_decode() {
+        let state = sample().partitions.remove(0);
+        assert_eq!(PartitionCheckpoint::decode(&state.encode()).as_ref(), Ok(&state));
+        let old = rkyv::to_bytes::<rancor::Error>(&state).unwrap();
+        let transactions = TransactionsCheckpoint::default();
+        assert_eq!(PartitionCheckpoint::decode(&old), Ok(PartitionCheckpoint { transactions, ..state }));
     }
 
     #[test]
     fn rejects_inconsistent_state() {
-        let changes: [fn(&mut PartitionCheckpoint); 9] = [
+        let changes: [fn(&mut PartitionCheckpoint); 13] = [
             |p| p.log_start = Offset::NONE,
             |p| p.flushed_offset = Offset(99),
             |p| p.flushed_offset = Offset::MAX,
@@ -442,11 +548,15 @@ mod tests {
             |p| p.epochs = vec![(2, Offset(0)), (2, Offset(50))],
             |p| p.epochs = vec![(0, Offset(50)), (2, Offset(50))],
             |p| p.producers[0].batches = vec![(0, 9, Offset(9), Offset(0), 4)],
+            |p| p.producers[0].transaction_first_offset = Offset(120),
+            |p| p.transactions.unstable_markers[0].0 = Offset(120),
+            |p| p.transactions.indexes[0].0 = Offset(50),
+            |p| p.transactions.indexes[0].1.count = u32::MAX,
         ];
         for (number, change) in changes.into_iter().enumerate() {
             let mut checkpoint = sample();
             change(&mut checkpoint.partitions[0]);
-            let read = Checkpoint::from_slot(&slot(2, &checkpoint.to_bytes()));
+            let read = Checkpoint::from_slot(&slot(KIND.version, &checkpoint.to_bytes()));
             assert!(
                 matches!(read, Err(CheckpointError::Inconsistent(topic, 3, _)) if topic == "orders"),
                 "change {number}"

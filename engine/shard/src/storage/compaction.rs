@@ -5,7 +5,7 @@
 //! segment for its sources ([`replacement`]).
 //!
 //! Invariants:
-//! - Source segments are below the caller's bound and sealed in both checkpoint slots.
+//! - Source segments are below the last stable offset and sealed in both checkpoint slots.
 //! - Offsets never change, and every offset stays within the range of some segment.
 //! - A poll processes [`WORK_BYTES_PER_POLL`] or one batch. Memory use is the offset map plus I/O buffers.
 //! - Files are written only while the job holds the partition's job slot.
@@ -39,7 +39,6 @@ use crate::types::{Instant, Micros, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::vec::Vec;
 use job::{Job, Stage, StepResult};
 use offset_map::OffsetMap;
 use source::Source;
@@ -287,8 +286,7 @@ impl Compactor {
             first_dirty: range.first_dirty,
             bound: range.bound,
             offset_map,
-            // Transactions are not implemented, so none are aborted.
-            transactions: Transactions::new(Vec::new()),
+            transactions: Transactions::default(),
             source: Source::new(first.base_offset),
             groups: VecDeque::new(),
             stage: Stage::Mapping,

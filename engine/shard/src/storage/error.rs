@@ -1,6 +1,7 @@
 //! Errors of the log store.
 
 use crate::io::IoError;
+use crate::storage::Marker;
 use crate::storage::journal::JournalError;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::types::{Offset, ProducerEpoch};
@@ -41,7 +42,7 @@ pub enum TruncateError {
     /// The segment to be cut cannot be written back. Try again later; retention and the other operations still work.
     #[error("the data directory's file system is full")]
     DiskFull,
-    /// The list of retained segments exceeds half of a journal file.
+    /// The list of retained segments and open transactions exceeds half of a journal file.
     #[error("the log has too many segments for the journal file size")]
     TooManySegments,
 }
@@ -74,6 +75,18 @@ pub enum AppendError {
     /// The first batch of a new producer epoch does not start at sequence 0.
     #[error("Invalid sequence number for new epoch of producer {id}: expected 0, got {got}", id = .0.producer_id, got = .0.base_sequence)]
     NewEpochSequence(ProducerBatch),
+    /// The given producer has an open transaction, but the batch is not transactional.
+    #[error("Producer {0} has an open transaction, so its batches must be transactional")]
+    OpenTransaction(i64),
+    /// The marker's producer epoch is too old for the given current one.
+    #[error("Marker of producer {id} has epoch {epoch}, but the current epoch is {1}", id = .0.producer_id, epoch = .0.producer_epoch)]
+    StaleMarker(Marker, ProducerEpoch),
+    /// The marker's coordinator epoch is older than the given current one.
+    #[error("Marker of producer {id} has coordinator epoch {epoch}, but the current one is {1}", id = .0.producer_id, epoch = .0.coordinator_epoch)]
+    CoordinatorFenced(Marker, i32),
+    /// The batch would open a transaction beyond the shard's limit.
+    #[error("Too many open transactions on this broker")]
+    TooManyTransactions,
     /// There is no space for this batch, or still none for the producer's preceding one.
     #[error("Disk error: the data directory's file system is full")]
     DiskFull,
@@ -83,7 +96,11 @@ impl AppendError {
     /// Returns the Kafka error code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::StaleEpoch(..) => ErrorCode::INVALID_PRODUCER_EPOCH,
+            Self::StaleEpoch(..) | Self::StaleMarker(..) => ErrorCode::INVALID_PRODUCER_EPOCH,
+            Self::OpenTransaction(_) => ErrorCode::INVALID_TXN_STATE,
+            Self::CoordinatorFenced(..) => ErrorCode::TRANSACTION_COORDINATOR_FENCED,
+            // Unlike THROTTLING_QUOTA_EXCEEDED, every producer retries this code.
+            Self::TooManyTransactions => ErrorCode::NOT_ENOUGH_REPLICAS,
             Self::OutOfOrderSequence(..) | Self::NewEpochSequence(_) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
             Self::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
         }

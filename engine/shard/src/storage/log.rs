@@ -1,5 +1,6 @@
-//! The log of one partition: segments, indexes, in-memory tail, leader epochs and producer state.
+//! The log of one partition: segments, indexes, in-memory tail, leader epochs, producers and transactions.
 
+pub mod aborted;
 pub mod compaction_state;
 pub mod index;
 pub(crate) mod index_files;
@@ -9,3 +10,4 @@ pub mod producer_snapshot;
 pub mod producer_state;
 pub mod segment;
 pub mod tail;
+pub mod unstable;

@@ -31,11 +31,13 @@ pub mod writeback;
 pub use crate::types::Durability;
 pub use compaction::CleanerStats;
 pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
+pub use log::aborted::AbortedTransaction;
 pub use store::LogStore;
 
 use crate::config::CleanerConfig;
 use crate::io::FileRange;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
@@ -47,6 +49,24 @@ pub type Bound<'a> = &'a dyn Fn(&log::partition_log::PartitionLog) -> Offset;
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u32);
+
+/// Size of a transaction marker in the log.
+pub const MARKER_BYTES: usize = 78;
+
+/// The outcome of a transaction, to be written to one of its partitions (KIP-98).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marker {
+    /// The producer.
+    pub producer_id: i64,
+    /// Becomes the producer's epoch in the partition.
+    pub producer_epoch: ProducerEpoch,
+    /// The epoch of the transaction coordinator.
+    pub coordinator_epoch: i32,
+    /// Whether the transaction commits or aborts.
+    pub is_commit: bool,
+    /// From 2 on, the producer epoch must be higher than that of an open transaction (KIP-1228).
+    pub transaction_version: i8,
+}
 
 /// The journal sequences that must be reached before a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +182,8 @@ pub enum Fetched {
     Memory(Slices),
     /// A file range. The receiver must pass the open file to a response or to [`LogStore::close_file`].
     FileRange(SegmentRange),
+    /// Either of these, with the aborted transactions that overlap it. Only from [`LogStore::read_committed`].
+    WithAborted(Box<Fetched>, Vec<AbortedTransaction>),
 }
 
 impl Fetched {
@@ -175,7 +197,36 @@ impl Fetched {
         match self {
             Self::Memory(segments) => segments.iter().map(|segment| segment.len()).sum(),
             Self::FileRange(found) => found.range.len,
+            Self::WithAborted(records, _) => records.len(),
         }
+    }
+
+    /// Attaches the aborted transactions, if there are any.
+    pub(crate) fn with_aborted(self, aborted: Vec<AbortedTransaction>) -> Self {
+        if aborted.is_empty() { self } else { Self::WithAborted(Box::new(self), aborted) }
+    }
+
+    /// Returns the batches that are in memory.
+    pub fn slices(&self) -> &[Bytes] {
+        match self {
+            Self::Memory(segments) => segments,
+            Self::FileRange(_) => &[],
+            Self::WithAborted(records, _) => records.slices(),
+        }
+    }
+
+    /// Returns the file range, if the batches are not in memory.
+    pub fn file_range(&self) -> Option<SegmentRange> {
+        match self {
+            Self::Memory(_) => None,
+            Self::FileRange(found) => Some(*found),
+            Self::WithAborted(records, _) => records.file_range(),
+        }
+    }
+
+    /// Returns the aborted transactions, ordered by marker offset.
+    pub fn aborted(&self) -> &[AbortedTransaction] {
+        if let Self::WithAborted(_, aborted) = self { aborted } else { &[] }
     }
 }
 

@@ -25,7 +25,7 @@ pub fn is_partition_dir(name: &str) -> bool {
     !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Returns the path of a segment file. `extension` is `log`, `index`, `timeindex` or `snapshot`.
+/// Returns the path of a segment file. `extension` is `log`, `index`, `timeindex`, `txnindex` or `snapshot`.
 pub fn file(dir: &str, base_offset: Offset, extension: &str) -> String {
     format!("{dir}/{base_offset:020}.{extension}")
 }

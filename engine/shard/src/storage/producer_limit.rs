@@ -1,7 +1,8 @@
 //! Shard-wide memory limit on idempotent producer state.
 //!
 //! Above the limit, the least recently active producers are evicted as if `producer.id.expiration.ms` had elapsed. They
-//! may resume at any sequence, so their retries can be duplicated.
+//! may resume at any sequence, so their retries can be duplicated. Producers with an open transaction are never evicted;
+//! instead, a leader refuses to open transactions beyond half of the limit.
 
 use crate::io::{Action, LogLevel};
 use crate::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
@@ -19,6 +20,8 @@ pub(super) struct ProducerLimit {
     pub(super) limit: usize,
     /// Upper bound on the number of producers; recounted only when it exceeds the limit.
     count: usize,
+    /// Likewise for open transactions.
+    open: usize,
     next_warning: Instant,
 }
 
@@ -26,11 +29,23 @@ impl ProducerLimit {
     /// Derives the limit from the tail cache size, which is half of the shard's memory.
     pub(super) fn new(tail_bytes: usize) -> Self {
         let limit = 2 * tail_bytes / PRODUCER_STATE_MEMORY_DIVISOR / PRODUCER_STATE_BYTES;
-        Self { limit: limit.max(PRODUCER_STATE_LIMIT_MIN), count: 0, next_warning: Instant::ZERO }
+        Self { limit: limit.max(PRODUCER_STATE_LIMIT_MIN), count: 0, open: 0, next_warning: Instant::ZERO }
     }
 
     pub(super) fn add(&mut self, producers: usize) {
         self.count += producers;
+    }
+
+    pub(super) fn add_open(&mut self, transactions: usize) {
+        self.open += transactions;
+    }
+
+    /// Returns whether another transaction may be opened.
+    pub(super) fn can_open(&mut self, partitions: &Partitions) -> bool {
+        if self.open >= self.limit / 2 {
+            self.open = partitions.iter().map(|p| p.producers.open_transactions()).sum();
+        }
+        self.open < self.limit / 2
     }
 
     /// Evicts producers if the limit is exceeded.
@@ -46,17 +61,19 @@ impl ProducerLimit {
             return;
         }
         // Evict an extra eighth to amortize the scan.
-        let surplus = count - (limit - limit / 8);
+        let target = limit - limit / 8;
         let mut activity: Vec<(u64, i64)> =
-            partitions.iter().flat_map(|p| p.producers.iter().map(|(_, producer)| producer.last_activity())).collect();
-        let (_, newest_surplus, _) = activity.select_nth_unstable(surplus - 1);
-        let cutoff = *newest_surplus;
+            partitions.iter().flat_map(|p| p.producers.iter().filter_map(|(_, p)| p.last_activity())).collect();
+        // A follower cannot refuse transactions, so they alone may exceed the limit.
+        self.count = target;
+        let Some(last_surplus) = (count - target).min(activity.len()).checked_sub(1) else { return };
+        let cutoff = *activity.select_nth_unstable(last_surplus).1;
         let mut left = 0;
         for p in partitions.iter_mut() {
             p.evict_producers(cutoff);
             left += p.producers.len();
         }
-        self.count = left;
+        self.count = left.min(target);
         if now.monotonic >= self.next_warning {
             self.next_warning = now.monotonic.saturating_add(WARNING_INTERVAL);
             let message = format!(

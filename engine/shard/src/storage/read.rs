@@ -2,7 +2,7 @@
 //!
 //! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every returned batch
 //! is verified (CRC, offsets, leader epoch). Zero-copy fetches read only batch headers and return a file range
-//! ([`zero_copy`]).
+//! ([`zero_copy`]). A `read_committed` fetch then searches the transaction indexes ([`completion`]).
 //!
 //! Invariants:
 //! - Buffers in flight stay within the memory limit; further jobs queue in FIFO order.
@@ -12,12 +12,14 @@
 //! - Every opened file is closed or handed over with its file range.
 
 mod cache;
+mod completion;
 mod search;
 mod timestamps;
 mod zero_copy;
 
 use self::search::{Next, advance};
 use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask, is_data_error};
+use crate::storage::log::aborted::{AbortedFile, AbortedSearch};
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
@@ -28,10 +30,11 @@ use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later, s
 use crate::storage::read::zero_copy::HeaderScan;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::{
-    Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadRequest, SegmentRange, Slices, paths,
+    Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadRequest, SegmentRange, paths,
 };
 use crate::storage::{Read, TimestampTarget};
 use crate::types::{Instant, Offset};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -76,6 +79,8 @@ enum Stage {
         len: u64,
         trusted: bool,
     },
+    /// Reading a transaction index, after the batches.
+    Aborted(AbortedFile),
 }
 
 #[derive(Debug)]
@@ -103,6 +108,10 @@ struct Job {
     is_follower: bool,
     /// The segment file, kept open for a zero-copy result.
     file: Option<FileId>,
+    /// Whether the result includes the aborted transactions.
+    is_read_committed: bool,
+    /// In [`Stage::Aborted`], the batches and the search for their aborted transactions.
+    unfiltered: Option<Box<(Fetched, AbortedSearch)>>,
 }
 
 impl Job {
@@ -181,16 +190,24 @@ impl Reads {
     }
 
     /// Starts a fetch from the segment files.
-    pub(super) fn fetch(&mut self, partition: &PartitionLog, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
+    pub(super) fn fetch(
+        &mut self,
+        partition: &PartitionLog,
+        request: ReadRequest,
+        is_read_committed: bool,
+        cx: &mut ReadContext<'_>,
+    ) -> Read {
         let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy, is_follower } = request;
         let segment = segment_for(partition, from);
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let base_offset = segment.base_offset;
         let is_zero_copy = is_zero_copy
             && zero_copy::is_eligible(partition, base_offset, end)
+            && !(is_read_committed && segment.aborted.count > zero_copy::ABORTED_MAX)
             && !self.zero_copy_disabled.contains(&(partition.id, base_offset));
         let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, is_zero_copy);
         job.is_follower = is_follower;
+        job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
         match self.cache.take_cursor(partition.id, from) {
             Some((base, position)) if base == base_offset && !is_zero_copy => {
                 job.expected = Some(from);
@@ -321,6 +338,8 @@ impl Reads {
             is_zero_copy,
             is_follower: false,
             file: None,
+            is_read_committed: false,
+            unfiltered: None,
         }
     }
 
@@ -385,6 +404,7 @@ impl Reads {
         let mut retained = job.file;
         let steps = match job.stage {
             Stage::Index => index_files::read_steps(&dir, segment, cx.io.ids),
+            Stage::Aborted(file) => file.read_steps(p, cx.io.ids),
             Stage::Headers { position, len, .. } => {
                 let mut steps = Vec::with_capacity(2);
                 let file = retained.unwrap_or_else(|| cx.io.ids.file());
@@ -464,6 +484,7 @@ impl Reads {
     /// Restarts a job whose segment may have been replaced by compaction.
     fn restart(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         cx.io.close(job.file.take());
+        job.unfiltered = None;
         (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
@@ -486,8 +507,8 @@ impl Reads {
     /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
     fn continue_fetch(&mut self, p: &PartitionLog, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
         let Purpose::Fetch { max_bytes, min_one_batch, .. } = job.purpose else { unreachable!("the job is a fetch") };
-        if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
-            return finish(&job, Ok(Found::Batches(pieces)), cx.events);
+        if let Some(cached) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
+            return self.finish_from_tail(p, job, at, cached, cx);
         }
         self.set_first_stage(p, &mut job, cx.io.block);
         self.submit(p, job, cx);
@@ -571,6 +592,9 @@ impl Reads {
         if let Stage::Headers { position, reads, .. } = job.stage {
             return self.handle_headers(partition, job, position, reads, &data, cx);
         }
+        if let Stage::Aborted(file) = job.stage {
+            return self.handle_aborted(partition, job, file, &data, cx);
+        }
         match advance(partition, &mut job, &data, cx.io.block) {
             Next::At { position, len, expected } => {
                 job.stage = Stage::Data { position, len, trusted: true };
@@ -588,9 +612,9 @@ impl Reads {
             Next::Batches(bytes, end, next_offset) => {
                 self.cache.insert_cursor((partition.id, next_offset), (job.segment, end as u64));
                 let pieces = Some(bytes).into_iter().filter(|bytes| !bytes.is_empty()).collect();
-                finish(&job, Ok(Found::Batches(pieces)), cx.events);
+                self.finish_fetch(partition, job, Fetched::Memory(pieces), next_offset, cx);
             }
-            Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), cx.events),
+            Next::Found(found) => finish(&job, Ok(Some(found)), cx.events),
             Next::Exhausted => self.next_segment(partition, job, cx),
             Next::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
@@ -616,15 +640,17 @@ impl Reads {
         match zero_copy::scan_headers(p, job.segment, from, position, (job.expected, job.offset_hint), data) {
             HeaderScan::Found { size, .. } if size > max_bytes && !min_one_batch => {
                 cx.io.close(job.file.take());
-                finish(&job, Ok(Found::Batches(Slices::new())), cx.events);
+                cx.events.reads.push((job.id, Ok(Fetched::empty())));
             }
             HeaderScan::Found { position, size } => {
                 let index = self.cache.indexes.get(&(p.id, job.segment));
                 let len = zero_copy::len_to_send(p, job.segment, index, position, size, max_bytes);
-                let file = job.file.take().expect("its headers were read");
+                let file = job.file.expect("its headers were read");
                 let range = FileRange { file, position, len };
                 let found = SegmentRange { range, partition: p.id, segment: job.segment };
-                cx.events.reads.push((job.id, Ok(Fetched::FileRange(found))));
+                // The offset index is not verified, so it must not narrow the search for aborted transactions.
+                let end = p.segments[p.segment_of(job.segment)].next_offset;
+                self.finish_fetch(p, job, Fetched::FileRange(found), end, cx);
             }
             HeaderScan::Continue { position, expected } if reads < zero_copy::HEADER_READS_MAX => {
                 job.stage = Stage::Headers { position, len: zero_copy::NEXT_READ_BYTES, reads: reads + 1 };
@@ -651,8 +677,9 @@ impl Reads {
                 let is_sealed = job.segment < p.flushed.segment;
                 let is_later = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
                 let Some(next) = p.segments.iter().find(is_later).map(|s| s.base_offset) else {
-                    let cached = p.read_tail(from.max(job.segment), job.end, max_bytes, min_one_batch);
-                    return finish(&job, Ok(Found::Batches(cached.unwrap_or_default().0)), cx.events);
+                    let at = from.max(job.segment);
+                    let cached = p.read_tail(at, job.end, max_bytes, min_one_batch).unwrap_or_default();
+                    return self.finish_from_tail(p, job, at, cached, cx);
                 };
                 (job.segment, job.expected, job.time_hint, job.is_zero_copy) = (next, None, None, false);
                 return self.continue_fetch(p, job, from.max(next), cx);
@@ -670,7 +697,7 @@ impl Reads {
             self.set_first_stage(p, &mut job, cx.io.block);
             return self.submit(p, job, cx);
         }
-        let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes).map(Found::Offset);
+        let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes);
         finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.events);
     }
 
@@ -737,23 +764,11 @@ impl Reads {
     }
 }
 
-enum Found {
-    Batches(Slices),
-    Offset(Option<FoundOffset>),
-}
-
-fn finish(job: &Job, found: Result<Found, ErrorCode>, events: &mut LogEvents) {
-    match (job.purpose, found) {
-        (Purpose::Fetch { .. }, Ok(Found::Batches(pieces))) => events.reads.push((job.id, Ok(Fetched::Memory(pieces)))),
-        (Purpose::Fetch { .. }, Err(error)) => events.reads.push((job.id, Err(error))),
-        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Offset(found))) => {
-            events.lookups.push((job.id, Ok(found)))
-        }
-        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Err(error)) => events.lookups.push((job.id, Err(error))),
-        (Purpose::Fetch { .. }, Ok(Found::Offset(_)))
-        | (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Batches(_))) => {
-            unreachable!("a fetch finds batches and a lookup an offset")
-        }
+/// Reports the result of a lookup, or the failure of any job.
+fn finish(job: &Job, found: Result<Option<FoundOffset>, ErrorCode>, events: &mut LogEvents) {
+    match job.purpose {
+        Purpose::Fetch { .. } => events.reads.push((job.id, Err(found.expect_err("a fetch finds no offset")))),
+        Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => events.lookups.push((job.id, found)),
     }
 }
 

@@ -61,6 +61,7 @@ impl Retention {
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
         for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
             log.expire_producers(expired_ms);
+            log.unstable_markers.drop_before(bound(log));
             // If the journal is full, the next check retries.
             if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
                 self.begin_log_start(log, target, journal);

@@ -11,6 +11,7 @@ use crate::storage::disk_space::DiskSpace;
 use crate::storage::index_repair::{IndexRepair, RepairContext};
 use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::Journal;
+use crate::storage::log::aborted::AbortedSearch;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::log::segment::OFFSET_MAX;
@@ -24,8 +25,9 @@ use crate::storage::tail_cache::TailCache;
 use crate::storage::truncation::{Change, TruncationContext, Truncations};
 use crate::storage::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::storage::{
-    AckPoint, AppendError, Appended, Bound, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits, Lookup,
-    PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget, TruncateError, Volume,
+    AbortedTransaction, AckPoint, AppendError, Appended, Bound, FollowerAppendError, JournalWatermarks, LogEvents,
+    LogLimits, Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget,
+    TruncateError, Volume,
 };
 use crate::types::{Instant, LeaderEpoch, Now, Offset, ProducerEpoch};
 use alloc::string::ToString;
@@ -298,9 +300,18 @@ impl LogStore {
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
     pub fn has_capacity(&mut self, bytes: usize) -> bool {
-        if self.disk.available < bytes.max(1) as u64 {
-            return true;
-        }
+        self.disk.available < bytes.max(1) as u64 || self.has_buffer_space(bytes)
+    }
+
+    /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
+    /// [`Self::append_reserved`] do not fail for lack of space.
+    pub fn has_reserved_capacity(&mut self, bytes: usize) -> bool {
+        // Leave half of the journal's reserve file for the entries that free space.
+        let with_headroom = bytes + self.journal.geometry().payload_max() / 2;
+        self.has_buffer_space(bytes) || self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
+    }
+
+    fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let fits = (self.tails.dirty_bytes as usize).saturating_add(bytes) <= self.tails.dirty_bytes_max();
         // Request a write-back pass, since nothing else may trigger one.
         if !fits {
@@ -326,8 +337,11 @@ impl LogStore {
 
     /// Assigns offsets to a validated batch and appends it. A duplicate returns the original's offset.
     ///
+    /// A transactional batch, which the caller must have verified with its coordinator, opens or continues its producer's
+    /// transaction. It needs no sequence.
+    ///
     /// # Errors
-    /// The producer's epoch or sequence is invalid, or the disk is full. Nothing is stored.
+    /// The producer's epoch, sequence or transaction state is invalid, or the disk is full. Nothing is stored.
     pub fn append(
         &mut self,
         now: Now,
@@ -335,7 +349,35 @@ impl LogStore {
         batch: &RecordBatch<'_>,
         validated: &Validated,
     ) -> Result<Appended, AppendError> {
-        self.appender.append(now, id, batch, validated, context!(Append, self))
+        self.appender.append(now, id, batch, validated, false, context!(Append, self))
+    }
+
+    /// Like [`Self::append`], but may use the space reserved on a full disk. For records that end a transaction.
+    ///
+    /// # Errors
+    /// As for [`Self::append`]. [`AppendError::DiskFull`] occurs only without [`Self::has_reserved_capacity`].
+    pub fn append_reserved(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        validated: &Validated,
+    ) -> Result<Appended, AppendError> {
+        let is_reserved = self.has_reserved_capacity(batch.size());
+        self.appender.append(now, id, batch, validated, is_reserved, context!(Append, self))
+    }
+
+    /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
+    ///
+    /// # Errors
+    /// The producer's or the coordinator's epoch is stale. [`AppendError::DiskFull`] occurs only without
+    /// [`Self::has_reserved_capacity`] for [`MARKER_BYTES`]. Nothing is stored.
+    pub fn append_marker(&mut self, now: Now, id: PartitionId, marker: Marker) -> Result<Appended, AppendError> {
+        self.partitions[id].producers.check_marker(marker)?;
+        if !self.has_reserved_capacity(MARKER_BYTES) {
+            return Err(AppendError::DiskFull);
+        }
+        Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
     }
 
     /// Records that a produced batch was refused with a retriable error before it reached [`Self::append`]. If its
@@ -359,7 +401,8 @@ impl LogStore {
         id: PartitionId,
         batch: &RecordBatch<'_>,
     ) -> Result<Appended, FollowerAppendError> {
-        self.appender.append_as_follower(now, id, batch, context!(Append, self))
+        let is_reserved = batch.attributes().is_control() && self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
     }
 
     /// Returns whether the journal has reached `ack`.
@@ -369,6 +412,28 @@ impl LogStore {
 
     /// Reads whole batches from the tail cache, or starts a disk read.
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
+        self.read_batches(id, request, None, actions)
+    }
+
+    /// Like [`Self::read`], but also finds the aborted transactions that overlap the batches. They are returned here, or as
+    /// part of a pending read's result. `request.end` must not exceed the last stable offset.
+    pub fn read_committed(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        actions: &mut Vec<Action>,
+    ) -> (Read, Vec<AbortedTransaction>) {
+        let mut aborted = Vec::new();
+        (self.read_batches(id, request, Some(&mut aborted), actions), aborted)
+    }
+
+    fn read_batches(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        aborted: Option<&mut Vec<AbortedTransaction>>,
+        actions: &mut Vec<Action>,
+    ) -> Read {
         let ReadRequest { from, end, max_bytes, min_one_batch, .. } = request;
         let partition = &mut self.partitions[id];
         partition.counts.fetch_requests += 1;
@@ -386,13 +451,18 @@ impl LogStore {
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
             partition.counts.bytes_out += if request.is_follower { 0 } else { bytes as u64 };
             self.counts.tail_hits += 1;
+            if let Some(aborted) = aborted.filter(|_| bytes > 0 && at < partition.producers.transactional_end) {
+                let mut search = AbortedSearch::new(at, partition.tail.end_of_read(at, bytes));
+                assert!(search.advance(partition).is_none(), "the tail has the entries of its markers");
+                *aborted = search.found;
+            }
             return Read::Records { segments, bytes };
         }
         if partition.is_truncating {
             return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.counts.tail_misses += 1;
-        self.reads.fetch(partition, request, context!(Read, self, actions))
+        self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions))
     }
 
     /// Closes the file of a zero-copy read result that will not be sent.
@@ -757,6 +827,7 @@ impl LogStore {
         self.tails.memory += partition.tail.memory();
         self.tails.dirty_bytes += partition.dirty_bytes();
         self.producer_limit.add(partition.producers.len());
+        self.producer_limit.add_open(partition.producers.open_transactions());
         let mut ordinals: Vec<u64> = partition.unflushed().map(|b| b.ordinal).collect();
         ordinals.dedup();
         if ordinals.is_empty() && partition.flushed.segment != partition.active().base_offset {

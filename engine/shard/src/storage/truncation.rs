@@ -13,10 +13,11 @@ pub(crate) mod files;
 mod prefix;
 
 use crate::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_transient};
-use crate::storage::checkpoint::PartitionCheckpoint;
+use crate::storage::checkpoint::{PartitionCheckpoint, ProducerCheckpoint};
 use crate::storage::compaction::Compactor;
 use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
+use crate::storage::log::aborted::AbortedFile;
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::partitions::Partitions;
@@ -54,6 +55,8 @@ enum Stage {
     Sealing(Offset),
     /// Reading segments until the prefix is complete.
     Scanning,
+    /// Reading the transaction index of the segment being cut.
+    LoadingAborted,
     /// Reading the index files of the segment being cut.
     LoadingIndex,
     /// Waiting for journal space and the directory lock.
@@ -183,12 +186,19 @@ impl Truncations {
                     }
                     return Ok(None);
                 }
-                (Stage::Scanning | Stage::LoadingIndex, _) if !may_submit => return Ok(None),
-                (Stage::Scanning | Stage::LoadingIndex, None) => Stage::Ready,
+                (Stage::Scanning | Stage::LoadingAborted | Stage::LoadingIndex, _) if !may_submit => return Ok(None),
+                (Stage::Scanning | Stage::LoadingAborted | Stage::LoadingIndex, None) => Stage::Ready,
                 (Stage::Scanning, Some(prefix)) => match prefix.next_read(log, &mut cx.io) {
                     Some(steps) => return Ok(Some(steps)),
-                    None => Stage::LoadingIndex,
+                    None => Stage::LoadingAborted,
                 },
+                (Stage::LoadingAborted, Some(prefix)) => {
+                    let file = AbortedFile::of(log, log.segment_of(prefix.segment.base_offset));
+                    if file.summary.count > 0 {
+                        return Ok(Some(file.read_steps(log, cx.io.ids)));
+                    }
+                    Stage::LoadingIndex
+                }
                 (Stage::LoadingIndex, Some(prefix)) => {
                     let segment = &log.segments[log.segment_of(prefix.segment.base_offset)];
                     return Ok(Some(index_files::read_steps(&log.dir(), segment, cx.io.ids)));
@@ -246,6 +256,10 @@ impl Truncations {
             (Stage::Journaled(_), Err(error), _) => return Err(StorageError::Io(error)),
             (Stage::Journaled(_), Ok(_), _) => outcome = Some(Ok(())),
             (_, _, None) => outcome = Some(Err(TruncateError::Cancelled)),
+            (Stage::LoadingAborted, result, Some((log, prefix))) => {
+                outcome = prefix.load_aborted(log, &result.unwrap_or_default().concat()).err().map(Err);
+                job.stage = Stage::LoadingIndex;
+            }
             (Stage::LoadingIndex, result, Some((_, prefix))) => {
                 prefix.load_index(&result.unwrap_or_default());
                 job.stage = Stage::Ready;
@@ -315,17 +329,20 @@ impl Job {
     }
 }
 
-/// Encodes `state` in at most `bytes_max` bytes, evicting the least recently active producers if necessary.
+/// Encodes `state` in at most `bytes_max` bytes, evicting the least recently active producers without an open
+/// transaction if necessary.
 fn encode_within(state: &mut PartitionCheckpoint, bytes_max: usize) -> Result<Bytes, TruncateError> {
     loop {
         let payload = state.encode();
         if payload.len() <= bytes_max {
             return Ok(payload);
         }
-        if state.producers.is_empty() {
+        let is_open = |producer: &ProducerCheckpoint| producer.transaction_first_offset != Offset::NONE;
+        let evictable = state.producers.iter().filter(|producer| !is_open(producer)).count();
+        if evictable == 0 {
             return Err(TruncateError::TooManySegments);
         }
-        state.producers.sort_by_key(|producer| producer.batches.last().map(|batch| batch.3));
-        state.producers.drain(..state.producers.len().div_ceil(4));
+        state.producers.sort_by_key(|producer| (is_open(producer), producer.batches.last().map(|batch| batch.3)));
+        state.producers.drain(..evictable.div_ceil(4));
     }
 }

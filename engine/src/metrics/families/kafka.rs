@@ -89,7 +89,7 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 /// Name, help text and accessor of a per-partition gauge.
 type PartitionFamily = (&'static str, &'static str, fn(&PartitionStats) -> i64);
 
-const PARTITIONS: [PartitionFamily; 6] = [
+const PARTITIONS: [PartitionFamily; 8] = [
     ("kafka_log_log_size", "Log size in bytes, including data awaiting write-back.", |p| {
         i64::try_from(p.bytes).unwrap_or(i64::MAX)
     }),
@@ -98,6 +98,10 @@ const PARTITIONS: [PartitionFamily; 6] = [
     ("kafka_log_log_logendoffset", "Log end offset.", |p| p.log_end_offset.0),
     ("kafka_topic_partition_oldest_offset", "Earliest readable offset.", |p| p.log_start_offset.0),
     ("kafka_topic_partition_current_offset", "High watermark.", |p| p.high_watermark.0),
+    ("kafka_cluster_partition_laststableoffsetlag", "High watermark minus last stable offset.", |p| {
+        p.high_watermark - p.last_stable_offset
+    }),
+    ("corelog_partition_open_transactions", "Transactions with records but no marker.", |p| p.open_transactions.into()),
 ];
 
 fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {

@@ -24,6 +24,8 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
         log_start_offset: Offset(0),
         log_end_offset: Offset(high_watermark),
         high_watermark: Offset(high_watermark),
+        last_stable_offset: Offset(high_watermark - 2),
+        open_transactions: 1,
         is_leader: true,
         is_in_sync: true,
     }

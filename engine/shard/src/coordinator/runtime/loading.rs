@@ -173,7 +173,7 @@ impl Loader {
         let Some((load, end)) = found else { return };
         match result {
             Ok(Fetched::Memory(segments)) => load.handle_batches(segments, end, events),
-            Ok(Fetched::FileRange(_)) => unreachable!("zero-copy was not requested"),
+            Ok(Fetched::FileRange(_) | Fetched::WithAborted(..)) => unreachable!("only batches were requested"),
             Err(error) => load.back_off(self.topic, cx, *error),
         }
     }

@@ -1,5 +1,5 @@
-//! DescribeProducers handler (KIP-664): returns idempotent producer state as of the local replica's log end offset.
-//! Transaction fields are always -1.
+//! DescribeProducers handler (KIP-664): returns the producers and their open transactions as of the local replica's log
+//! end offset.
 
 use alloc::vec::Vec;
 
@@ -88,8 +88,8 @@ fn producers(cx: &Context<'_>, id: PartitionId) -> Vec<ProducerState> {
         producer_epoch: i32::from(producer.epoch.0),
         last_sequence: producer.batches.back().map_or(NONE, |batch| batch.last_sequence),
         last_timestamp: producer.last_timestamp_ms,
-        coordinator_epoch: NONE,
-        current_txn_start_offset: i64::from(NONE),
+        coordinator_epoch: producer.coordinator_epoch,
+        current_txn_start_offset: producer.transaction_first_offset.map_or(NONE.into(), |first| first.0),
     });
     states.collect()
 }

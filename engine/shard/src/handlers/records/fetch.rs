@@ -5,7 +5,8 @@
 //! [`sub_fetch`].
 //!
 //! Responses respect the client's and broker's size limits, except that the first batch is always returned so that
-//! consumers make progress (KIP-74). Records at or above the high watermark are never returned.
+//! consumers make progress (KIP-74). Records at or above the high watermark are never returned, nor, with
+//! `read_committed`, those at or above the last stable offset.
 
 pub(crate) mod sub_fetch;
 
@@ -40,7 +41,7 @@ use crate::partition::fetch_session::{
 };
 use crate::partition::replica;
 use crate::quota::FetchDecision;
-use crate::storage::{Fetched, LogStore, PartitionId, Read, ReadId, SegmentRange};
+use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest, SegmentRange};
 use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
@@ -53,7 +54,7 @@ const FIRST_FROM_FOLLOWERS: i16 = 11;
 const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
 const FIRST_WITH_ERROR: i16 = 7;
-const READ_COMMITTED: i8 = 1;
+pub(super) const READ_COMMITTED: i8 = 1;
 /// Sent by clients to skip leader epoch validation.
 const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
@@ -106,6 +107,7 @@ pub(crate) struct PartitionState {
     /// Bytes counted towards `min_bytes`.
     available_bytes: u64,
     high_watermark: Offset,
+    last_stable_offset: Offset,
     log_start_offset: Offset,
     /// The diverging epoch and its end offset.
     diverging: Option<(LeaderEpoch, Offset)>,
@@ -124,6 +126,7 @@ impl PartitionState {
             error,
             available_bytes: 0,
             high_watermark: Offset::NONE,
+            last_stable_offset: Offset::NONE,
             log_start_offset: Offset::NONE,
             diverging: None,
             leader: None,
@@ -133,10 +136,7 @@ impl PartitionState {
     }
 
     fn zero_copy(&self) -> Option<SegmentRange> {
-        match self.records {
-            Fetched::FileRange(segment) => Some(segment),
-            Fetched::Memory(_) => None,
-        }
+        self.records.file_range()
     }
 
     /// Whether the topic or partition is unknown. Unlike other errors, this does not end a long poll.
@@ -157,6 +157,7 @@ impl PartitionState {
         PartitionResponseState {
             error: self.error,
             high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset,
             log_start_offset: self.log_start_offset,
             has_records: self.records.len() > 0,
             is_redirected: self.is_redirected(),
@@ -310,6 +311,7 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
         error: ErrorCode::NONE,
         available_bytes: 0,
         high_watermark: replica::high_watermark(cx.logs.partition(id)),
+        last_stable_offset: replica::last_stable_offset(cx.logs.partition(id)),
         log_start_offset: log_start,
         diverging,
         leader: None,
@@ -352,18 +354,16 @@ fn diverging_epoch(
     Ok(diverges.then_some((epoch, end_offset)))
 }
 
-/// Returns the bytes a partition contributes towards `min_bytes`.
-fn count(logs: &LogStore, state: &PartitionState, requested: &FetchPartition, min_bytes: u64) -> u64 {
-    let Some(id) = state.id else { return 0 };
-    if requested.fetch_offset >= replica::high_watermark(logs.partition(id)) {
-        return 0;
-    }
-    // Ignore a partition limit below `min_bytes`: the first batch may exceed it.
-    let limit = u64::try_from(requested.max_bytes).unwrap_or(0).max(min_bytes);
-    replica::available_bytes(logs, id, requested.fetch_offset).min(limit)
-}
-
 impl DelayedFetch {
+    /// Returns the bytes a partition contributes towards `min_bytes`.
+    fn count(&self, cx: &Context<'_>, state: &PartitionState, requested: &FetchPartition) -> u64 {
+        let Some(log) = state.id.map(|id| cx.logs.partition(id)) else { return 0 };
+        // Ignore a partition limit below `min_bytes`: the first batch may exceed it.
+        let limit = u64::try_from(requested.max_bytes).unwrap_or(0).max(self.min_bytes);
+        let end = if self.is_read_committed { replica::last_stable_offset(log) } else { replica::high_watermark(log) };
+        log.available_bytes(requested.fetch_offset, end).min(limit)
+    }
+
     /// Starts the long poll, or marks the fetch ready if it need not wait.
     fn begin(mut self, cx: &Context<'_>, is_ready: bool, deadline: Option<Instant>) -> HandlerResult {
         self.resolve_all(cx);
@@ -399,7 +399,7 @@ impl DelayedFetch {
                 // The topic was recreated on another shard. Make the client refresh its metadata.
                 state = PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
-            state.available_bytes = count(cx.logs, &state, requested, self.min_bytes);
+            state.available_bytes = self.count(cx, &state, requested);
             self.available += state.available_bytes;
             self.state.push(state);
         }
@@ -448,18 +448,31 @@ impl DelayedFetch {
         for (index, (requested, state)) in self.partitions.iter().zip(&mut self.state).enumerate() {
             let Some(id) = state.id else { continue };
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
-            if requested.fetch_offset >= state.high_watermark || limit == 0 && !min_one_batch {
+            let from = requested.fetch_offset;
+            let end = if self.is_read_committed { state.last_stable_offset } else { state.high_watermark };
+            if from >= end || limit == 0 && !min_one_batch {
                 continue;
             }
-            let zero_copy = zero_copy_max > 0;
-            match replica::read(cx.logs, id, requested.fetch_offset, limit, min_one_batch, zero_copy, cx.actions) {
+            let request = ReadRequest {
+                from,
+                end,
+                max_bytes: limit,
+                min_one_batch,
+                zero_copy: zero_copy_max > 0,
+                is_follower: false,
+            };
+            let (read, aborted) = match self.is_read_committed {
+                true => cx.logs.read_committed(id, request, cx.actions),
+                false => (cx.logs.read(id, request, cx.actions), Vec::new()),
+            };
+            match read {
                 Read::Records { segments, bytes } => {
                     remaining = remaining.saturating_sub(bytes);
                     min_one_batch = min_one_batch && bytes == 0;
-                    state.records = Fetched::Memory(segments);
+                    state.records = Fetched::Memory(segments).with_aborted(aborted);
                 }
                 Read::Pending(read) => {
-                    let available = replica::available_bytes(cx.logs, id, requested.fetch_offset);
+                    let available = cx.logs.partition(id).available_bytes(from, end);
                     let expected = usize::try_from(available).unwrap_or(usize::MAX).min(limit);
                     reads.push((read, index, expected));
                     remaining = remaining.saturating_sub(expected);
@@ -503,8 +516,15 @@ impl DelayedFetch {
             };
         let sent =
             || self.partitions.iter().zip(&self.state).zip(&send).filter(|(_, send)| **send).map(|(sent, _)| sent);
+        let aborted: Vec<_> = (sent().flat_map(|(_, state)| state.records.aborted()))
+            .map(|it| AbortedTransaction { producer_id: it.producer_id, first_offset: it.first_offset.0 })
+            .collect();
         let mut data: SmallVec<[PartitionData<'_>; 1]> = SmallVec::with_capacity(response_state.len());
-        data.extend(sent().map(|(requested, state)| self.partition_data(requested, state)));
+        let mut rest = &aborted[..];
+        data.extend(sent().map(|(requested, state)| {
+            let aborted = rest.split_off(..state.records.aborted().len()).expect("each partition has its part");
+            self.partition_data(requested, state, aborted)
+        }));
         let mut responses: SmallVec<[FetchableTopicResponse<'_>; 1]> = SmallVec::new();
         let mut first = 0;
         let mut keys: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(response_state.len());
@@ -534,7 +554,12 @@ impl DelayedFetch {
         }
     }
 
-    fn partition_data<'s>(&'s self, requested: &FetchPartition, state: &'s PartitionState) -> PartitionData<'s> {
+    fn partition_data<'s>(
+        &'s self,
+        requested: &FetchPartition,
+        state: &'s PartitionState,
+        aborted: &'s [AbortedTransaction],
+    ) -> PartitionData<'s> {
         let current_leader = match state.leader {
             Some((leader_id, leader_epoch)) if self.to.version >= FIRST_WITH_ENDPOINTS => {
                 LeaderIdAndEpoch { leader_id, leader_epoch }
@@ -549,25 +574,24 @@ impl DelayedFetch {
             partition_index: requested.partition,
             error_code: self.error_for_client(state.error),
             high_watermark: state.high_watermark.0,
-            // Without transactions everything below the high watermark is stable.
-            last_stable_offset: state.high_watermark.0,
+            last_stable_offset: state.last_stable_offset.0,
             log_start_offset: state.log_start_offset.0,
             diverging_epoch,
             current_leader,
             preferred_read_replica: state.preferred_replica.map_or(-1, |replica| replica.0),
-            aborted_transactions: self.aborted_transactions(state),
-            records: Some(match &state.records {
-                Fetched::Memory(segments) => Records::Segments(segments),
-                Fetched::FileRange(segment) => Records::External(segment.range.len),
+            aborted_transactions: self.has_aborted_list(state).then(|| aborted.into()),
+            records: Some(match state.zero_copy() {
+                Some(segment) => Records::External(segment.range.len),
+                None => Records::Segments(state.records.slices()),
             }),
             ..PartitionData::default()
         }
     }
 
-    /// As in Kafka: empty for `read_committed` reads and unknown partitions, otherwise null.
-    fn aborted_transactions(&self, state: &PartitionState) -> Option<Array<'static, AbortedTransaction>> {
+    /// As in Kafka: the list is null, except for `read_committed` reads and unknown partitions.
+    fn has_aborted_list(&self, state: &PartitionState) -> bool {
         let is_read = state.error.is_none() && state.diverging.is_none();
-        (is_read && self.is_read_committed || state.is_unknown()).then_some(Array::EMPTY)
+        is_read && self.is_read_committed || state.is_unknown()
     }
 
     /// Maps `KAFKA_STORAGE_ERROR`, unknown before version 6, to another retriable error.
@@ -668,7 +692,7 @@ impl DelayedOperation for DelayedFetch {
 
 impl TryComplete<NewRecords> for DelayedFetch {
     fn try_complete(&mut self, env: &mut Env<'_>, NewRecords(index): NewRecords) -> Status {
-        let available_bytes = count(env.cx.logs, &self.state[index], &self.partitions[index], self.min_bytes);
+        let available_bytes = self.count(&env.cx, &self.state[index], &self.partitions[index]);
         self.available = self.available - self.state[index].available_bytes + available_bytes;
         self.state[index].available_bytes = available_bytes;
         if self.available >= self.min_bytes {

@@ -1,7 +1,9 @@
 //! ListOffsets handler: earliest, latest and timestamp-based offset lookups.
+//!
+//! With `read_committed`, the latest offset is the last stable offset, and records at or above it are not found.
 
 use crate::types::{LeaderEpoch, Offset};
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
@@ -14,6 +16,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
+use crate::handlers::records::fetch::READ_COMMITTED;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
@@ -31,7 +34,8 @@ const UNKNOWN_EPOCH: i32 = -1;
 pub(crate) struct DelayedListOffsets {
     to: ReplyTo,
     partitions: PerPartition<ListOffsetsPartitionResponse>,
-    pending_lookups: usize,
+    /// Maps the index of each partition with a pending lookup to the offset below which a result is visible.
+    pending_lookups: BTreeMap<usize, Offset>,
 }
 
 pub(crate) fn handle(
@@ -43,7 +47,7 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
     let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
-    let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: 0 };
+    let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new() };
     let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
@@ -64,10 +68,17 @@ pub(crate) fn handle(
                 match locate(cx, topic.name, &partition) {
                     Ok(found) => {
                         location = Some(found);
-                        if let Location::Local(id) = found
-                            && let Some(read) = look_up(cx, id, request_cx.to.version, &partition, &mut response)
-                        {
-                            lookups.push((read, pending.partitions.len()));
+                        if let Location::Local(id) = found {
+                            let stable_end = (request.isolation_level == READ_COMMITTED)
+                                .then(|| replica::last_stable_offset(cx.logs.partition(id)));
+                            if let Some(read) =
+                                look_up(cx, id, request_cx.to.version, stable_end, &partition, &mut response)
+                            {
+                                lookups.push((read, pending.partitions.len()));
+                                pending
+                                    .pending_lookups
+                                    .insert(pending.partitions.len(), stable_end.unwrap_or(Offset::MAX));
+                            }
                         }
                     }
                     Err(error) => response.error_code = error,
@@ -77,7 +88,6 @@ pub(crate) fn handle(
         }
         pending.partitions.end_topic(topic.name);
     }
-    pending.pending_lookups = lookups.len();
     if pending.is_complete() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -144,6 +154,7 @@ fn look_up(
     cx: &mut Context<'_>,
     id: PartitionId,
     version: i16,
+    stable_end: Option<Offset>,
     requested: &ListOffsetsPartition,
     response: &mut ListOffsetsPartitionResponse,
 ) -> Option<ReadId> {
@@ -161,7 +172,7 @@ fn look_up(
             return None;
         }
         LATEST_TIMESTAMP => {
-            response.offset = replica::high_watermark(cx.logs.partition(id)).0;
+            response.offset = stable_end.unwrap_or_else(|| replica::high_watermark(cx.logs.partition(id))).0;
             response.leader_epoch = cx.logs.leader_epoch(id).0;
             return None;
         }
@@ -177,7 +188,7 @@ fn look_up(
     };
     match replica::lookup_timestamp(cx.logs, id, target, cx.actions) {
         Lookup::Done(found) => {
-            fill_in(response, found);
+            fill_in(response, found, stable_end.unwrap_or(Offset::MAX));
             None
         }
         Lookup::Pending(read) => Some(read),
@@ -198,8 +209,8 @@ fn epoch_at(cx: &Context<'_>, id: PartitionId, offset: Offset) -> LeaderEpoch {
     }
 }
 
-fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>) {
-    if let Some(FoundOffset { offset, timestamp_ms, leader_epoch }) = found {
+fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>, end: Offset) {
+    if let Some(FoundOffset { offset, timestamp_ms, leader_epoch }) = found.filter(|found| found.offset < end) {
         *response = ListOffsetsPartitionResponse {
             offset: offset.0,
             timestamp: timestamp_ms,
@@ -211,7 +222,7 @@ fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffse
 
 impl DelayedListOffsets {
     fn is_complete(&self) -> bool {
-        self.pending_lookups == 0 && self.partitions.pending_shards().is_empty()
+        self.pending_lookups.is_empty() && self.partitions.pending_shards().is_empty()
     }
 }
 
@@ -234,11 +245,11 @@ impl DelayedOperation for DelayedListOffsets {
 
 impl TryComplete<LookupDone> for DelayedListOffsets {
     fn try_complete(&mut self, _: &mut Env<'_>, LookupDone(index, result): LookupDone) -> Status {
+        let end = self.pending_lookups.remove(&index).expect("the lookup is pending");
         match result {
-            Ok(found) => fill_in(self.partitions.result_mut(index), found),
+            Ok(found) => fill_in(self.partitions.result_mut(index), found, end),
             Err(error) => self.partitions.result_mut(index).error_code = error,
         }
-        self.pending_lookups -= 1;
         Status::complete_if(self.is_complete())
     }
 }

@@ -29,6 +29,7 @@ fn without_records(high_watermark: i64) -> PartitionResponseState {
     PartitionResponseState {
         error: ErrorCode::NONE,
         high_watermark: Offset(high_watermark),
+        last_stable_offset: Offset(high_watermark),
         log_start_offset: Offset(0),
         has_records: false,
         is_redirected: false,

@@ -5,10 +5,11 @@ use crate::storage::compaction::filter::{FilterContext, MaxTimestamp, Outcome};
 use crate::storage::compaction::offset_map::OffsetMap;
 use crate::storage::compaction::output::Output;
 use crate::storage::compaction::replacement::Replacement;
-use crate::storage::compaction::source::{Next, Source};
+use crate::storage::compaction::source::{AbortedStage, Next, Source};
 use crate::storage::compaction::transactions::Transactions;
 use crate::storage::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
 use crate::storage::journal::{EntryKind, NewEntry};
+use crate::storage::log::aborted::AbortedSearch;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::read::ReadContext;
 use crate::storage::submit::{Io, opened_files};
@@ -161,6 +162,21 @@ impl Job {
             // Retention deleted the segment.
             return StepResult::Aborted;
         };
+        let search = match core::mem::replace(&mut self.source.aborted, AbortedStage::Done) {
+            AbortedStage::NotStarted => Some(AbortedSearch::new(segment.base_offset, segment.next_offset)),
+            AbortedStage::Searching(search) | AbortedStage::Reading(search, _) => Some(search),
+            AbortedStage::Done => None,
+        };
+        if let Some(mut search) = search {
+            if let Some(file) = search.advance(p) {
+                let steps = file.read_steps(p, cx.io.ids);
+                (self.source.reading, self.source.aborted) =
+                    (opened_files(&steps).pop(), AbortedStage::Reading(search, file));
+                cx.io.submit(StorageTask::Compaction, steps);
+                return StepResult::Wait;
+            }
+            self.transactions.begin_segment(search.found);
+        }
         match self.source.next(p, segment, pacer.chunk_bytes()) {
             Next::Read(len) => self.read_source(now, len, pacer, cx),
             Next::Corrupt(reason) => {
@@ -205,6 +221,7 @@ impl Job {
             Stage::Mapping => {
                 let at = p.segment_of(self.source.segment);
                 self.offset_map.complete_to(p.segments[at].next_offset - 1);
+                self.transactions.retained.clear();
                 match p.segments.get(at + 1).filter(|next| next.next_offset <= self.bound) {
                     Some(next) => self.source = Source::new(next.base_offset),
                     None => return self.begin_copying(cx),
@@ -229,7 +246,7 @@ impl Job {
     fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         self.groups = selection::groups(p, self.offset_map.latest());
-        self.transactions = Transactions::new(Vec::new());
+        self.transactions = Transactions::default();
         self.begin_group(cx)
     }
 
@@ -275,7 +292,7 @@ impl Job {
             true => {
                 let group = self.groups.front().expect("a group is in progress");
                 let end = p.segments[p.segment_of(*group.last().expect("a group is not empty"))].next_offset;
-                output.finish_steps(p, end, cx.io.ids)
+                output.finish_steps(p, end, &core::mem::take(&mut self.transactions.retained), cx.io.ids)
             }
         };
         self.bytes_written += bytes;
@@ -428,7 +445,21 @@ impl Job {
         let file = self.source.reading.take().expect("a read is in flight");
         match result {
             Ok(read) => {
-                self.source.fill(&read.into_iter().next().unwrap_or_default(), cx.io.block as u64);
+                let data = read.into_iter().next().unwrap_or_default();
+                match core::mem::replace(&mut self.source.aborted, AbortedStage::Done) {
+                    AbortedStage::Reading(mut search, file) => {
+                        let Some(entries) = file.summary.verify(&data) else {
+                            cx.events.corrupt.extend(cx.partitions.get(self.id).map(|p| p.id));
+                            return StepResult::Failed(format!(
+                                "the transaction index of segment {} is corrupt",
+                                file.segment
+                            ));
+                        };
+                        search.add(file, &entries);
+                        self.source.aborted = AbortedStage::Searching(search);
+                    }
+                    _ => self.source.fill(&data, cx.io.block as u64),
+                }
                 StepResult::Wait
             }
             Err(error) => {

@@ -3,6 +3,7 @@
 use crate::ids::Ids;
 use crate::io::{OpenMode, Step};
 use crate::storage::compaction::filter::MaxTimestamp;
+use crate::storage::log::aborted::{self, AbortedSummary, AbortedTransaction};
 use crate::storage::log::index_files::{self, NewEntries};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::{AppendedToSegment, Segment};
@@ -95,8 +96,15 @@ impl Output {
 
     /// Ends the segment at `next_offset`. Returns the steps that write the remaining data and the indexes, and sync
     /// them.
-    pub(super) fn finish_steps(&mut self, p: &PartitionLog, next_offset: Offset, ids: &mut Ids) -> Vec<Step> {
+    pub(super) fn finish_steps(
+        &mut self,
+        p: &PartitionLog,
+        next_offset: Offset,
+        aborted: &[AbortedTransaction],
+        ids: &mut Ids,
+    ) -> Vec<Step> {
         self.segment.next_offset = next_offset;
+        self.segment.aborted = AbortedSummary::EMPTY.extended(aborted);
         self.segment.complete();
         let mut data = core::mem::replace(&mut self.pending, aligned_buffer(0, self.block));
         let len = data.len().next_multiple_of(self.block);
@@ -118,6 +126,7 @@ impl Output {
         let count = (index.offsets_from(0).len(), index.times_from(0).len());
         let new = NewEntries { index, count, existing: (0, 0) };
         let name = |extension: &str| paths::cleaned_file(&dir, self.segment.base_offset, extension, self.number);
+        steps.extend(aborted::write_steps(name(aborted::EXTENSION), AbortedSummary::EMPTY, aborted, ids));
         index_files::write_steps_named(name, new, true, ids, &mut steps);
         steps.push(Step::SyncDir { path: dir });
         steps

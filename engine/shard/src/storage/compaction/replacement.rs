@@ -7,6 +7,7 @@
 use crate::io::Step;
 use crate::storage::checkpoint::SealedSegment;
 use crate::storage::journal::format::COUNT_MAX;
+use crate::storage::log::aborted::{self, AbortedSummary};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::{OFFSET_MAX, Segment};
 use crate::storage::paths;
@@ -15,10 +16,12 @@ use alloc::format;
 use alloc::vec::Vec;
 
 /// Extensions of the files that compaction writes, in rename order: derivable indexes first.
-const FILES: [&str; 3] = ["index", "timeindex", "log"];
+const FILES: [&str; 4] = ["index", "timeindex", aborted::EXTENSION, "log"];
 
-const VERSION: u64 = 1;
-const FIELDS: usize = 10;
+const VERSION: u64 = 2;
+const FIELDS: usize = 12;
+/// Version 1 lacks the transaction index.
+const FIELDS_V1: usize = 10;
 
 /// An invalid replacement entry in the journal.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,12 +49,14 @@ pub struct Replacement {
     pub segment: SealedSegment,
     /// The partition's first dirty offset after the replacement.
     pub first_dirty: Offset,
+    /// The new segment's transaction index.
+    pub aborted: AbortedSummary,
 }
 
 impl Replacement {
     pub(super) fn new(number: u64, segment: &Segment, first_dirty: Offset) -> Self {
-        let segment = SealedSegment { cleaned: number, ..SealedSegment::of(segment) };
-        Self { number, segment, first_dirty }
+        let sealed = SealedSegment { cleaned: number, ..SealedSegment::of(segment) };
+        Self { number, segment: sealed, first_dirty, aborted: segment.aborted }
     }
 
     /// Encodes the journal payload as little-endian 64-bit fields.
@@ -68,6 +73,8 @@ impl Replacement {
             s.offset_of_max_timestamp.0 as u64,
             s.created_ms as u64,
             self.first_dirty.0 as u64,
+            u64::from(self.aborted.crc) << 32 | u64::from(self.aborted.count),
+            self.aborted.first_offset.0 as u64,
         ];
         let mut out = [0; FIELDS * 8];
         out.chunks_exact_mut(8).zip(fields).for_each(|(to, field)| to.copy_from_slice(&field.to_le_bytes()));
@@ -82,9 +89,15 @@ impl Replacement {
         let field = |at: usize| payload.get(at * 8..at * 8 + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
         match field(0) {
             Some(VERSION) if payload.len() == FIELDS * 8 => {}
+            Some(1) if payload.len() == FIELDS_V1 * 8 => {}
             Some(version) => return Err(ReplacementError::Version(version)),
             None => return Err(ReplacementError::Truncated),
         }
+        let aborted = field(10).zip(field(11)).map_or(AbortedSummary::EMPTY, |(both, first)| AbortedSummary {
+            count: both as u32,
+            crc: (both >> 32) as u32,
+            first_offset: Offset(first as i64),
+        });
         let field = |at| field(at).expect("the length was checked");
         let number = field(1);
         let segment = SealedSegment {
@@ -99,19 +112,29 @@ impl Replacement {
             cleaned: number,
         };
         let first_dirty = Offset(field(9) as i64);
-        if !segment.is_valid() || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
+        if !segment.is_valid()
+            || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty)
+            || number > COUNT_MAX
+            || aborted.count > aborted::ENTRIES_MAX
+        {
             return Err(ReplacementError::OutOfRange);
         }
-        Ok(Self { number, segment, first_dirty })
+        Ok(Self { number, segment, first_dirty, aborted })
     }
 
     /// Returns the steps that rename the new files into place and remove the `sources` segments.
     pub(super) fn steps(&self, p: &PartitionLog, sources: &[Offset]) -> Vec<Step> {
         let dir = p.dir();
         let base = self.segment.base_offset;
-        let mut steps: Vec<Step> = FILES.into_iter().map(|file| rename(&dir, base, file, self.number)).collect();
+        let replace = |extension| match extension {
+            aborted::EXTENSION if self.aborted.count == 0 => {
+                Step::RemoveFile { path: paths::file(&dir, base, extension) }
+            }
+            _ => rename(&dir, base, extension, self.number),
+        };
+        let mut steps = Vec::from(FILES.map(replace));
         for &sources in sources.iter().filter(|sources| **sources != base) {
-            for extension in ["index", "timeindex", "snapshot", "log"] {
+            for extension in ["index", "timeindex", aborted::EXTENSION, "snapshot", "log"] {
                 steps.push(Step::RemoveFile { path: paths::file(&dir, sources, extension) });
             }
         }
@@ -150,7 +173,8 @@ pub(crate) fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &
         }
         let Some((base_offset, extension)) = paths::parse_name(name) else { continue };
         let is_segment_file = FILES.contains(&extension) || extension == "snapshot";
-        if is_segment_file && base_offset < p.flushed.segment && find_segment(base_offset).is_none() {
+        let is_obsolete = |s: &Segment| extension == aborted::EXTENSION && s.aborted.count == 0;
+        if is_segment_file && base_offset < p.flushed.segment && find_segment(base_offset).is_none_or(is_obsolete) {
             steps.push(Step::RemoveFile { path: format!("{dir}/{name}") });
         }
     }
@@ -173,7 +197,7 @@ impl PartitionLog {
             return Err(ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1));
         };
         let sources: Vec<Offset> = self.segments.drain(first..end).map(|s| s.base_offset).collect();
-        self.segments.insert(first, new.restore());
+        self.segments.insert(first, Segment { aborted: replacement.aborted, ..new.restore() });
         self.compaction.cleanings = replacement.number;
         self.compaction.first_dirty = self.compaction.first_dirty.max(replacement.first_dirty);
         Ok(sources)
@@ -207,7 +231,11 @@ mod tests {
 
     #[test]
     fn round_trips_and_rejects_garbage() {
-        let one = replacement(3, 10, 30);
+        let mut old = replacement(3, 10, 30).encode();
+        old[0] = 1;
+        assert_eq!(Replacement::decode(&old[..FIELDS_V1 * 8]), Ok(replacement(3, 10, 30)));
+        let aborted = AbortedSummary { count: 2, crc: u32::MAX, first_offset: Offset(4) };
+        let one = Replacement { aborted, ..replacement(3, 10, 30) };
         let bytes = one.encode();
         assert_eq!(Replacement::decode(&bytes), Ok(one));
         for len in 0..bytes.len() {
@@ -225,8 +253,8 @@ mod tests {
             assert_eq!(Replacement::decode(&wrong.encode()), Err(ReplacementError::OutOfRange));
         }
         let mut later = bytes;
-        later[0] = 2;
-        assert_eq!(Replacement::decode(&later), Err(ReplacementError::Version(2)));
+        later[0] = 3;
+        assert_eq!(Replacement::decode(&later), Err(ReplacementError::Version(3)));
     }
 
     #[test]

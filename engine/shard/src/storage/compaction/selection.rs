@@ -1,6 +1,7 @@
 //! Selection of the partitions and segments to compact (Kafka's `LogCleanerManager`).
 
 use crate::config::Ratio;
+use crate::storage::log::aborted;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::types::Offset;
 use alloc::collections::VecDeque;
@@ -19,15 +20,15 @@ pub(super) struct LogToClean {
     pub(super) is_due: bool,
 }
 
-/// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `checkpointed`, only segments whose
-/// base offset is below it are considered.
+/// Returns the cleanable range below the last stable offset for the high watermark `end`, or `None` if it has no dirty
+/// data. With `checkpointed`, only segments whose base offset is below it are considered.
 pub(super) fn log_to_clean(
     p: &PartitionLog,
     end: Offset,
     checkpointed: Option<Offset>,
     now_ms: i64,
 ) -> Option<LogToClean> {
-    let config = &p.config;
+    let (config, end) = (&p.config, p.last_stable_offset(end));
     let known = p.compaction.first_dirty;
     let first_dirty = if (p.log_start..=p.log_end).contains(&known) { known } else { p.log_start };
     let min_lag_ms = config.min_compaction_lag_ms;
@@ -69,21 +70,25 @@ pub(super) fn groups(p: &PartitionLog, last: Offset) -> VecDeque<Vec<Offset>> {
         (len / config.index_interval_bytes.max(1) + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
     };
     let mut out: VecDeque<Vec<Offset>> = VecDeque::new();
-    let mut bytes = 0;
+    let (mut bytes, mut aborted) = (0, 0);
     for segment in p.segments.iter().take_while(|s| s.base_offset <= last) {
-        let fits = out.back().is_some_and(|group| {
-            let sum = bytes + segment.len;
-            let span = segment.next_offset - 1 - group[0];
-            sum <= config.segment_bytes && index_bytes(sum) <= config.segment_index_bytes && span <= i64::from(i32::MAX)
-        });
+        let fits = aborted + segment.aborted.count <= aborted::ENTRIES_MAX
+            && out.back().is_some_and(|group| {
+                let sum = bytes + segment.len;
+                let span = segment.next_offset - 1 - group[0];
+                sum <= config.segment_bytes
+                    && index_bytes(sum) <= config.segment_index_bytes
+                    && span <= i64::from(i32::MAX)
+            });
         match out.back_mut().filter(|_| fits) {
             Some(group) => {
                 group.push(segment.base_offset);
                 bytes += segment.len;
+                aborted += segment.aborted.count;
             }
             None => {
                 out.push_back(Vec::from([segment.base_offset]));
-                bytes = segment.len;
+                (bytes, aborted) = (segment.len, segment.aborted.count);
             }
         }
     }

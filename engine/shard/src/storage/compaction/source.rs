@@ -3,6 +3,7 @@
 //! A batch with an invalid length, offset or checksum fails the compaction, so corruption is never copied.
 
 use crate::io::FileId;
+use crate::storage::log::aborted::{AbortedFile, AbortedSearch};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::types::Offset;
@@ -26,6 +27,18 @@ pub(super) struct Source {
     requested: u64,
     /// The file of the read in flight.
     pub(super) reading: Option<FileId>,
+    /// The search for the segment's aborted transactions, which precedes its batches.
+    pub(super) aborted: AbortedStage,
+}
+
+/// Progress of the search for a segment's aborted transactions.
+#[derive(Debug)]
+pub(super) enum AbortedStage {
+    NotStarted,
+    Searching(AbortedSearch),
+    /// This transaction index is being read.
+    Reading(AbortedSearch, AbortedFile),
+    Done,
 }
 
 /// The result of [`Source::next`].
@@ -45,7 +58,15 @@ impl Source {
     /// The beginning of a segment.
     pub(super) fn new(base_offset: Offset) -> Self {
         let (expected, data) = (base_offset, Bytes::new());
-        Self { segment: base_offset, position: 0, data, expected, requested: 0, reading: None }
+        Self {
+            segment: base_offset,
+            position: 0,
+            data,
+            expected,
+            requested: 0,
+            reading: None,
+            aborted: AbortedStage::NotStarted,
+        }
     }
 
     /// Peeks at the next batch. Reads are `chunk` bytes long unless the batch is larger.

@@ -4,15 +4,18 @@
 //! - log start <= durable end <= log end.
 //! - The flushed offset covers only batches that are durable in the journal.
 //! - Segment offset ranges are contiguous. The last segment is active; those before the flushed segment are sealed.
-//! - `flushed_producers` is the producer state at the flushed offset, less producers that expired or were evicted.
+//! - `flushed_producers` is the producer state at the flushed offset, less producers that expired or were evicted. Its open
+//!   transactions are exact, because replay derives the aborted transactions from them.
 
 use crate::config::TopicConfig;
 use crate::metrics::PartitionCounts;
+use crate::storage::log::aborted::{self, AbortedTransaction};
 use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::leader_epochs::LeaderEpochs;
-use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
+use crate::storage::log::producer_state::{BatchKind, ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
+use crate::storage::log::unstable::UnstableMarkers;
 use crate::storage::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
 use crate::types::{Durability, LeaderEpoch, Offset, ProducerEpoch};
 use alloc::collections::VecDeque;
@@ -62,6 +65,8 @@ pub struct PartitionLog {
     pub producers: ProducerState,
     /// Idempotent producers at the flushed offset.
     pub flushed_producers: ProducerState,
+    /// Recent markers, for the last stable offset.
+    pub unstable_markers: UnstableMarkers,
     /// Whether the partition directory exists durably.
     pub has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
@@ -103,22 +108,21 @@ pub struct NewBatch {
     pub max_timestamp_delta: i32,
     /// Its CRC field.
     pub crc: u32,
-    /// The producer, when idempotent.
+    /// The producer, when idempotent or transactional.
     pub producer: Option<ProducerBatch>,
 }
 
 impl NewBatch {
-    /// Describes a batch that already has its offsets, from its header alone.
+    /// Describes a batch that already has its offsets, without decompressing it.
     pub(crate) fn of(batch: &RecordBatch<'_>) -> Self {
         let last_offset_delta = batch.last_offset_delta();
-        let (id, epoch, sequence) = (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
         Self {
             size: batch.size() as u32,
             last_offset_delta,
             max_timestamp_ms: batch.max_timestamp(),
             max_timestamp_delta: if batch.record_count() == 0 { -1 } else { 0 },
             crc: batch.crc(),
-            producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, last_offset_delta),
+            producer: ProducerBatch::of(batch),
         }
     }
 }
@@ -168,6 +172,7 @@ impl PartitionLog {
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
             flushed_producers: ProducerState::default(),
+            unstable_markers: UnstableMarkers::default(),
             has_dir: false,
             has_partial_dir: false,
             busy: false,
@@ -194,6 +199,31 @@ impl PartitionLog {
             flushed: FlushPoint::begin(offset),
             ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
         }
+    }
+
+    /// Returns the producer's epoch if it has an open transaction at the log end.
+    pub fn open_transaction(&self, producer_id: i64) -> Option<ProducerEpoch> {
+        self.producers.get(producer_id).filter(|p| p.transaction_first_offset.is_some()).map(|p| p.epoch)
+    }
+
+    /// Returns the producer's epoch at the log end, if it is known.
+    pub fn producer_epoch(&self, producer_id: i64) -> Option<ProducerEpoch> {
+        self.producers.get(producer_id).map(|producer| producer.epoch)
+    }
+
+    /// Returns the first offset of the oldest transaction without a marker below `high_watermark`, or else the high
+    /// watermark. A transaction that began below the log start offset counts as beginning there.
+    #[inline]
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        match self.unstable_markers.first_unstable(high_watermark).or_else(|| self.producers.first_open_offset()) {
+            Some(first_unstable) => first_unstable.max(self.log_start).min(high_watermark),
+            None => high_watermark,
+        }
+    }
+
+    /// Iterates over the transactions aborted by the unflushed markers below `end`.
+    pub(crate) fn unflushed_aborted(&self, end: Offset) -> impl Iterator<Item = &AbortedTransaction> {
+        self.tail.aborted_from(self.flushed.offset).take_while(move |aborted| aborted.last_offset < end)
     }
 
     /// Returns the active segment.
@@ -238,7 +268,8 @@ impl PartitionLog {
         let size = active.len + u64::from(batch.size) > config.segment_bytes;
         let span = self.log_end + i64::from(batch.last_offset_delta) - active.base_offset > i64::from(i32::MAX);
         let index_full = (active.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
-            > config.segment_index_bytes;
+            > config.segment_index_bytes
+            || active.aborted.count + active.aborted_unflushed >= aborted::ENTRIES_MAX;
         let age_ms = if active.first_timestamp_ms >= 0 && batch.max_timestamp_ms >= 0 {
             batch.max_timestamp_ms.saturating_sub(active.first_timestamp_ms)
         } else {
@@ -373,8 +404,15 @@ impl PartitionLog {
             },
             interval,
         );
-        if let Some(producer) = batch.producer {
-            self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.sequence);
+        if let Some(producer) = batch.producer
+            && let Some(ended) =
+                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.sequence)
+        {
+            self.unstable_markers.push(last_offset, ended.first_unstable);
+            if let Some(aborted) = ended.aborted {
+                segment.aborted_unflushed += 1;
+                self.tail.push_aborted(aborted);
+            }
         }
         self.epochs.append(placement.leader_epoch, base_offset);
         self.durable_at = self.durable_at.and(AckPoint::of(placement.sequence, placement.level));
@@ -537,8 +575,10 @@ impl PartitionLog {
             if batch.base_offset >= after.offset {
                 break;
             }
-            // Do not resurrect expired or evicted producers.
-            if let Some(producer) = batch.producer.filter(|producer| self.producers.contains(producer.producer_id)) {
+            // Do not resurrect expired or evicted producers, except to track their transactions.
+            let is_needed =
+                |p: &ProducerBatch| p.kind != BatchKind::Idempotent || self.producers.contains(p.producer_id);
+            if let Some(producer) = batch.producer.filter(is_needed) {
                 let ts = batch.max_timestamp_ms;
                 self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, batch.sequence);
             }

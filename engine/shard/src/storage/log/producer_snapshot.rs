@@ -10,10 +10,9 @@
 //! ```
 
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerBatch, ProducerState};
+use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
 use crate::storage::paths;
 use crate::types::{Offset, ProducerEpoch};
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -56,8 +55,8 @@ impl ProducerEntry {
             last_offset: last.map_or(Offset::NONE, |b| b.last_offset),
             offset_delta: last.map_or(0, AppendedBatch::offset_delta),
             timestamp_ms: producer.last_timestamp_ms,
-            coordinator_epoch: NONE,
-            transaction_first_offset: Offset::NONE,
+            coordinator_epoch: producer.coordinator_epoch,
+            transaction_first_offset: producer.transaction_first_offset.unwrap_or(Offset::NONE),
         }
     }
 }
@@ -65,26 +64,13 @@ impl ProducerEntry {
 /// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
 pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntry> {
     assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
-    let mut newer = BTreeMap::new();
+    let mut state = p.flushed_producers.clone();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
         if let Some(producer) = batch.producer {
-            let entry = ProducerEntry {
-                producer_id: producer.producer_id,
-                producer_epoch: producer.producer_epoch,
-                last_sequence: producer.last_sequence,
-                last_offset: batch.last_offset,
-                offset_delta: offset_delta(batch.base_offset, batch.last_offset),
-                timestamp_ms: batch.max_timestamp_ms,
-                coordinator_epoch: NONE,
-                transaction_first_offset: Offset::NONE,
-            };
-            newer.insert(producer.producer_id, entry);
+            state.append(producer, batch.base_offset, batch.last_offset, batch.max_timestamp_ms, 0);
         }
     }
-    let older = p.flushed_producers.iter().map(|(id, producer)| (id, ProducerEntry::of(id, producer)));
-    let mut all: BTreeMap<i64, ProducerEntry> = older.collect();
-    all.append(&mut newer);
-    all.into_values().collect()
+    state.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
 }
 
 /// The producers at the log end, in the order of their ids.
@@ -96,13 +82,28 @@ pub(crate) fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
 pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
     let mut state = ProducerState::default();
     for entry in decode(content).ok()? {
-        let ProducerEntry { last_offset, offset_delta, .. } = entry;
-        if last_offset >= offset || !(0..=last_offset.0).contains(&offset_delta.into()) {
+        let ProducerEntry { last_sequence, last_offset, offset_delta, timestamp_ms, .. } = entry;
+        let has_batch = last_sequence >= 0;
+        let is_batch_valid = last_offset < offset && (0..=last_offset.0).contains(&offset_delta.into());
+        if has_batch && !is_batch_valid || entry.producer_id < 0 || entry.transaction_first_offset >= offset {
             return None;
         }
-        let base_sequence = entry.last_sequence.wrapping_sub(offset_delta) & i32::MAX;
-        let batch = ProducerBatch::new(entry.producer_id, entry.producer_epoch, base_sequence, offset_delta)?;
-        state.append(batch, last_offset - i64::from(offset_delta), last_offset, entry.timestamp_ms, 0);
+        let batch = has_batch.then(|| AppendedBatch {
+            base_sequence: last_sequence.wrapping_sub(offset_delta) & i32::MAX,
+            last_sequence,
+            base_offset: last_offset - i64::from(offset_delta),
+            last_offset,
+            timestamp_ms,
+        });
+        let producer = Producer {
+            epoch: entry.producer_epoch,
+            batches: batch.into_iter().collect(),
+            last_timestamp_ms: timestamp_ms,
+            last_commit: 0,
+            coordinator_epoch: entry.coordinator_epoch,
+            transaction_first_offset: Some(entry.transaction_first_offset).filter(|first| *first >= Offset(0)),
+        };
+        state.restore(entry.producer_id, producer);
     }
     Some(state)
 }

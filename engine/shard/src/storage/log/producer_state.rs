@@ -1,14 +1,35 @@
-//! Idempotent producer state of a partition: each producer's epoch and last five batches (KIP-98, KIP-360).
+//! Producer state of a partition: each producer's epoch, last five batches and open transaction (KIP-98, KIP-360).
 //!
-//! A partition keeps one instance at its log end, and one at the flushed offset for the checkpoint.
+//! A partition keeps one instance at its log end, and one at the flushed offset for the checkpoint. A producer with
+//! an open transaction is never removed from either.
 
-use crate::storage::AppendError;
+use crate::storage::log::aborted::AbortedTransaction;
+use crate::storage::{AppendError, Marker};
 use crate::types::{Offset, ProducerEpoch};
-use alloc::collections::{BTreeMap, VecDeque};
-use corelog_wire::record_batch::RecordBatch;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use corelog_wire::record_batch::{ControlRecord, ControlType, NO_SEQUENCE, RecordBatch};
 
 /// Batches kept per producer for duplicate detection.
 pub const BATCHES_KEPT: usize = 5;
+
+/// The coordinator epoch of a producer without a marker.
+pub const NO_COORDINATOR_EPOCH: i32 = -1;
+
+/// The role of a batch in transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchKind {
+    /// Records outside a transaction.
+    Idempotent,
+    /// Records that open or continue a transaction.
+    Transactional,
+    /// A marker that ends a transaction.
+    Marker {
+        /// Whether it commits or aborts.
+        is_commit: bool,
+        /// The epoch of the coordinator that wrote it.
+        coordinator_epoch: i32,
+    },
+}
 
 /// The producer fields of one batch. Sequences count records and wrap from `i32::MAX` to 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +38,16 @@ pub struct ProducerBatch {
     pub producer_id: i64,
     /// The producer's epoch, not negative.
     pub producer_epoch: ProducerEpoch,
-    /// Sequence of the first record.
+    /// Sequence of the first record, or -1 for a marker or a transactional offset commit.
     pub base_sequence: i32,
-    /// Sequence of the last record.
+    /// Sequence of the last record, or -1 likewise.
     pub last_sequence: i32,
+    /// Its role in transactions.
+    pub kind: BatchKind,
 }
 
 impl ProducerBatch {
-    /// The fields of a batch, or `None` when no idempotent producer wrote it.
+    /// The fields of a batch outside a transaction, or `None` when no idempotent producer wrote it.
     pub fn new(
         producer_id: i64,
         producer_epoch: ProducerEpoch,
@@ -39,6 +62,30 @@ impl ProducerBatch {
             producer_epoch,
             base_sequence,
             last_sequence: add_to_sequence(base_sequence, last_offset_delta),
+            kind: BatchKind::Idempotent,
+        })
+    }
+
+    /// The fields of any batch, or `None` if it does not affect the producer state.
+    #[inline]
+    pub fn of(batch: &RecordBatch<'_>) -> Option<Self> {
+        let (producer_id, producer_epoch) = (batch.producer_id(), ProducerEpoch(batch.producer_epoch()));
+        let sequenced = Self::new(producer_id, producer_epoch, batch.base_sequence(), batch.last_offset_delta());
+        if producer_id < 0 || !batch.attributes().is_transactional() {
+            return sequenced;
+        }
+        let kind = BatchKind::Transactional;
+        let unsequenced =
+            Self { producer_id, producer_epoch, base_sequence: NO_SEQUENCE, last_sequence: NO_SEQUENCE, kind };
+        if !batch.attributes().is_control() {
+            return Some(Self { kind, ..sequenced.unwrap_or(unsequenced) });
+        }
+        // Compaction empties a marker only after removing its transaction.
+        let control = ControlRecord::parse(&batch.records(batch.payload()).next()?.ok()?)?;
+        let is_commit = control.control_type == ControlType::Commit;
+        Some(Self {
+            kind: BatchKind::Marker { is_commit, coordinator_epoch: control.coordinator_epoch? },
+            ..unsequenced
         })
     }
 }
@@ -61,8 +108,6 @@ pub struct AppendedBatch {
     pub last_offset: Offset,
     /// Its largest timestamp, in milliseconds.
     pub timestamp_ms: i64,
-    /// Journal commit sequence, or 0 for a recovered batch.
-    pub sequence: u64,
 }
 
 /// One producer.
@@ -74,13 +119,36 @@ pub struct Producer {
     pub batches: VecDeque<AppendedBatch>,
     /// When it last wrote, in milliseconds: the largest timestamp of its last batch.
     pub last_timestamp_ms: i64,
+    /// Journal commit sequence of its last batch, or 0 for a recovered one.
+    pub last_commit: u64,
+    /// Coordinator epoch of its last marker, or [`NO_COORDINATOR_EPOCH`].
+    pub coordinator_epoch: i32,
+    /// First offset of its open transaction.
+    pub transaction_first_offset: Option<Offset>,
 }
 
 impl Producer {
-    /// Returns the eviction key: the last commit sequence, then the client-supplied timestamp as a tie-breaker.
-    pub fn last_activity(&self) -> (u64, i64) {
-        (self.batches.back().map_or(0, |batch| batch.sequence), self.last_timestamp_ms)
+    /// Returns the eviction key: the last commit sequence, then the client-supplied timestamp as a tie-breaker. `None` if
+    /// the producer has an open transaction.
+    pub fn last_activity(&self) -> Option<(u64, i64)> {
+        self.transaction_first_offset.is_none().then_some((self.last_commit, self.last_timestamp_ms))
     }
+
+    /// Returns whether a marker or a transactional batch has determined this state.
+    pub fn is_transactional(&self) -> bool {
+        self.transaction_first_offset.is_some()
+            || self.coordinator_epoch != NO_COORDINATOR_EPOCH
+            || self.batches.is_empty()
+    }
+}
+
+/// The effect of a marker on an open transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndedTransaction {
+    /// First offset of the oldest transaction that was open just before the marker.
+    pub first_unstable: Offset,
+    /// The index entry, if it was aborted.
+    pub aborted: Option<AbortedTransaction>,
 }
 
 /// The result of a successful sequence check.
@@ -96,6 +164,10 @@ pub enum SequenceCheck {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerState {
     producers: BTreeMap<i64, Producer>,
+    /// First offset and producer id of each open transaction.
+    open: BTreeSet<(Offset, i64)>,
+    /// All transactional batches and markers, also of removed producers, are below this offset.
+    pub(crate) transactional_end: Offset,
 }
 
 impl ProducerState {
@@ -104,11 +176,14 @@ impl ProducerState {
     /// An unknown producer may start at any sequence, since retention may have deleted its records.
     ///
     /// # Errors
-    /// The epoch is stale or the sequence is out of order.
+    /// The epoch is stale, the sequence is out of order, or the batch is outside the producer's open transaction.
     pub fn check(&self, batch: ProducerBatch) -> Result<SequenceCheck, AppendError> {
         let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(SequenceCheck::New) };
         if batch.producer_epoch < producer.epoch {
             return Err(AppendError::StaleEpoch(batch, producer.epoch));
+        }
+        if batch.base_sequence == NO_SEQUENCE {
+            return Ok(SequenceCheck::New);
         }
         let mut expected = 0;
         if batch.producer_epoch == producer.epoch {
@@ -120,7 +195,10 @@ impl ProducerState {
             expected = producer.batches.back().map_or(0, |last| add_to_sequence(last.last_sequence, 1));
         }
         if batch.base_sequence == expected {
-            Ok(SequenceCheck::New)
+            match (batch.kind, producer.transaction_first_offset) {
+                (BatchKind::Idempotent, Some(_)) => Err(AppendError::OpenTransaction(batch.producer_id)),
+                _ => Ok(SequenceCheck::New),
+            }
         } else if batch.producer_epoch > producer.epoch {
             Err(AppendError::NewEpochSequence(batch))
         } else {
@@ -128,7 +206,28 @@ impl ProducerState {
         }
     }
 
-    /// Records an appended or replayed batch. Batches already covered by the state are ignored.
+    /// Validates a marker's epochs before it is appended.
+    ///
+    /// # Errors
+    /// The producer's or the coordinator's epoch is stale.
+    pub fn check_marker(&self, marker: Marker) -> Result<(), AppendError> {
+        let Some(producer) = self.producers.get(&marker.producer_id) else { return Ok(()) };
+        // From version 2 on, a marker with the epoch of the open transaction is a late retry for the previous one.
+        let is_late = marker.transaction_version >= 2
+            && producer.transaction_first_offset.is_some()
+            && marker.producer_epoch == producer.epoch
+            && marker.producer_epoch != ProducerEpoch(i16::MAX);
+        if marker.producer_epoch < producer.epoch || is_late {
+            return Err(AppendError::StaleMarker(marker, producer.epoch));
+        }
+        if marker.coordinator_epoch < producer.coordinator_epoch {
+            return Err(AppendError::CoordinatorFenced(marker, producer.coordinator_epoch));
+        }
+        Ok(())
+    }
+
+    /// Records an appended or replayed batch, and returns the transaction that it ends. Batches already covered by the
+    /// state are ignored.
     pub fn append(
         &mut self,
         batch: ProducerBatch,
@@ -136,41 +235,79 @@ impl ProducerState {
         last_offset: Offset,
         timestamp_ms: i64,
         sequence: u64,
-    ) {
-        let producer = self.producers.entry(batch.producer_id).or_insert_with(|| Producer {
+    ) -> Option<EndedTransaction> {
+        let producer_id = batch.producer_id;
+        let producer = self.producers.entry(producer_id).or_insert_with(|| Producer {
             epoch: batch.producer_epoch,
             batches: VecDeque::new(),
             last_timestamp_ms: timestamp_ms,
+            last_commit: sequence,
+            coordinator_epoch: NO_COORDINATOR_EPOCH,
+            transaction_first_offset: None,
         });
         if producer.batches.back().is_some_and(|b| b.last_offset >= base_offset) {
-            return;
+            return None;
         }
         if producer.epoch != batch.producer_epoch {
             producer.epoch = batch.producer_epoch;
             producer.batches.clear();
         }
-        if producer.batches.len() == BATCHES_KEPT {
-            producer.batches.pop_front();
+        (producer.last_timestamp_ms, producer.last_commit) = (timestamp_ms, sequence);
+        let ProducerBatch { base_sequence, last_sequence, .. } = batch;
+        if base_sequence != NO_SEQUENCE {
+            if producer.batches.len() == BATCHES_KEPT {
+                producer.batches.pop_front();
+            }
+            let appended = AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms };
+            producer.batches.push_back(appended);
         }
-        producer.batches.push_back(AppendedBatch {
-            base_sequence: batch.base_sequence,
-            last_sequence: batch.last_sequence,
-            base_offset,
-            last_offset,
-            timestamp_ms,
-            sequence,
-        });
-        producer.last_timestamp_ms = timestamp_ms;
+        match batch.kind {
+            BatchKind::Idempotent => None,
+            BatchKind::Transactional => {
+                self.transactional_end = last_offset + 1;
+                if producer.transaction_first_offset.is_none() {
+                    producer.transaction_first_offset = Some(base_offset);
+                    self.open.insert((base_offset, producer_id));
+                }
+                None
+            }
+            BatchKind::Marker { is_commit, coordinator_epoch } => {
+                (self.transactional_end, producer.coordinator_epoch) = (last_offset + 1, coordinator_epoch);
+                let first_offset = producer.transaction_first_offset.take()?;
+                self.open.remove(&(first_offset, producer_id));
+                let last_stable_offset = self.first_open_offset().unwrap_or(last_offset + 1);
+                let aborted = AbortedTransaction { producer_id, first_offset, last_offset, last_stable_offset };
+                let first_unstable = first_offset.min(last_stable_offset);
+                Some(EndedTransaction { first_unstable, aborted: (!is_commit).then_some(aborted) })
+            }
+        }
     }
 
-    /// Retains only the producers that are also in `at_end`.
+    /// Returns the first offset of the oldest open transaction.
+    #[inline]
+    pub fn first_open_offset(&self) -> Option<Offset> {
+        self.open.first().map(|(first_offset, _)| *first_offset)
+    }
+
+    /// Returns the number of open transactions.
+    pub fn open_transactions(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Forgets the open transactions, but not their producers.
+    pub(crate) fn clear_open_transactions(&mut self) {
+        self.open.clear();
+        self.producers.values_mut().for_each(|producer| producer.transaction_first_offset = None);
+    }
+
+    /// Retains only the producers that have an open transaction or are also in `at_end`.
     pub fn retain_known(&mut self, at_end: &Self) {
-        self.producers.retain(|id, _| at_end.producers.contains_key(id));
+        self.producers.retain(|id, p| p.transaction_first_offset.is_some() || at_end.producers.contains_key(id));
     }
 
     /// Evicts the producers with no activity after `last_activity`.
     pub fn evict_until(&mut self, last_activity: (u64, i64)) {
-        self.producers.retain(|_, producer| producer.last_activity() > last_activity);
+        self.producers.retain(|_, producer| producer.last_activity().is_none_or(|at| at > last_activity));
     }
 
     /// Returns whether this is its producer's last batch, whose header compaction must retain.
@@ -184,13 +321,17 @@ impl ProducerState {
     /// Restores a producer from a checkpoint.
     pub fn restore(&mut self, producer_id: i64, producer: Producer) {
         assert!(producer.batches.len() <= BATCHES_KEPT, "a checkpoint holds at most five batches of a producer");
-        self.producers.insert(producer_id, producer);
+        let first_offset = producer.transaction_first_offset;
+        if let Some(replaced) = self.producers.insert(producer_id, producer).and_then(|p| p.transaction_first_offset) {
+            self.open.remove(&(replaced, producer_id));
+        }
+        self.open.extend(first_offset.map(|first_offset| (first_offset, producer_id)));
     }
 
     /// Expires the producers whose last record timestamp is at or before `deadline_ms`. As in Kafka, this includes
     /// active producers that write old timestamps.
     pub fn expire(&mut self, deadline_ms: i64) {
-        self.producers.retain(|_, p| p.last_timestamp_ms > deadline_ms);
+        self.producers.retain(|_, p| p.last_timestamp_ms > deadline_ms || p.transaction_first_offset.is_some());
     }
 
     /// All producers in the order of their ids.

@@ -3,6 +3,7 @@
 //! A segment is *sealed* once it is fully written back, truncated to its length and synced. Later segments are at least
 //! partly in the tail cache. The last one is *active* and receives appends.
 
+use crate::storage::log::aborted::AbortedSummary;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::types::Offset;
 
@@ -51,6 +52,10 @@ pub struct Segment {
     pub index_loaded: bool,
     /// Whether this process has attempted to rebuild the index files.
     pub index_repaired: bool,
+    /// The entries of its transaction index for markers below the flushed offset.
+    pub aborted: AbortedSummary,
+    /// Number of further entries, which are only in the tail.
+    pub aborted_unflushed: u32,
 }
 
 impl Segment {
@@ -71,6 +76,8 @@ impl Segment {
             index_written: (0, 0),
             index_loaded: true,
             index_repaired: false,
+            aborted: AbortedSummary::EMPTY,
+            aborted_unflushed: 0,
         }
     }
 

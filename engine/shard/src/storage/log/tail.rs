@@ -6,6 +6,7 @@
 //! Invariants: offsets increase, and the batches of a segment are contiguous. A chunk belongs to one segment; a batch
 //! may span chunks. Data at or after the flushed offset is never evicted.
 
+use crate::storage::log::aborted::AbortedTransaction;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::{Durability, FlushPoint};
 use crate::types::{LeaderEpoch, Offset};
@@ -116,6 +117,8 @@ pub struct Tail {
     block: u64,
     batches: VecDeque<Batch>,
     chunks: VecDeque<Chunk>,
+    /// The transactions aborted by cached markers.
+    aborted: VecDeque<AbortedTransaction>,
     memory: usize,
 }
 
@@ -123,7 +126,13 @@ impl Tail {
     /// An empty tail for a disk with this block size.
     pub fn new(block: usize) -> Self {
         assert!(block.is_power_of_two(), "a block size is a power of two");
-        Self { block: block as u64, batches: VecDeque::new(), chunks: VecDeque::new(), memory: 0 }
+        Self {
+            block: block as u64,
+            batches: VecDeque::new(),
+            chunks: VecDeque::new(),
+            aborted: VecDeque::new(),
+            memory: 0,
+        }
     }
 
     /// Appends a batch, whose bytes come in pieces. Returns how many chunks became full.
@@ -174,6 +183,17 @@ impl Tail {
         &self.batches
     }
 
+    /// Records the transaction that the newest batch aborted.
+    pub fn push_aborted(&mut self, aborted: AbortedTransaction) {
+        self.aborted.push_back(aborted);
+        self.memory += size_of::<AbortedTransaction>();
+    }
+
+    /// Iterates over the transactions aborted by cached markers at or above `offset`.
+    pub fn aborted_from(&self, offset: Offset) -> impl Iterator<Item = &AbortedTransaction> {
+        self.aborted.range(self.aborted.partition_point(|aborted| aborted.last_offset < offset)..)
+    }
+
     /// Records that a batch was carried into the journal file `ordinal`.
     pub fn relocate(&mut self, base_offset: Offset, ordinal: u64) {
         let at = self.find(base_offset);
@@ -202,6 +222,15 @@ impl Tail {
         }
         let start = (end + 1).saturating_sub(step);
         skipped + start + batches[start..end].partition_point(is_before)
+    }
+
+    /// Returns the offset after `bytes` of whole batches, starting with the one that contains `from`.
+    pub fn end_of_read(&self, from: Offset, mut bytes: usize) -> Offset {
+        let is_last = |batch: &&Batch| {
+            bytes = bytes.saturating_sub(batch.size as usize);
+            bytes == 0
+        };
+        self.batches.range(self.find(from)..).find(is_last).expect("the batches are cached").last_offset + 1
     }
 
     /// Appends bytes `from..to` of a segment to `out`, one slice per chunk. Panics if they are not cached.
@@ -277,7 +306,7 @@ impl Tail {
             self.batches.pop_front();
             self.memory -= size_of::<Batch>();
         }
-        self.shrink_list();
+        self.trim_lists();
         before - self.memory
     }
 
@@ -293,11 +322,18 @@ impl Tail {
             self.memory -= chunk.buffer.capacity();
             pool.recycle(chunk.buffer);
         }
-        self.shrink_list();
+        self.trim_lists();
     }
 
-    /// Releases excess descriptor capacity after a burst.
-    fn shrink_list(&mut self) {
+    /// Drops the aborted transactions of dropped markers, and releases excess capacity after a burst.
+    fn trim_lists(&mut self) {
+        let first = self.first_offset().unwrap_or(Offset::MAX);
+        while self.aborted.pop_front_if(|aborted| aborted.last_offset < first).is_some() {
+            self.memory -= size_of::<AbortedTransaction>();
+        }
+        if self.aborted.len() < self.aborted.capacity() / 4 {
+            self.aborted.shrink_to(self.aborted.len() * 2);
+        }
         if self.batches.capacity() > BATCHES_KEPT && self.batches.len() < self.batches.capacity() / 4 {
             self.batches.shrink_to(self.batches.len() * 2);
         }

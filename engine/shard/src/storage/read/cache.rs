@@ -1,6 +1,7 @@
 //! Bounded FIFO caches of the read path: decoded index files, and the file positions of sequential readers.
 
 use crate::storage::PartitionId;
+use crate::storage::log::aborted::{AbortedFile, AbortedSummary, AbortedTransaction};
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::types::Offset;
@@ -13,6 +14,9 @@ const CURSORS_MAX: usize = 4_096;
 /// The index cache gets the read memory limit divided by this, up to the maximum below.
 const INDEX_CACHE_DIVISOR: usize = 2;
 const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum number of cached transaction indexes. They may use half as much memory as the other indexes.
+const ABORTED_FILES_MAX: usize = 256;
 
 /// The key range of one partition.
 fn key_range(partition: PartitionId) -> RangeInclusive<(PartitionId, Offset)> {
@@ -29,6 +33,8 @@ pub(super) struct ReadCache {
     index_order: VecDeque<(PartitionId, Offset)>,
     pub(super) index_bytes: usize,
     index_bytes_max: usize,
+    /// Transaction indexes, oldest first. The summary identifies the contents, so they are never invalidated.
+    aborted: VecDeque<(PartitionId, AbortedSummary, Vec<AbortedTransaction>)>,
 }
 
 impl ReadCache {
@@ -61,6 +67,24 @@ impl ReadCache {
         }
     }
 
+    pub(super) fn aborted(&self, partition: PartitionId, file: AbortedFile) -> Option<&[AbortedTransaction]> {
+        let found = self.aborted.iter().rfind(|(id, summary, _)| (*id, *summary) == (partition, file.summary));
+        found.map(|(.., entries)| &entries[..])
+    }
+
+    pub(super) fn insert_aborted(
+        &mut self,
+        partition: PartitionId,
+        file: AbortedFile,
+        entries: Vec<AbortedTransaction>,
+    ) {
+        self.aborted.push_back((partition, file.summary, entries));
+        let mut bytes: usize = self.aborted.iter().map(|(_, summary, _)| summary.bytes()).sum();
+        while self.aborted.len() > ABORTED_FILES_MAX || self.aborted.len() > 1 && bytes > self.index_bytes_max / 2 {
+            bytes -= self.aborted.pop_front().map_or(0, |(_, summary, _)| summary.bytes());
+        }
+    }
+
     pub(super) fn take_cursor(&mut self, partition: PartitionId, from: Offset) -> Option<(Offset, u64)> {
         self.cursors.remove(&(partition, from))
     }
@@ -85,6 +109,7 @@ impl ReadCache {
     /// Drops the indexes and cursors of a partition.
     pub(super) fn remove_partition(&mut self, partition: PartitionId) {
         self.remove_cursors(partition, |_| true);
+        self.aborted.retain(|(id, ..)| *id != partition);
         let indexes: Vec<Offset> = self.indexes.range(key_range(partition)).map(|((_, segment), _)| *segment).collect();
         indexes.into_iter().for_each(|segment| self.remove_index(partition, segment));
     }

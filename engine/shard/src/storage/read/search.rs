@@ -301,6 +301,7 @@ mod tests {
             has_gaps: false,
             assigned_at: 0,
             high_watermark_hint: Offset(0),
+            transactions: Default::default(),
         };
         let id = TopicId(saved.topic_id);
         let mut partition =
@@ -326,6 +327,8 @@ mod tests {
             is_zero_copy: false,
             is_follower: false,
             file: None,
+            is_read_committed: false,
+            unfiltered: None,
         }
     }
 

@@ -15,6 +15,8 @@ pub(super) const FIRST_READ_BYTES: u64 = 8 << 10;
 pub(super) const NEXT_READ_BYTES: u64 = 64 << 10;
 /// Header reads before falling back to a verified read.
 pub(super) const HEADER_READS_MAX: u32 = 16;
+/// A `read_committed` range lists the aborted transactions up to the end of its segment, so it may have only this many.
+pub(super) const ABORTED_MAX: u32 = 256;
 /// Segments larger than this are expected to have index entries.
 const INDEXED_BYTES_MIN: u64 = 64 << 10;
 

@@ -6,6 +6,7 @@ use super::prefix::Prefix;
 use crate::ids::Ids;
 use crate::io::{DirEntry, OpenMode, Step};
 use crate::storage::checkpoint::PartitionCheckpoint;
+use crate::storage::log::aborted;
 use crate::storage::log::index_files::{self, NewEntries};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_snapshot::producers_at_end;
@@ -38,6 +39,7 @@ pub(super) fn steps(
             let entries = NewEntries { index: &segment.index, count, existing: segment.index_written };
             index_files::write_steps(&dir, segment.base_offset, entries, true, io.ids, &mut steps);
             steps.extend(shorten(log, segment, io.ids));
+            steps.extend(shorten_aborted(log, segment, io.ids));
         }
         write_small_file(epoch_file, new.epochs.to_checkpoint_file(end).into_bytes(), io.ids, &mut steps);
         write_producer_snapshot(&dir, end, &producers_at_end(&new), io.ids, &mut steps);
@@ -58,6 +60,10 @@ pub(crate) fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut
         let Some((base, extension)) = paths::parse_name(&entry.name) else { continue };
         if log.sealed(base).is_none() {
             steps.push(Step::RemoveFile { path: format!("{dir}/{}", entry.name) });
+        } else if let Some(cut) = cut.filter(|cut| cut.base_offset == base && extension == aborted::EXTENSION) {
+            if entry.len > cut.aborted.bytes() as u64 {
+                steps.extend(shorten_aborted(log, cut, ids));
+            }
         } else if let Some(cut) =
             cut.filter(|cut| cut.base_offset == base && extension == "log" && entry.len >= cut.len)
         {
@@ -78,4 +84,15 @@ fn shorten(log: &PartitionLog, segment: &Segment, ids: &mut Ids) -> [Step; 4] {
     let (file, path) = (ids.file(), log.segment_path(segment.base_offset));
     let open = Step::Open { file, path, mode: OpenMode::WRITE };
     [open, Step::SetLen { file, len: segment.len }, Step::Sync { file }, Step::Close { file }]
+}
+
+/// Removes the discarded entries of a transaction index. Only external tools would read them.
+fn shorten_aborted(log: &PartitionLog, segment: &Segment, ids: &mut Ids) -> Vec<Step> {
+    let path = paths::file(&log.dir(), segment.base_offset, aborted::EXTENSION);
+    if segment.aborted.count == 0 {
+        return vec![Step::RemoveFile { path }];
+    }
+    let (file, len) = (ids.file(), segment.aborted.bytes() as u64);
+    let open = Step::Open { file, path, mode: OpenMode::BUFFERED };
+    vec![open, Step::SetLen { file, len }, Step::Sync { file }, Step::Close { file }]
 }

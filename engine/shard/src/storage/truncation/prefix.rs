@@ -4,6 +4,7 @@
 //! the nearest segment with a valid producer snapshot.
 
 use crate::io::{OpenMode, Step};
+use crate::storage::log::aborted::AbortedSummary;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex};
 use crate::storage::log::partition_log::{NewBatch, PartitionLog};
 use crate::storage::log::producer_snapshot;
@@ -43,7 +44,8 @@ impl Prefix {
         let mut prefix =
             Self { end: offset, segment: Segment::new(base, 0), producers: ProducerState::default(), next: None };
         if offset < flushed.offset {
-            let needs_producers = log.producers.iter().any(|(_, producer)| prefix.cuts(producer));
+            let needs_producers = offset < log.producers.transactional_end
+                || log.producers.iter().any(|(_, producer)| prefix.cuts(log, producer));
             prefix.next = Some(if needs_producers { NextRead::Snapshot } else { NextRead::Batches(CHUNK_BYTES) });
             return prefix;
         }
@@ -75,9 +77,10 @@ impl Prefix {
         prefix
     }
 
-    /// Returns whether the producer loses a batch.
-    fn cuts(&self, producer: &Producer) -> bool {
+    /// Returns whether the producer may lose a batch or marker.
+    fn cuts(&self, log: &PartitionLog, producer: &Producer) -> bool {
         producer.batches.back().is_some_and(|batch| batch.last_offset >= self.end)
+            || producer.is_transactional() && self.end < log.producers.transactional_end
     }
 
     /// Returns the steps of the next read, or `None` if the prefix is complete.
@@ -96,11 +99,16 @@ impl Prefix {
         let at = log.segment_of(self.segment.base_offset);
         let source = &log.segments[at];
         let Some(NextRead::Batches(requested)) = self.next else {
-            match producer_snapshot::restore(data, source.base_offset) {
-                None if at > 0 => self.segment = Segment::new(log.segments[at - 1].base_offset, 0),
-                producers => {
-                    (self.producers, self.next) = (producers.unwrap_or_default(), Some(NextRead::Batches(CHUNK_BYTES)))
-                }
+            let snapshot = producer_snapshot::restore(data, source.base_offset);
+            // Compaction may have removed the markers of the snapshot's open transactions, but only after their records.
+            let is_compacted = log.segments.range(at..=log.segment_of(self.end).max(at)).any(|s| s.cleaned > 0);
+            if at > 0 && snapshot.as_ref().is_none_or(|state| is_compacted && state.open_transactions() > 0) {
+                self.segment = Segment::new(log.segments[at - 1].base_offset, 0);
+                return Ok(());
+            }
+            (self.producers, self.next) = (snapshot.unwrap_or_default(), Some(NextRead::Batches(CHUNK_BYTES)));
+            if is_compacted {
+                self.producers.clear_open_transactions();
             }
             return Ok(());
         };
@@ -149,6 +157,15 @@ impl Prefix {
         Ok(())
     }
 
+    /// Determines the retained entries of the cut segment's transaction index, given its contents.
+    pub(super) fn load_aborted(&mut self, log: &PartitionLog, content: &[u8]) -> Result<(), TruncateError> {
+        let base = self.segment.base_offset;
+        let entries = log.segments[log.segment_of(base)].aborted.verify(content);
+        let entries = entries.ok_or(TruncateError::Unreadable(base, self.segment.len))?;
+        self.segment.aborted = AbortedSummary::EMPTY.extended(entries.iter().filter(|e| e.last_offset < self.end));
+        Ok(())
+    }
+
     /// Determines the retained entries of the cut segment's index files, and its final time entry.
     pub(super) fn load_index(&mut self, files: &[Bytes]) {
         let segment = &mut self.segment;
@@ -163,10 +180,18 @@ impl Prefix {
     /// Copies the retained state of `log` into `new`, an empty log at the new end offset.
     pub(super) fn copy(&self, log: &PartitionLog, new: &mut PartitionLog) {
         for (id, producer) in log.producers.iter() {
-            if let Some(producer) = if self.cuts(producer) { self.producers.get(id) } else { Some(producer) } {
+            if let Some(producer) = if self.cuts(log, producer) { self.producers.get(id) } else { Some(producer) } {
                 new.flushed_producers.restore(id, producer.clone());
             }
         }
+        if self.end < log.producers.transactional_end {
+            // Removing a marker reopens its transaction, even if the producer has since expired.
+            for (id, producer) in self.producers.iter().filter(|(_, p)| p.transaction_first_offset.is_some()) {
+                new.flushed_producers.restore(id, producer.clone());
+            }
+        }
+        new.flushed_producers.transactional_end = log.producers.transactional_end.min(self.end);
+        new.unstable_markers = log.unstable_markers.clone();
         new.high_watermark_hint = log.high_watermark_hint.min(self.end);
         if self.end <= log.log_start {
             return;

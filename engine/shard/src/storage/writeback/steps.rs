@@ -3,6 +3,7 @@
 use crate::ids::Ids;
 use crate::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
 use crate::storage::FlushPoint;
+use crate::storage::log::aborted;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex};
 use crate::storage::log::index_files::{self, NewEntries};
 use crate::storage::log::partition_log::{PartitionLog, WriteBackPlan};
@@ -69,6 +70,7 @@ pub(crate) fn write_back_steps(
         steps.push(Step::Sync { file });
     }
     steps.push(Step::Close { file });
+    append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
         let new = NewEntries { index: &current.index, count, existing: current.index_written };
@@ -84,10 +86,23 @@ pub(crate) fn write_back_steps(
     steps
 }
 
+/// Adds the steps that make the flushed segment's transaction index durable for the markers below `end`.
+fn append_aborted(p: &PartitionLog, dir: &str, end: Offset, ids: &mut Ids, steps: &mut Vec<Step>) {
+    if p.unflushed_aborted(end).next().is_none() {
+        return;
+    }
+    let existing = p.segments[p.segment_of(p.flushed.segment)].aborted;
+    let path = paths::file(dir, p.flushed.segment, aborted::EXTENSION);
+    steps.extend(aborted::write_steps(path, existing, p.unflushed_aborted(end), ids));
+    if existing.count == 0 {
+        steps.push(Step::SyncDir { path: String::from(dir) });
+    }
+}
+
 /// The steps that remove the files of segments.
 pub(crate) fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
     let dir = p.dir();
-    let files = ["log", "index", "timeindex", "snapshot"];
+    let files = ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"];
     let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&dir, s.base_offset, extension) };
     deleted.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
 }
@@ -95,9 +110,12 @@ pub(crate) fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> 
 /// Updates the log after `plan` became durable and `indexed` entries were written.
 pub(crate) fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (usize, usize)) {
     p.has_dir = true;
-    p.written_back(plan.after);
     let at = p.segment_of(plan.segment);
+    let aborted = p.segments[at].aborted.extended(p.unflushed_aborted(plan.after.offset));
+    p.written_back(plan.after);
     let segment = &mut p.segments[at];
+    segment.aborted_unflushed -= aborted.count - segment.aborted.count;
+    segment.aborted = aborted;
     segment.index.drop_written(indexed.0, indexed.1);
     segment.index_written = (segment.index_written.0 + indexed.0, segment.index_written.1 + indexed.1);
     if plan.seal.is_some() {
@@ -145,6 +163,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     let count = (active.index.offsets_from(0).len(), active.index.times_from(0).len());
     let new = NewEntries { index: &active.index, count, existing: active.index_written };
     index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
+    append_aborted(p, dir, p.log_end, ids, &mut steps);
     let epochs = p.epochs.to_checkpoint_file(p.log_end);
     write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
     write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);

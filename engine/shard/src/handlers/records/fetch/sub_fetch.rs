@@ -27,6 +27,7 @@ use crate::types::{RequestId, ShardId};
 #[derive(Debug)]
 pub(crate) struct SubFetch {
     to: ReplyTo,
+    is_read_committed: bool,
     rack: Option<Arc<str>>,
     /// Partitions, each with its index in the origin's fetch.
     partitions: Vec<(usize, FetchPartition)>,
@@ -82,7 +83,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
         partitions,
         min_bytes: fetch.min_bytes,
         max_bytes: fetch.max_bytes,
-        is_read_committed: false,
+        is_read_committed: fetch.is_read_committed,
         rack: fetch.rack,
         available: 0,
         stage: Stage::Waiting,
@@ -137,6 +138,7 @@ impl DelayedFetch {
                         self.id,
                         SubFetch {
                             to: self.to,
+                            is_read_committed: self.is_read_committed,
                             rack: self.rack.clone(),
                             partitions: remote.map(|(entry, (requested, _))| (entry, requested.clone())).collect(),
                             is_due,
