@@ -135,6 +135,8 @@ pub(crate) enum HandlerResult {
     Retry(Request, Attempt),
     /// Resume when the log has capacity, ahead of later Produce requests.
     Backpressured(records::produce::SuspendedProduce),
+    /// Resume when the transaction coordinator has responded to the connection's verification.
+    Verifying(records::produce::SuspendedProduce),
 }
 
 /// The shard on which a handler is first invoked.

@@ -1,5 +1,6 @@
 //! Replica state above storage: roles, the high watermark, replication, delayed operations and fetch sessions.
 
+pub(crate) mod calls;
 pub(crate) mod fetch_session;
 mod fetcher;
 mod follower_sessions;
@@ -9,3 +10,4 @@ pub(crate) mod purgatory;
 pub(crate) mod replica;
 pub(crate) mod replica_manager;
 mod throttle;
+pub(crate) mod transactions;

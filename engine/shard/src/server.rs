@@ -23,11 +23,12 @@ use core::fmt::Display;
 use bytes::Bytes;
 use corelog_replication::controller::Rejection;
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{
-    Acknowledged, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords, ReadBudget,
-    ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, Status, Trigger, Wait,
+    Acknowledged, CallCompleted, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
+    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, Status, Trigger, Wait,
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
@@ -39,6 +40,7 @@ use crate::io::{Action, FileId, LogLevel, Pieces};
 use crate::limits;
 use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
+use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
 use crate::storage::{Fetched, LogEvents, PartitionId};
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, RequestId, Session, ShardId};
@@ -155,6 +157,15 @@ impl KafkaServer {
         for (id, _) in self.purgatory.watchers(partition).collect::<Vec<_>>() {
             self.trigger(env, id, Trigger::Interrupted(Interrupted));
         }
+    }
+
+    /// Resumes the Produce requests that waited for the transaction coordinator.
+    pub(crate) fn handle_verified(&mut self, connection: ConnectionId, verdicts: Vec<Verdict>) {
+        self.scheduler.handle_verified(connection, verdicts);
+    }
+
+    pub(crate) fn handle_call_result(&mut self, env: &mut Env<'_>, id: RequestId, entry: usize, code: ErrorCode) {
+        self.trigger(env, id, Trigger::CallCompleted(CallCompleted(entry, code)));
     }
 
     /// Delivers the result of a metadata proposal that all shards have applied or rejected.
@@ -429,6 +440,9 @@ impl KafkaServer {
             HandlerResult::Retry(request, attempt) => {
                 self.metadata_writes.remove(id);
                 self.invoke(env, &request, attempt);
+            }
+            HandlerResult::Verifying(produce) => {
+                self.scheduler.await_verification(connection, original().clone(), produce)
             }
             HandlerResult::Backpressured(produce) => self.scheduler.suspend(connection, original().clone(), produce),
         }

@@ -5,6 +5,7 @@
 //! - Journal commits start at the end of an iteration, so that one commit covers all of its appends.
 
 pub(crate) mod apply_metadata;
+mod calls;
 mod shard_sync;
 mod shutdown;
 mod stats;
@@ -16,8 +17,10 @@ use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
 use crate::io::{Action, IoError, OpId, OpOwner};
 use crate::metadata::{Applied, Metadata};
+use crate::partition::calls::Calls;
 use crate::partition::replica::{self, ReplicaContext};
 use crate::partition::replica_manager::Replicas;
+use crate::partition::transactions::TransactionWrites;
 use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
@@ -54,6 +57,8 @@ pub struct Shard {
     node: BrokerId,
     logs: LogStore,
     replicas: Replicas,
+    calls: Calls,
+    transaction_writes: TransactionWrites,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
@@ -95,6 +100,8 @@ impl Shard {
             node,
             logs,
             replicas,
+            calls: Calls::default(),
+            transaction_writes: TransactionWrites::default(),
             metadata,
             server: KafkaServer::default(),
             services,
@@ -166,7 +173,20 @@ impl Shard {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
             }
+            Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
+                env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);
+            }
+            Event::ConnectFailed { attempt, .. } if Calls::owns_attempt(attempt) => {
+                env.cx.calls.handle_connect(attempt, None, env.cx.actions);
+            }
+            Event::PeerFrame { connection, frame } if Calls::owns_frame(&frame) => {
+                env.cx.replicas.keep_alive(now.monotonic, connection);
+                env.cx.calls.handle_frame(connection, &frame, env.cx.actions);
+            }
             Event::PeerConnected { connection, attempt, peer } => {
+                if attempt.is_none() {
+                    env.cx.calls.handle_accepted(connection, peer.node);
+                }
                 let (replicas, mut cx) = env.cx.replication();
                 replicas.handle_connected(&mut cx, connection, attempt, peer.node);
             }
@@ -179,6 +199,7 @@ impl Shard {
                 replicas.handle_frame(&mut cx, connection, &frame);
             }
             Event::PeerClosed { connection } => {
+                env.cx.calls.handle_closed(connection, env.cx.actions);
                 let (replicas, mut cx) = env.cx.replication();
                 replicas.handle_closed(&mut cx, connection);
             }
@@ -205,7 +226,11 @@ impl Shard {
             self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
             self.logs.poll(now, &replica::high_watermark, actions);
-            if !self.logs.has_events() && !self.metadata.has_applied() && !self.metadata.has_proposed() {
+            if !self.logs.has_events()
+                && !self.calls.has_output()
+                && !self.metadata.has_applied()
+                && !self.metadata.has_proposed()
+            {
                 self.has_more = false;
                 break;
             }
@@ -246,6 +271,7 @@ impl Shard {
             self.server.next_deadline(),
             self.quotas.next_deadline(),
             self.logs.next_deadline(),
+            self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
@@ -261,7 +287,20 @@ impl Shard {
         now: Now,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut KafkaServer, &'a mut Shutdown, Env<'a>) {
-        let Self { server, shutdown, services, logs, replicas, metadata, quotas, config, response_memory, .. } = self;
+        let Self {
+            server,
+            shutdown,
+            services,
+            logs,
+            replicas,
+            calls,
+            transaction_writes,
+            metadata,
+            quotas,
+            config,
+            response_memory,
+            ..
+        } = self;
         let cx = Context {
             now,
             topology: self.topology,
@@ -310,6 +349,7 @@ impl Shard {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
+        calls::poll(server, &mut env);
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
         server.poll_requests(&mut env);
@@ -345,6 +385,7 @@ impl Shard {
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             Body::Submit(_) => unreachable!("addressed to the control plane"),
+            Body::Call(call) => self.calls.handle_shard_call(from, call),
             Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),

@@ -136,6 +136,8 @@ pub(crate) struct GroupJoined(pub(crate) JoinResponse);
 pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
+/// The call for the entry with this index returned.
+pub(crate) struct CallCompleted(pub(crate) usize, pub(crate) ErrorCode);
 /// The high watermark or log start offset may have advanced for the entry with this index.
 pub(crate) struct NewRecords(pub(crate) usize);
 /// A partition was removed or changed its role, the origin shard stopped waiting, or shutdown began.
@@ -166,6 +168,7 @@ pub(crate) enum Trigger {
     GroupJoined(GroupJoined),
     GroupSynced(GroupSynced),
     GroupWritten(GroupWritten),
+    CallCompleted(CallCompleted),
     NewRecords(NewRecords),
     Interrupted(Interrupted),
     RemoteReading(RemoteReading),

@@ -19,6 +19,7 @@ use corelog_replication::quorum::Committed;
 use super::records::fetch::sub_fetch::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
+use crate::partition::calls::ShardCall;
 use crate::quota::UsageReport;
 use crate::types::{RequestId, ShardId};
 
@@ -38,6 +39,8 @@ pub(crate) enum Body {
     MetadataApplied(u64),
     /// To the control plane: records to propose. There is no response, so the sender retries.
     Submit(Vec<MetadataRecord>),
+    /// A call to a partition's leader, or its result.
+    Call(ShardCall),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.

@@ -20,8 +20,7 @@ use super::protocol::{
     UpdateKind,
 };
 use super::replica::{Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
-use crate::config::Endpoint;
-use crate::io::{Action, ConnectId, LogLevel, PeerAddress, PeerTarget};
+use crate::io::{Action, ConnectId, LogLevel};
 use crate::storage::{FollowerAppendError, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 
@@ -270,13 +269,11 @@ impl Fetcher {
     }
 
     fn connect(&mut self, cx: &mut ReplicaContext<'_>, shared: &mut Shared) {
-        let Some(node) = cx.image.nodes().get(&self.leader.broker) else {
+        let Some(address) = self.leader.address(cx.image) else {
             return self.disconnect(cx, LogLevel::Debug, "its address is unknown");
         };
         shared.last_number += 1;
         let attempt = ConnectId(shared.last_number);
-        let endpoint = Endpoint { host: node.peer_host.clone(), port: node.peer_port };
-        let address = PeerAddress { node: Some(node.id), endpoint, target: PeerTarget::Shard(self.leader.shard) };
         cx.actions.push(Action::Connect { attempt, address: address.into() });
         self.link = Link::Connecting(attempt);
     }

@@ -101,6 +101,12 @@ impl FollowerSessions {
         self.sessions.contains_key(&connection)
     }
 
+    pub(super) fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
+        if let Some(session) = self.sessions.get_mut(&connection) {
+            session.expires_at = now + SESSION_TIMEOUT;
+        }
+    }
+
     /// Ends a session and its streams. The followers keep their place in the ISR until they lag.
     pub(super) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, id: ConnectionId) {
         let Some(session) = self.sessions.remove(&id) else { return };

@@ -4,7 +4,7 @@
 //! partitions that changed. The follower reports its durable end offsets separately, so transfers overlap with syncs.
 //!
 //! ```text
-//! frame = u32 length (big-endian), u16 version, u32 header length (both little-endian), rkyv header, record batches
+//! frame = u32 length (big-endian), u8 version, u8 kind, u32 header length (little-endian), rkyv header, record batches
 //! ```
 
 use alloc::vec::Vec;
@@ -20,13 +20,27 @@ use crate::io::{Piece, Pieces};
 use crate::storage::Slices;
 use crate::types::Offset;
 
-const VERSION: u16 = 1;
+const VERSION: u8 = 1;
 /// Maximum entries of each list in a message.
 pub(super) const ENTRIES_MAX: usize = 4_096;
 /// Credit that an update costs in addition to its records.
 pub(super) const UPDATE_BYTES: i64 = 64;
 /// Maximum credit of a session, in bytes.
 pub(super) const CREDIT_MAX: i64 = 8 << 20;
+
+/// The protocol that a frame belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MessageKind {
+    Replication = 0,
+    /// See [`super::calls`].
+    Calls = 1,
+}
+
+impl MessageKind {
+    pub(super) fn of(frame: &[u8]) -> Option<Self> {
+        [Self::Replication, Self::Calls].get(usize::from(*frame.get(1)?)).copied()
+    }
+}
 
 /// From a follower to a leader.
 #[derive(Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -100,7 +114,7 @@ pub(super) enum UpdateKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProtocolError {
     #[error("unsupported replication message version {0}")]
-    Version(u16),
+    Version(u8),
     #[error("malformed replication message")]
     Malformed,
     #[error("the leader exceeded its credit")]
@@ -111,7 +125,7 @@ pub(super) enum ProtocolError {
 
 impl Request {
     pub(super) fn encode(&self) -> Pieces {
-        Pieces::from_iter([header(self, 0)])
+        Pieces::from_iter([header(MessageKind::Replication, self, 0)])
     }
 
     pub(super) fn decode(frame: &Bytes) -> Result<Self, ProtocolError> {
@@ -149,7 +163,7 @@ impl Response {
 
     /// Returns the frame and leaves the response empty.
     pub(super) fn take(&mut self) -> Pieces {
-        let header = header(&self.updates, core::mem::take(&mut self.record_bytes));
+        let header = header(MessageKind::Replication, &self.updates, core::mem::take(&mut self.record_bytes));
         self.updates.clear();
         core::iter::once(header).chain(self.records.drain(..).map(Piece::Memory)).collect()
     }
@@ -167,24 +181,24 @@ impl Response {
 }
 
 /// Encodes everything before the records.
-fn header<T>(value: &T, record_bytes: usize) -> Piece
+pub(super) fn header<T>(kind: MessageKind, value: &T, record_bytes: usize) -> Piece
 where
     T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, rancor::Error>>,
 {
     let body = rkyv::to_bytes::<rancor::Error>(value).expect("a message serializes into memory");
     let len = u32::try_from(6 + body.len() + record_bytes).expect("a message holds at most one oversized batch");
-    let parts: [&[u8]; 4] = [&len.to_be_bytes(), &VERSION.to_le_bytes(), &(body.len() as u32).to_le_bytes(), &body];
+    let parts: [&[u8]; 4] = [&len.to_be_bytes(), &[VERSION, kind as u8], &(body.len() as u32).to_le_bytes(), &body];
     Piece::Memory(parts.concat().into())
 }
 
-fn split_header<T>(frame: &Bytes) -> Result<(T, Bytes), ProtocolError>
+pub(super) fn split_header<T>(frame: &Bytes) -> Result<(T, Bytes), ProtocolError>
 where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, rancor::Error>> + Deserialize<T, HighDeserializer<rancor::Error>>,
 {
-    let (&[a, b, len @ ..], rest) = frame.split_first_chunk::<6>().ok_or(ProtocolError::Malformed)?;
-    if u16::from_le_bytes([a, b]) != VERSION {
-        return Err(ProtocolError::Version(u16::from_le_bytes([a, b])));
+    let (&[version, _, len @ ..], rest) = frame.split_first_chunk::<6>().ok_or(ProtocolError::Malformed)?;
+    if version != VERSION {
+        return Err(ProtocolError::Version(version));
     }
     let body = rest.get(..u32::from_le_bytes(len) as usize).ok_or(ProtocolError::Malformed)?;
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());

@@ -7,13 +7,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::{BrokerEpoch, BrokerId};
-use corelog_replication::metadata::MetadataImage;
+use corelog_replication::metadata::{MetadataImage, PartitionAssignment};
 use corelog_wire::ids::TopicId;
 
 use super::leader::Leader;
 use super::protocol::StreamId;
-use crate::config::BrokerConfig;
-use crate::io::{Action, LogLevel};
+use crate::config::{BrokerConfig, Endpoint};
+use crate::io::{Action, LogLevel, PeerAddress, PeerTarget};
 use crate::metadata::Metadata;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::{LogStore, Lookup, PartitionId, TimestampTarget};
@@ -94,6 +94,21 @@ pub(super) struct LeaderShard {
     pub(super) broker: BrokerId,
     pub(super) broker_epoch: BrokerEpoch,
     pub(super) shard: ShardId,
+}
+
+impl LeaderShard {
+    /// Returns `None` if the partition has no leader.
+    pub(super) fn of(image: &MetadataImage, topic_id: TopicId, partition: &PartitionAssignment) -> Option<Self> {
+        let broker = image.brokers().get(&partition.leader?)?;
+        let topology = ShardTopology { shard_count: broker.shard_count, ..ShardTopology::SINGLE };
+        Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
+    }
+
+    pub(super) fn address(self, image: &MetadataImage) -> Option<PeerAddress> {
+        let node = image.nodes().get(&self.broker)?;
+        let endpoint = Endpoint { host: node.peer_host.clone(), port: node.peer_port };
+        Some(PeerAddress { node: Some(node.id), endpoint, target: PeerTarget::Shard(self.shard) })
+    }
 }
 
 /// The state of a follower within one leader epoch.

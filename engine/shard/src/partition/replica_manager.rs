@@ -23,7 +23,7 @@ use super::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext
 use crate::io::{ConnectError, ConnectId, LogLevel};
 use crate::metrics::ReplicationStats;
 use crate::storage::{LogEvents, LogStore, PartitionId, TruncateError};
-use crate::types::{ConnectionId, Instant, Micros, Offset, ShardTopology};
+use crate::types::{ConnectionId, Instant, Micros, Offset};
 
 /// Minimum time between submissions of ISR changes, which batches them.
 const PROPOSAL_INTERVAL: Micros = Micros::from_millis(20);
@@ -209,12 +209,10 @@ impl Replicas {
         if is_obsolete || cx.logs.partition(id).is_truncating || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
         }
-        match partition.leader.and_then(|leader| cx.image.brokers().get(&leader)) {
+        match LeaderShard::of(cx.image, topic.id(), partition) {
             _ if partition.leader == Some(node) => self.lead(cx, id, topic, partition),
             None => self.table.set_role(cx.logs, id, Role::Leaderless),
-            Some(broker) => {
-                let shard = ShardTopology { shard_count: broker.shard_count, ..cx.topology }.owner(topic.id(), index);
-                let leader = LeaderShard { broker: broker.id, broker_epoch: broker.epoch, shard };
+            Some(leader) => {
                 let is_following = self.table.following_mut(id).is_some_and(|following| following.leader == leader);
                 if !is_following || previous_epoch != partition.leader_epoch {
                     self.follow(cx, id, leader);
@@ -252,6 +250,11 @@ impl Replicas {
             true => self.sessions.handle_frame(cx, &mut self.table, connection, frame),
             false => self.fetchers.handle_frame(cx, connection, frame),
         }
+    }
+
+    /// Keeps an inbound connection open although it carries no replication requests.
+    pub(crate) fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
+        self.sessions.keep_alive(now, connection);
     }
 
     pub(crate) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {

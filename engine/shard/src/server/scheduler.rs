@@ -6,6 +6,8 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 
+use alloc::vec::Vec;
+
 use super::connection::Connection;
 use super::connections::Connections;
 use super::read_memory::ReadMemory;
@@ -13,6 +15,7 @@ use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
 use crate::handlers::records::produce::SuspendedProduce;
 use crate::handlers::{ApiSpec, Request};
+use crate::partition::transactions::Verdict;
 use crate::types::{ConnectionId, RequestId};
 
 /// A source of requests.
@@ -38,6 +41,8 @@ pub(super) struct Scheduler {
     blocked_producers: VecDeque<Source>,
     /// Requests of blocked producers that are not in a backlog, with their progress if they have started.
     suspended: BTreeMap<Source, (Request, Option<SuspendedProduce>)>,
+    /// Suspended requests that wait for the transaction coordinator, in order. Only the first has asked it.
+    verifying: BTreeMap<ConnectionId, Vec<Source>>,
     /// Connections whose next response may be large, while the read memory is exhausted.
     blocked_on_memory: VecDeque<ConnectionId>,
     /// Connections whose next Produce request waits for other shards to release forwarded frames.
@@ -110,14 +115,41 @@ impl Scheduler {
 
     /// Puts a partly appended request at the head of the producer queue. `connection` is `None` for a sub-request.
     pub(super) fn suspend(&mut self, connection: Option<&mut Connection>, request: Request, produce: SuspendedProduce) {
+        let source = self.store(connection, request, produce);
+        self.blocked_producers.push_front(source);
+    }
+
+    /// Holds a request until [`Self::handle_verified`]. `connection` is `None` for a sub-request.
+    pub(super) fn await_verification(
+        &mut self,
+        connection: Option<&mut Connection>,
+        request: Request,
+        produce: SuspendedProduce,
+    ) {
+        let (id, source) = (request.id.connection, self.store(connection, request, produce));
+        self.verifying.entry(id).or_default().push(source);
+    }
+
+    /// Puts the requests that waited for a verification at the head of the producer queue.
+    pub(super) fn handle_verified(&mut self, id: ConnectionId, verdicts: Vec<Verdict>) {
+        let sources = self.verifying.remove(&id).unwrap_or_default();
+        if let Some((_, Some(produce))) = sources.first().and_then(|first| self.suspended.get_mut(first)) {
+            produce.set_verdicts(verdicts);
+        }
+        for source in sources.into_iter().rev().filter(|source| self.suspended.contains_key(source)) {
+            self.blocked_producers.push_front(source);
+        }
+    }
+
+    fn store(&mut self, connection: Option<&mut Connection>, request: Request, produce: SuspendedProduce) -> Source {
         let source = connection.map_or(Source::SubRequest(request.id), |connection| {
             connection.set_weight(request.id.number, request.frame.len());
             connection.block(true);
             assert!(connection.enqueue(), "connection is already queued");
             Source::Connection(request.id.connection)
         });
-        self.blocked_producers.push_front(source);
         self.suspended.insert(source, (request, Some(produce)));
+        source
     }
 
     /// Removes the request of a [`Task::Resume`] and unblocks its connection.

@@ -3,7 +3,9 @@
 //!
 //! Partitions succeed or fail independently. Under backpressure a request is suspended and later resumed at the same
 //! partition, so it may be larger than the journal. Batches are validated in the request frame, without per-record
-//! allocation. Transactional batches are rejected.
+//! allocation.
+
+mod verification;
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -37,6 +39,7 @@ use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
 use crate::partition::replica::{Commit, CommitPoint};
+use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::{Offset, ShardId};
@@ -65,6 +68,8 @@ pub(crate) struct DelayedProduce {
     is_acknowledged: bool,
     /// The partitions before this index do not wait for replication.
     first_uncommitted: usize,
+    /// The transaction coordinator's decisions, sorted by log, once it was asked.
+    verdicts: Option<Box<[Verdict]>>,
     /// Remaining budget of per-record errors in the response.
     record_errors_left: usize,
 }
@@ -153,7 +158,8 @@ enum Step {
 struct ProduceParams<'a> {
     version: i16,
     client_id: Option<&'a str>,
-    has_transactional_id: bool,
+    /// Set if the request has a transactional id.
+    verdicts: Option<&'a [Verdict]>,
     acks: i16,
 }
 
@@ -174,12 +180,18 @@ pub(crate) fn handle(
         pending_shards: Vec::new(),
         is_acknowledged: false,
         first_uncommitted: 0,
+        verdicts: None,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
     Ok(pending.append(cx, request_cx, &request, None))
 }
 
 impl SuspendedProduce {
+    pub(crate) fn set_verdicts(&mut self, mut verdicts: Vec<Verdict>) {
+        verdicts.sort_by_key(|verdict| verdict.log);
+        self.pending.verdicts = Some(verdicts.into());
+    }
+
     /// Continues appending. `request_cx` must be the original request.
     pub(crate) fn resume(
         self,
@@ -228,12 +240,8 @@ fn append(
                 let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
                 cx.logs.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
             }
-            if validated.is_transactional {
-                let reason = "Transactions are not supported by this broker";
-                return Step::Done(result.with_error_message(ErrorCode::INVALID_TXN_STATE, reason));
-            }
             match codec {
-                None => return Step::Done(append_batch(cx, id, result, &batch, &validated)),
+                None => return Step::Done(append_batch(cx, params, id, result, &batch, &validated)),
                 Some((to, level)) => match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
                     Ok(reencoding) => Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) }),
                     Err(error) => {
@@ -267,7 +275,7 @@ fn append(
         return Step::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
     }
     let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
-    Step::Done(append_batch(cx, id, result, &batch, &validated.reencoded(&batch)))
+    Step::Done(append_batch(cx, params, id, result, &batch, &validated.reencoded(&batch)))
 }
 
 /// Resolves the partition and runs the checks that need no parsing. `Err` holds a failed result, or a placeholder for a
@@ -300,11 +308,6 @@ fn check_append<'r>(
             params.acks
         );
         return Err(Box::new(result.with_error_message(ErrorCode::INVALID_REQUIRED_ACKS, message)));
-    }
-    if params.has_transactional_id {
-        return Err(Box::new(
-            result.with_error_message(ErrorCode::INVALID_TXN_STATE, "Transactions are not supported by this broker"),
-        ));
     }
     if metadata::is_internal(topic.name()) && params.client_id != Some(ADMIN_CLIENT_ID) {
         let message = format!("Cannot append to internal topic {}", topic.name());
@@ -389,11 +392,24 @@ fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, Strin
 
 fn append_batch(
     cx: &mut Context<'_>,
+    params: &ProduceParams<'_>,
     id: PartitionId,
     result: PartitionResult,
     batch: &RecordBatch<'_>,
     validated: &Validated,
 ) -> PartitionResult {
+    if validated.is_transactional {
+        let missing_id =
+            (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "A transactional batch needs a transactional id");
+        let checked =
+            params.verdicts.ok_or(missing_id).and_then(|it| verification::check(cx, params.version, it, id, validated));
+        if let Err((code, message)) = checked {
+            if code == ErrorCode::NOT_ENOUGH_REPLICAS {
+                cx.logs.record_refusal(cx.logs.partition(id).topic_id, result.index, batch);
+            }
+            return result.with_error_message(code, message);
+        }
+    }
     match cx.logs.append(cx.now, id, batch, validated) {
         Ok(appended) => PartitionResult {
             base_offset: appended.base_offset,
@@ -408,6 +424,14 @@ fn append_batch(
             let log_start_offset = cx.logs.log_start_offset(id);
             PartitionResult { log_start_offset, ..result.with_error_message(error, message) }
         }
+    }
+}
+
+#[inline]
+fn find_topic<'i>(image: &'i MetadataImage, version: i16, topic: &TopicProduceData<'_>) -> Option<&'i Arc<TopicImage>> {
+    match version >= FIRST_WITH_TOPIC_IDS {
+        true => image.topic_by_id(topic.topic_id),
+        false => image.topic_by_name(topic.name),
     }
 }
 
@@ -447,10 +471,19 @@ impl DelayedProduce {
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
+        if let Some(transactional_id) = request.transactional_id.filter(|_| self.verdicts.is_none()) {
+            let connection = request_cx.request.id.connection;
+            if cx.transaction_writes.is_verifying(connection)
+                || verification::begin(cx, connection, request_cx.to.version, request, transactional_id)
+            {
+                return HandlerResult::Verifying(SuspendedProduce { pending: self, next_bytes: 0, work });
+            }
+            self.verdicts = Some(Box::default());
+        }
         let params = ProduceParams {
             version: request_cx.to.version,
             client_id: request_cx.client_id,
-            has_transactional_id: request.transactional_id.is_some(),
+            verdicts: self.verdicts.as_deref(),
             acks: request.acks,
         };
         let mut first = 0;
@@ -460,12 +493,7 @@ impl DelayedProduce {
                 first = end;
                 continue;
             }
-            let image = cx.metadata.image();
-            let known = match params.version >= FIRST_WITH_TOPIC_IDS {
-                true => image.topic_by_id(topic.topic_id),
-                false => image.topic_by_name(topic.name),
-            };
-            let known = known.cloned();
+            let known = find_topic(cx.metadata.image(), params.version, &topic).cloned();
             if position == self.topics.len() {
                 let name = known.clone().map_or_else(|| TopicName::unknown(&topic), TopicName::Known);
                 self.topics.push(TopicResult { name, partitions: first..end });

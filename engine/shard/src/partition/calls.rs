@@ -1,0 +1,332 @@
+//! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
+//! write markers.
+//!
+//! Invariants:
+//! - Every call gets exactly one result, within [`CALL_TIMEOUT`]. Nothing is retried here.
+//! - A call runs only in the leader epoch for which it was sent, and never after a later call from the same shard. A delayed
+//!   marker therefore cannot overtake its retry and end the next transaction.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::protocol::{self, ENTRIES_MAX, MessageKind};
+use super::replica::{LeaderShard, ReplicaContext};
+use crate::io::{Action, ConnectId, Pieces};
+use crate::storage::Marker;
+use crate::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, ShardId};
+
+const CALL_TIMEOUT: Micros = Micros::from_secs(5);
+/// An unused connection is closed after this time, before the other side expires it.
+const IDLE_TIMEOUT: Micros = Micros::from_secs(8);
+/// Calls per message. Ids are at most 32 KiB long, so a message stays within the peer frame limit.
+const CALLS_PER_MESSAGE_MAX: usize = 32;
+/// Distinguishes the connection attempts of this module from those of the fetchers.
+const ATTEMPT_FLAG: u64 = 1 << 63;
+
+/// A request to the leader of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// To the transaction coordinator: adds a partition to a transaction, or only checks that it was added (KIP-890).
+    AddPartition {
+        transactional_id: String,
+        producer_id: i64,
+        producer_epoch: ProducerEpoch,
+        topic: String,
+        partition: i32,
+        verify_only: bool,
+    },
+    /// Appends a marker. Succeeds once it is below the high watermark.
+    WriteMarker { marker: Marker },
+}
+
+/// Identifies a call on the shard that sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub(crate) struct CallId(pub(crate) u64);
+
+/// The component that receives a call's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallOwner {
+    Transactions,
+    Groups,
+    /// An entry of the verification that a connection's Produce request waits for.
+    Verification(ConnectionId, usize),
+    /// An entry of a delayed operation.
+    Request(RequestId, usize),
+}
+
+/// Identifies a received call, for [`Calls::respond`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CallTicket {
+    origin: Origin,
+    id: CallId,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Local,
+    Shard(ShardId),
+    Peer(ConnectionId),
+}
+
+/// A call with its destination.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(crate) struct Envelope {
+    id: CallId,
+    pub(crate) topic_id: [u8; 16],
+    pub(crate) partition: i32,
+    pub(crate) leader_epoch: i32,
+    pub(crate) call: Call,
+}
+
+/// A message between the shards of a node.
+#[derive(Debug)]
+pub(crate) enum ShardCall {
+    Request(Envelope),
+    Response(CallId, ErrorCode),
+}
+
+/// A message between brokers.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+enum PeerCalls {
+    Requests { broker_epoch: u64, shard: u16, calls: Vec<Envelope> },
+    Responses(Vec<(CallId, i16)>),
+}
+
+#[derive(Debug)]
+struct Pending {
+    owner: CallOwner,
+    deadline: Instant,
+    link: Option<LeaderShard>,
+}
+
+/// An outbound connection.
+#[derive(Debug)]
+struct Link {
+    attempt: ConnectId,
+    connection: Option<ConnectionId>,
+    unsent: Vec<Envelope>,
+    idle_at: Instant,
+}
+
+/// The calls that a shard has sent or received.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    last_id: u64,
+    unrouted: Vec<(CallOwner, Envelope)>,
+    /// Ordered by id, and so by deadline.
+    pending: BTreeMap<CallId, Pending>,
+    links: BTreeMap<LeaderShard, Link>,
+    results: VecDeque<(CallOwner, CallId, ErrorCode)>,
+    /// Received calls, in order.
+    pub(crate) incoming: VecDeque<(CallTicket, Envelope)>,
+    to_shards: VecDeque<(ShardId, ShardCall)>,
+    to_peers: BTreeMap<ConnectionId, Vec<(CallId, i16)>>,
+    /// The broker of each inbound connection.
+    callers: BTreeMap<ConnectionId, BrokerId>,
+    /// The broker epoch and id of the last call from each remote shard.
+    last_received: BTreeMap<(BrokerId, u16), (u64, CallId)>,
+}
+
+impl Calls {
+    /// Sends a call to the leader of a partition. The result is the callee's code, or:
+    ///
+    /// - `UNKNOWN_TOPIC_OR_PARTITION` if the partition does not exist, or `NOT_LEADER_OR_FOLLOWER`: the call did not run.
+    /// - `NETWORK_EXCEPTION` or `REQUEST_TIMED_OUT`: it may have run, or may still.
+    pub(crate) fn send(&mut self, owner: CallOwner, topic_id: TopicId, partition: i32, call: Call) -> CallId {
+        self.last_id += 1;
+        let id = CallId(self.last_id);
+        self.unrouted.push((owner, Envelope { id, topic_id: topic_id.0, partition, leader_epoch: -1, call }));
+        id
+    }
+
+    /// Completes a received call.
+    pub(crate) fn respond(&mut self, CallTicket { origin, id }: CallTicket, code: ErrorCode) {
+        match origin {
+            Origin::Local => self.complete(id, code),
+            Origin::Shard(shard) => self.to_shards.push_back((shard, ShardCall::Response(id, code))),
+            Origin::Peer(connection) => self.to_peers.entry(connection).or_default().push((id, code.0)),
+        }
+    }
+
+    pub(crate) fn handle_shard_call(&mut self, from: ShardId, message: ShardCall) {
+        match message {
+            ShardCall::Request(envelope) => self.receive(Origin::Shard(from), envelope),
+            ShardCall::Response(id, code) => self.complete(id, code),
+        }
+    }
+
+    /// Returns whether this module started a connection attempt.
+    pub(crate) fn owns_attempt(attempt: ConnectId) -> bool {
+        attempt.0 & ATTEMPT_FLAG != 0
+    }
+
+    /// Records the broker of an inbound connection, which may carry calls.
+    pub(crate) fn handle_accepted(&mut self, connection: ConnectionId, broker: BrokerId) {
+        self.callers.insert(connection, broker);
+    }
+
+    /// Handles the result of a connection attempt.
+    pub(crate) fn handle_connect(
+        &mut self,
+        attempt: ConnectId,
+        result: Option<ConnectionId>,
+        actions: &mut Vec<Action>,
+    ) {
+        match (self.links.iter_mut().find(|(_, link)| link.attempt == attempt), result) {
+            (Some((_, link)), Some(_)) => link.connection = result,
+            (Some((&leader, _)), None) => self.disconnect(leader, actions),
+            (None, _) => actions.extend(result.map(Action::Close)),
+        }
+    }
+
+    pub(crate) fn handle_closed(&mut self, connection: ConnectionId, actions: &mut Vec<Action>) {
+        self.callers.remove(&connection);
+        if let Some((&leader, link)) = self.links.iter_mut().find(|(_, link)| link.connection == Some(connection)) {
+            link.connection = None;
+            self.disconnect(leader, actions);
+        }
+    }
+
+    /// Returns whether a peer frame belongs to this module.
+    pub(crate) fn owns_frame(frame: &[u8]) -> bool {
+        MessageKind::of(frame) == Some(MessageKind::Calls)
+    }
+
+    /// Handles a peer frame. A malformed one closes the connection.
+    pub(crate) fn handle_frame(&mut self, connection: ConnectionId, frame: &Bytes, actions: &mut Vec<Action>) {
+        match (protocol::split_header(frame).map(|(message, _)| message), self.callers.get(&connection)) {
+            (Ok(PeerCalls::Requests { broker_epoch, shard, calls }), Some(&broker)) => {
+                for envelope in calls {
+                    let last = self.last_received.entry((broker, shard)).or_insert((0, CallId(0)));
+                    if *last < (broker_epoch, envelope.id) {
+                        *last = (broker_epoch, envelope.id);
+                        self.receive(Origin::Peer(connection), envelope);
+                    }
+                }
+            }
+            (Ok(PeerCalls::Responses(results)), None) => {
+                results.into_iter().for_each(|(id, code)| self.complete(id, ErrorCode(code)));
+            }
+            _ => actions.push(Action::Close(connection)),
+        }
+    }
+
+    /// Routes new calls, expires old ones, and sends to other brokers.
+    pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>) {
+        let now = cx.now.monotonic;
+        for (owner, envelope) in core::mem::take(&mut self.unrouted) {
+            self.route(cx, owner, envelope);
+        }
+        while let Some((&id, &Pending { link, .. })) =
+            self.pending.first_key_value().filter(|(_, it)| it.deadline <= now)
+        {
+            self.complete(id, ErrorCode::REQUEST_TIMED_OUT);
+            // The connection may be dead.
+            if let Some(leader) = link {
+                self.disconnect(leader, cx.actions);
+            }
+        }
+        let (broker_epoch, shard) = (cx.broker_epoch.unwrap_or_default().0, cx.topology.shard_id.0);
+        self.links.retain(|_, link| {
+            while let Some(connection) = link.connection.filter(|_| !link.unsent.is_empty()) {
+                let calls = link.unsent.drain(..link.unsent.len().min(CALLS_PER_MESSAGE_MAX)).collect();
+                cx.actions.push(message(connection, &PeerCalls::Requests { broker_epoch, shard, calls }));
+            }
+            cx.actions.extend(link.connection.filter(|_| link.idle_at <= now).map(Action::Close));
+            link.idle_at > now
+        });
+        while let Some((connection, results)) = self.to_peers.pop_first() {
+            if self.callers.contains_key(&connection) {
+                let responses = results.chunks(ENTRIES_MAX).map(|some| PeerCalls::Responses(some.to_vec()));
+                cx.actions.extend(responses.map(|responses| message(connection, &responses)));
+            }
+        }
+    }
+
+    /// Returns the next message for another shard.
+    pub(crate) fn poll_shard_call(&mut self) -> Option<(ShardId, ShardCall)> {
+        self.to_shards.pop_front()
+    }
+
+    /// Returns the next result of a call that this shard sent.
+    pub(crate) fn poll_result(&mut self) -> Option<(CallOwner, CallId, ErrorCode)> {
+        self.results.pop_front()
+    }
+
+    /// Returns whether anything waits to be sent or delivered.
+    #[inline]
+    pub(crate) fn has_output(&self) -> bool {
+        !(self.unrouted.is_empty() && self.results.is_empty() && self.to_shards.is_empty() && self.to_peers.is_empty())
+    }
+
+    /// Returns whether no call or connection exists.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_output() && self.pending.is_empty() && self.links.is_empty() && self.incoming.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if self.has_output() {
+            return Some(Instant::ZERO);
+        }
+        let expiry = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
+        self.links.values().map(|link| link.idle_at).chain(expiry).min()
+    }
+
+    fn route(&mut self, cx: &mut ReplicaContext<'_>, owner: CallOwner, mut envelope: Envelope) {
+        let (id, topic_id, now) = (envelope.id, TopicId(envelope.topic_id), cx.now.monotonic);
+        let Some(partition) = cx.image.partition(topic_id, PartitionIndex(envelope.partition)) else {
+            return self.results.push_back((owner, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+        };
+        let Some(leader) = LeaderShard::of(cx.image, topic_id, partition) else {
+            return self.results.push_back((owner, id, ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        };
+        envelope.leader_epoch = partition.leader_epoch.0;
+        let is_remote = leader.broker.0 != cx.config.node_id;
+        self.pending.insert(id, Pending { owner, deadline: now + CALL_TIMEOUT, link: is_remote.then_some(leader) });
+        if !is_remote {
+            return match cx.topology.owner(topic_id, envelope.partition) {
+                shard if shard == cx.topology.shard_id => self.receive(Origin::Local, envelope),
+                shard => self.to_shards.push_back((shard, ShardCall::Request(envelope))),
+            };
+        }
+        if !self.links.contains_key(&leader) {
+            let attempt = ConnectId(id.0 | ATTEMPT_FLAG);
+            let Some(address) = leader.address(cx.image) else {
+                return self.complete(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            };
+            cx.actions.push(Action::Connect { attempt, address: address.into() });
+            self.links.insert(leader, Link { attempt, connection: None, unsent: Vec::new(), idle_at: now });
+        }
+        let link = self.links.get_mut(&leader).expect("inserted above");
+        link.unsent.push(envelope);
+        link.idle_at = now + IDLE_TIMEOUT;
+    }
+
+    fn receive(&mut self, origin: Origin, envelope: Envelope) {
+        self.incoming.push_back((CallTicket { origin, id: envelope.id }, envelope));
+    }
+
+    fn complete(&mut self, id: CallId, code: ErrorCode) {
+        self.results.extend(self.pending.remove(&id).map(|pending| (pending.owner, id, code)));
+    }
+
+    /// Closes a link and fails its calls.
+    fn disconnect(&mut self, leader: LeaderShard, actions: &mut Vec<Action>) {
+        actions.extend(self.links.remove(&leader).and_then(|link| link.connection).map(Action::Close));
+        let failed = self.pending.extract_if(.., |_, pending| pending.link == Some(leader));
+        self.results.extend(failed.map(|(id, pending)| (pending.owner, id, ErrorCode::NETWORK_EXCEPTION)));
+    }
+}
+
+fn message(connection: ConnectionId, calls: &PeerCalls) -> Action {
+    Action::Reply { connection, pieces: Pieces::from_iter([protocol::header(MessageKind::Calls, calls, 0)]) }
+}

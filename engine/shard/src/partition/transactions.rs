@@ -1,0 +1,138 @@
+//! The partition leader's side of transactions: verifying a producer's first batch, and writing markers (KIP-890).
+//!
+//! Invariant: a transactional batch is appended only while the coordinator has the partition in the producer's current
+//! transaction. Otherwise no marker would ever end it.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::{Arc, Weak};
+use alloc::vec::Vec;
+
+use corelog_replication::metadata::MetadataImage;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use super::calls::{CallTicket, Calls};
+use super::replica::{Commit, CommitPoint};
+use super::replica_manager::Replicas;
+use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::{LogStore, Marker, PartitionId};
+use crate::types::{ConnectionId, LeaderEpoch, Now, ProducerEpoch};
+
+/// The name of the transaction coordinator's topic.
+pub(crate) const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
+
+/// Returns the partition whose leader coordinates a transactional id, if the topic exists.
+pub(crate) fn transaction_partition(image: &MetadataImage, transactional_id: &str) -> Option<(TopicId, i32)> {
+    let topic = image.topic_by_name(TRANSACTION_STATE_TOPIC)?;
+    Some((topic.id(), partition_of(transactional_id, topic.partitions().len() as i32)))
+}
+
+/// Returns the same partition for a coordinator key as Kafka does, from Java's `String.hashCode`.
+pub(crate) fn partition_of(key: &str, partitions: i32) -> i32 {
+    let hash = key.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    // Kafka's `Utils.abs` maps `i32::MIN` to 0.
+    hash.checked_abs().unwrap_or(0) % partitions.max(1)
+}
+
+/// The coordinator's decision about one partition of a Produce request.
+#[derive(Debug)]
+pub(crate) struct Verdict {
+    pub(crate) log: PartitionId,
+    pub(crate) producer_id: i64,
+    pub(crate) producer_epoch: ProducerEpoch,
+    pub(crate) code: ErrorCode,
+    /// Transaction version 1 only. With version 2, a marker's higher epoch fences late batches instead.
+    pub(crate) guard: Option<Guard>,
+}
+
+/// Proves that no marker was written for a producer since its verification began.
+#[derive(Debug)]
+pub(crate) struct Guard(LeaderEpoch, Arc<()>);
+
+/// The verifications and markers in flight on a shard.
+#[derive(Debug, Default)]
+pub(crate) struct TransactionWrites {
+    /// For each connection with a waiting request: its verdicts, and the number still missing.
+    verifications: BTreeMap<ConnectionId, (Vec<Verdict>, usize)>,
+    guards: BTreeMap<(PartitionId, i64), Weak<()>>,
+    /// The number of guards at which unused ones are removed.
+    prune_at: usize,
+    /// Markers that wait for the high watermark, in log order.
+    markers: BTreeMap<PartitionId, VecDeque<(CommitPoint, CallTicket)>>,
+}
+
+impl TransactionWrites {
+    pub(crate) fn new_guard(&mut self, log: &PartitionLog, producer_id: i64) -> Guard {
+        if self.guards.len() >= self.prune_at {
+            self.guards.retain(|_, guard| guard.strong_count() > 0);
+            self.prune_at = 2 * self.guards.len() + 64;
+        }
+        let known = self.guards.entry((log.id, producer_id)).or_default();
+        let token = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&token);
+        Guard(log.leader_epoch, token)
+    }
+
+    pub(crate) fn is_intact(&self, log: &PartitionLog, producer_id: i64, Guard(epoch, token): &Guard) -> bool {
+        let known = self.guards.get(&(log.id, producer_id));
+        *epoch == log.leader_epoch && known.is_some_and(|known| known.as_ptr() == Arc::as_ptr(token))
+    }
+
+    /// Returns whether an earlier request of the connection waits for the coordinator.
+    pub(crate) fn is_verifying(&self, connection: ConnectionId) -> bool {
+        self.verifications.contains_key(&connection)
+    }
+
+    /// Starts waiting for the codes of `verdicts`.
+    pub(crate) fn begin_verification(&mut self, connection: ConnectionId, verdicts: Vec<Verdict>) {
+        let missing = verdicts.len();
+        assert!(self.verifications.insert(connection, (verdicts, missing)).is_none(), "one verification at a time");
+    }
+
+    /// Records the coordinator's code for one partition. Returns all verdicts once they are complete.
+    pub(crate) fn handle_verdict(
+        &mut self,
+        connection: ConnectionId,
+        entry: usize,
+        code: ErrorCode,
+    ) -> Option<Vec<Verdict>> {
+        let (verdicts, missing) = self.verifications.get_mut(&connection).expect("every call has one result");
+        (verdicts[entry].code, *missing) = (code, *missing - 1);
+        (*missing == 0).then(|| self.verifications.remove(&connection).expect("found above").0)
+    }
+
+    /// Appends a marker. [`Self::poll_markers`] responds once it is committed.
+    pub(crate) fn write_marker(
+        &mut self,
+        now: Now,
+        logs: &mut LogStore,
+        log: PartitionId,
+        marker: Marker,
+        ticket: CallTicket,
+    ) -> Result<(), ErrorCode> {
+        logs.append_marker(now, log, marker).map_err(|error| error.code())?;
+        self.guards.remove(&(log, marker.producer_id));
+        self.markers.entry(log).or_default().push_back((CommitPoint::log_end(logs, log), ticket));
+        Ok(())
+    }
+
+    #[inline]
+    pub(crate) fn has_markers(&self) -> bool {
+        !self.markers.is_empty()
+    }
+
+    /// Responds to the calls whose markers are committed or lost.
+    pub(crate) fn poll_markers(&mut self, logs: &LogStore, replicas: &Replicas, calls: &mut Calls) {
+        self.markers.retain(|_, markers| {
+            while let Some(&(point, ticket)) = markers.front() {
+                match replicas.commit_status(logs, point) {
+                    Commit::Pending => return true,
+                    Commit::Committed => calls.respond(ticket, ErrorCode::NONE),
+                    Commit::Lost => calls.respond(ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                }
+                markers.pop_front();
+            }
+            false
+        });
+    }
+}

@@ -1,0 +1,82 @@
+//! Runs the calls that a shard receives, and delivers the results of those that it sent.
+
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use crate::coordinator::OFFSETS_TOPIC;
+use crate::handlers::Env;
+use crate::handlers::messages::Body;
+use crate::partition::calls::{Call, CallOwner, CallTicket, Envelope};
+use crate::server::KafkaServer;
+use crate::storage::MARKER_BYTES;
+
+/// Advances all calls. Markers that find no log capacity wait, ahead of blocked producers.
+#[inline]
+pub(super) fn poll(server: &mut KafkaServer, env: &mut Env<'_>) {
+    if !env.cx.calls.is_idle() || env.cx.transaction_writes.has_markers() {
+        poll_busy(server, env);
+    }
+}
+
+fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
+    send(env);
+    while let Some((ticket, envelope)) = env.cx.calls.incoming.pop_front_if(|(_, envelope)| {
+        !matches!(envelope.call, Call::WriteMarker { .. })
+            || env.cx.logs.is_stopping()
+            || env.cx.logs.has_capacity(MARKER_BYTES)
+    }) {
+        if let Err(code) = run(env, ticket, envelope) {
+            env.cx.calls.respond(ticket, code);
+        }
+    }
+    env.cx.transaction_writes.poll_markers(env.cx.logs, env.cx.replicas, env.cx.calls);
+    while let Some((owner, id, code)) = env.cx.calls.poll_result() {
+        match owner {
+            CallOwner::Transactions => env.services.transactions.handle_call_result(&mut env.cx, id, code),
+            CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx, id, code),
+            CallOwner::Verification(connection, entry) => {
+                if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, entry, code) {
+                    server.handle_verified(connection, verdicts);
+                }
+            }
+            CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
+        }
+    }
+    send(env);
+}
+
+fn send(env: &mut Env<'_>) {
+    let (calls, mut cx) = env.cx.call_routing();
+    calls.poll(&mut cx);
+    while let Some((to, call)) = calls.poll_shard_call() {
+        env.services.outbox.send(to, Body::Call(call), cx.actions);
+    }
+}
+
+fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), ErrorCode> {
+    let log = (cx.logs.find(TopicId(envelope.topic_id), envelope.partition))
+        .filter(|log| cx.replicas.is_leader(*log) && cx.logs.leader_epoch(*log).0 == envelope.leader_epoch)
+        .filter(|_| !cx.logs.is_stopping())
+        .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    match envelope.call {
+        Call::AddPartition { transactional_id, producer_id, producer_epoch, topic, partition, verify_only } => {
+            let (id, epoch) = (producer_id, producer_epoch);
+            services.transactions.handle_add_partition(
+                cx,
+                ticket,
+                &transactional_id,
+                id,
+                epoch,
+                &topic,
+                partition,
+                verify_only,
+            );
+        }
+        Call::WriteMarker { .. } if !cx.replicas.has_min_isr(log) => return Err(ErrorCode::NOT_ENOUGH_REPLICAS),
+        Call::WriteMarker { marker } if cx.logs.partition(log).topic == OFFSETS_TOPIC => {
+            services.coordinator.write_marker(cx, log, marker, ticket);
+        }
+        Call::WriteMarker { marker } => cx.transaction_writes.write_marker(cx.now, cx.logs, log, marker, ticket)?,
+    }
+    Ok(())
+}
