@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Verifies a data directory with Kafka's DumpLogSegments: batches, offset continuity, codecs, indexes and producer
-# snapshots. Compacted topics and __consumer_offsets are checked separately, because they have offset gaps.
+# snapshots. Compacted, transactional and internal topics are checked separately, because they have gaps or markers.
 #
 # usage: segments.sh DATA_DIR            after a clean stop
 #        segments.sh DATA_DIR sealed     while the broker runs: all segments but the last of each partition
@@ -17,8 +17,8 @@ dump() {
     grep -v SLF4J "$scratch/printed"
 }
 
-# Lists the partition files that match a pattern, excluding internal and compacted topics.
-files() { find "$data" -type f -name "$1" -path '*-[0-9]*/*' ! -path '*/__*' ! -path '*/compacted*' | sort; }
+# Lists the partition files that match a pattern, excluding internal, compacted and transactional topics.
+files() { find "$data" -type f -name "$1" -path '*-[0-9]*/*' ! -path '*/__*' ! -path '*/compacted*' ! -path '*/txn-*' | sort; }
 # Compacted topics are identified by their name prefix.
 compacted() { find "$data" -type f -name "$1" -path '*/compacted*-[0-9]*/*' | sort; }
 # Drops the last file of each directory.
@@ -146,13 +146,26 @@ if [ -z "$sealed" ] && [ -s "$scratch/groups" ]; then
     assert_equal "no errors in the records of groups" "" \
         "$(grep -v 'is followed by' "$scratch/decoded" | grep -v '^ *Non-consecutive offsets' | grep -iE "$error_patterns" |
             grep -v '^| offset: ' | head -5)"
-    grep '^| offset: ' "$scratch/decoded" >"$scratch/group-records" || true
+    grep '^| offset: ' "$scratch/decoded" | grep -v ' endTxnMarker: ' >"$scratch/group-records" || true
     offset='\{"type":"1","data":\{"group":".*","topic":".*","partition":[0-9]+\}\} payload: (<DELETE>|\{"version":"[0-4]","data":\{"offset":.*)'
     group='\{"type":"2","data":\{"group":".*"\}\} payload: (<DELETE>|\{"version":"[0-4]","data":\{"protocolType":.*)'
     assert_equal "every record of groups is decoded" "" "$(grep -vE " key: ($offset|$group)\$" "$scratch/group-records" | head -5 | cut -c 1-200)"
     assert_equal "there are offsets and groups" "yes yes" "$(grep -q '"type":"1"' "$scratch/group-records" && echo yes) $(
         grep -q '"type":"2"' "$scratch/group-records" && echo yes)"
     echo "$(wc -l <"$scratch/group-records") records of groups"
+fi
+
+find "$data" -type f -name '*.log' -path '*/__transaction_state-*/*' -size +0 | sort >"$scratch/transactions"
+if [ -z "$sealed" ] && [ -s "$scratch/transactions" ]; then
+    dump --transaction-log-decoder --files "$(joined <"$scratch/transactions")" | grep '^| offset: ' >"$scratch/decoded" || true
+    state='\{"type":"0","data":\{"transactionalId":".*"\}\} payload: \{"version":"1","data":\{"producerId":[0-9]+,.*'
+    assert_equal "every record of transactions is decoded" "" "$(grep -vE " key: $state\$" "$scratch/decoded" | head -5 | cut -c 1-200)"
+    assert_equal "there are transactions in every state" "0 1 2 3 4 5" \
+        "$(grep -o '"transactionStatus":[0-9]*' "$scratch/decoded" | cut -d: -f2 | sort -u | paste -s -d' ' -)"
+    dump --deep-iteration --files "$(find "$data" -type f -path '*/txn-*' \( -name '*.log' -o -name '*.txnindex' -o -name '*.snapshot' \) | joined)" >"$scratch/dumped"
+    assert_equal "no errors in the files of transactional topics" "" "$(grep -v 'is followed by' "$scratch/dumped" | grep -iE "$error_patterns" | head -5)"
+    assert_equal "there are markers and aborted transactions" "yes yes" "$(grep -q 'endTxnMarker: COMMIT' "$scratch/dumped" && echo yes) $(
+        grep -q 'lastStableOffset: ' "$scratch/dumped" && echo yes)"
 fi
 
 # Check compacted topics only after shutdown, because a running cleaner may replace their segments.

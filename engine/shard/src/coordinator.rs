@@ -17,6 +17,7 @@ mod replay;
 pub(crate) mod requests;
 mod runtime;
 pub(crate) mod stats;
+pub(crate) mod transactions;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -28,15 +29,17 @@ use corelog_wire::error_code::ErrorCode;
 
 use self::changes::{Change, ChangeSet};
 use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncResponse};
+use self::offsets::Offsets;
 use self::offsets::expiration::Expiration;
+use self::offsets::transactional::Verifications;
 use self::partition::{GroupEntry, Partition};
 pub(crate) use self::runtime::Waiter;
-pub(crate) use self::runtime::routing::partition_of;
 use self::runtime::{Event, Runtime, Write};
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
+pub(crate) use crate::partition::transactions::partition_of;
 use crate::storage::{Fetched, PartitionId, ReadId};
 use crate::types::{Instant, Micros, RequestId};
 
@@ -70,6 +73,7 @@ pub(crate) struct Coordinator {
     /// Replayed partitions whose groups are being rebuilt, with the last group done.
     restoring: VecDeque<(i32, Option<Arc<str>>)>,
     expiration: Expiration,
+    verifications: Verifications,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
     replies: VecDeque<Reply>,
@@ -88,10 +92,11 @@ impl Coordinator {
     /// Creates an empty coordinator. `seed` is used to generate member ids.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            runtime: Runtime::new(OFFSETS_TOPIC),
+            runtime: Runtime::new(OFFSETS_TOPIC, |config| config.groups.load_buffer_bytes),
             partitions: BTreeMap::new(),
             restoring: VecDeque::new(),
             expiration: Expiration::default(),
+            verifications: Verifications::default(),
             deadlines: BTreeSet::new(),
             replies: VecDeque::new(),
             groups: 0,
@@ -158,6 +163,8 @@ impl Coordinator {
     fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
         let Some(mut partition) = self.partitions.remove(&index) else { return };
         self.restoring.retain(|(partition, _)| *partition != index);
+        self.verifications.handle_unload(index);
+        partition.marker_tickets.iter().for_each(|ticket| cx.calls.respond(*ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER));
         let mut effects = Vec::new();
         for (_, mut entry) in partition.take_groups() {
             self.groups -= 1;
@@ -219,7 +226,11 @@ impl Coordinator {
         while let Some(write) = self.runtime.poll_overdue(cx.now.monotonic) {
             let stored = write.changes.iter().filter_map(|change| match change {
                 Change::Stored { group, ticket } => Some((write.partition, Arc::clone(group), *ticket)),
-                Change::Offset { .. } | Change::Created { .. } | Change::Deleted { .. } => None,
+                Change::Offset { .. }
+                | Change::PendingOffset { .. }
+                | Change::Marker { .. }
+                | Change::Created { .. }
+                | Change::Deleted { .. } => None,
             });
             for (index, name, ticket) in stored.collect::<Vec<_>>() {
                 let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(&name)) else { continue };
@@ -231,23 +242,28 @@ impl Coordinator {
     }
 
     fn apply(&mut self, cx: &mut Context<'_>, index: i32, change: Change) {
-        let Some(partition) = self.partitions.get_mut(&index) else { return };
-        let Some(entry) = partition.entry_mut(change.group()) else { return };
-        entry.pending -= 1;
-        entry.is_stored = true;
+        if let Some(group) = change.group() {
+            let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
+            entry.pending -= 1;
+            entry.is_stored = true;
+        }
         match change {
-            Change::Offset { topic, partition, committed, .. } => {
-                let before = match committed {
-                    Some(committed) => {
-                        self.memory += committed.memory();
-                        entry.offsets.set(&topic, partition, committed)
-                    }
-                    None => entry.offsets.remove(&topic, partition),
-                };
-                self.memory -= before.map_or(0, |it| it.memory());
+            Change::Offset { group, topic, partition, committed } => {
+                self.update_offsets(index, &group, |offsets| match committed {
+                    Some(committed) => drop(offsets.set(&topic, partition, committed)),
+                    None => drop(offsets.remove(&topic, partition)),
+                });
+            }
+            Change::PendingOffset { group, topic, partition, producer_id, offset } => {
+                self.apply_pending_offset(index, producer_id, (&group, &topic, partition), offset);
+            }
+            Change::Marker { marker, ticket } => {
+                self.apply_marker(index, marker.producer_id, marker.is_commit);
+                self.finish_marker(cx, index, ticket, ErrorCode::NONE);
             }
             Change::Created { .. } => {}
             Change::Stored { group, ticket } => {
+                let entry = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(&group)).expect("found above");
                 let mut effects = Vec::new();
                 entry.group.persisted(cx.now, ticket, Ok(()), &mut effects);
                 self.apply_effects(cx, index, &group, effects);
@@ -256,12 +272,23 @@ impl Coordinator {
         }
     }
 
+    /// Changes the offsets of a group, if it exists, and accounts for their memory.
+    fn update_offsets(&mut self, index: i32, group: &str, change: impl FnOnce(&mut Offsets)) {
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
+        self.memory -= entry.offsets.memory();
+        change(&mut entry.offsets);
+        self.memory += entry.offsets.memory();
+    }
+
     /// Rolls back a failed write and fails its requests.
     fn handle_write_error(&mut self, cx: &mut Context<'_>, write: Write<Change>, error: ErrorCode) {
         let Write { partition: index, changes, waiters } = write;
         for change in changes {
+            if let Change::Marker { ticket, .. } = change {
+                self.finish_marker(cx, index, ticket, error);
+            }
             let Some(partition) = self.partitions.get_mut(&index) else { continue };
-            let name = Arc::clone(change.group());
+            let Some(name) = change.group().cloned() else { continue };
             let Some(entry) = partition.entry_mut(&name) else { continue };
             entry.pending -= 1;
             let mut effects = Vec::new();
@@ -269,7 +296,10 @@ impl Coordinator {
                 Change::Stored { ticket, .. } => entry.group.persisted(cx.now, ticket, Err(error), &mut effects),
                 // Undo the deletion. The group was empty, so its stored state is complete.
                 Change::Deleted { .. } => entry.group = entry.restore_group(cx.now, &settings(cx.config), &name),
-                Change::Offset { .. } | Change::Created { .. } => {}
+                Change::Offset { .. }
+                | Change::PendingOffset { .. }
+                | Change::Marker { .. }
+                | Change::Created { .. } => {}
             }
             self.apply_effects(cx, index, &name, effects);
             self.remove_if_unused(index, &name);
@@ -339,7 +369,7 @@ impl Coordinator {
         waiter: Option<Waiter>,
     ) -> Result<(), ErrorCode> {
         let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
-        let groups: Vec<Arc<str>> = set.changes().iter().map(|change| Arc::clone(change.group())).collect();
+        let groups: Vec<Arc<str>> = set.changes().iter().filter_map(|change| change.group().cloned()).collect();
         self.runtime.write(cx, index, set, waiter)?;
         for group in groups {
             partition.entry_mut(&group).expect("changed group exists").pending += 1;

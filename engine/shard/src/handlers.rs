@@ -51,8 +51,9 @@ pub(crate) mod groups {
     pub(crate) mod offset_commit;
     pub(crate) mod offset_delete;
     pub(crate) mod offset_fetch;
-    mod routing;
+    pub(super) mod routing;
     pub(crate) mod sync_group;
+    pub(crate) mod txn_offset_commit;
 }
 
 pub(crate) mod records {
@@ -61,7 +62,6 @@ pub(crate) mod records {
     pub(crate) mod fetch;
     pub(crate) mod init_producer_id;
     pub(crate) mod list_offsets;
-    pub(crate) mod list_transactions;
     pub(crate) mod offset_for_leader_epoch;
     pub(crate) mod produce;
 }
@@ -88,6 +88,16 @@ pub(crate) mod topics {
     pub(crate) mod list_partition_reassignments;
     pub(crate) mod metadata;
     pub(crate) mod partition_changes;
+}
+
+pub(crate) mod transactions {
+    pub(crate) mod add_offsets_to_txn;
+    pub(crate) mod add_partitions_to_txn;
+    pub(crate) mod describe_transactions;
+    pub(crate) mod end_txn;
+    pub(crate) mod list_transactions;
+    pub(crate) mod operation;
+    pub(crate) mod write_txn_markers;
 }
 
 use alloc::string::String;
@@ -218,12 +228,12 @@ handlers! {
     OffsetDelete => groups::offset_delete;
     OffsetFetch => groups::offset_fetch, has_large_response: true;
     SyncGroup => groups::sync_group, awaits_rebalance: true;
+    TxnOffsetCommit => groups::txn_offset_commit;
     DeleteRecords => records::delete_records;
     DescribeProducers => records::describe_producers, has_large_response: true;
     Fetch => records::fetch;
-    InitProducerId => records::init_producer_id, routing: Routing::MetadataShard;
+    InitProducerId => records::init_producer_id;
     ListOffsets => records::list_offsets;
-    ListTransactions => records::list_transactions;
     OffsetForLeaderEpoch => records::offset_for_leader_epoch;
     Produce => records::produce, is_pipelined: true, appends_records: true;
     CreateAcls => security::create_acls;
@@ -240,6 +250,12 @@ handlers! {
     ElectLeaders => topics::elect_leaders, routing: Routing::MetadataShard;
     ListPartitionReassignments => topics::list_partition_reassignments, has_large_response: true;
     Metadata => topics::metadata, has_large_response: true;
+    AddOffsetsToTxn => transactions::add_offsets_to_txn;
+    AddPartitionsToTxn => transactions::add_partitions_to_txn;
+    DescribeTransactions => transactions::describe_transactions, has_large_response: true;
+    EndTxn => transactions::end_txn;
+    ListTransactions => transactions::list_transactions, has_large_response: true;
+    WriteTxnMarkers => transactions::write_txn_markers;
 }
 
 delayed_operations! {
@@ -280,6 +296,13 @@ delayed_operations! {
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
     Metadata(topics::metadata::DelayedMetadata): [Decided, Expired];
     PartitionChanges(topics::partition_changes::DelayedPartitionChanges): [Decided, Expired];
+    AddPartitions(transactions::add_partitions_to_txn::DelayedAddPartitions): [CallCompleted];
+    DescribeTransactions(transactions::describe_transactions::DelayedDescribeTransactions): []
+        gathers Vec<(usize, transactions::describe_transactions::Description)>;
+    ListTransactions(transactions::list_transactions::DelayedListTransactions): []
+        gathers transactions::list_transactions::Listing;
+    TransactionOperation(transactions::operation::DelayedTransactionOperation): [Expired, TransactionChanged];
+    WriteTxnMarkers(transactions::write_txn_markers::DelayedWriteTxnMarkers): [CallCompleted];
 }
 
 /// Converts a client's timeout into a monotonic deadline, clamping it to `0..=WAIT_MS_MAX`.
@@ -294,7 +317,8 @@ pub(crate) fn deadline(now: Instant, wait_ms: i64) -> Instant {
 pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (0, 0, 13), (1, 4, 18), (2, 1, 11), (3, 0, 13), (8, 2, 10), (9, 1, 10), (10, 0, 6), (11, 0, 9), (12, 0, 4),
     (13, 0, 5), (14, 0, 5), (15, 0, 6), (16, 0, 5), (18, 0, 5), (19, 2, 7), (20, 1, 6), (21, 0, 2), (22, 0, 5),
-    (23, 2, 4), (29, 1, 3), (30, 1, 3), (31, 1, 3), (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3),
-    (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0),
-    (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (66, 0, 2), (74, 0, 1), (75, 0, 0),
+    (23, 2, 4), (24, 0, 5), (25, 0, 4), (26, 0, 5), (27, 1, 2), (28, 0, 6), (29, 1, 3), (30, 1, 3), (31, 1, 3),
+    (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1),
+    (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0),
+    (64, 0, 0), (65, 0, 0), (66, 0, 2), (74, 0, 1), (75, 0, 0),
 ];

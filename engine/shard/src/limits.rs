@@ -152,6 +152,12 @@ pub const OFFSETS_MEMORY_DIVISOR: u64 = 8;
 /// Member metadata may use 1/N of the node's memory. A separate budget, so that abandoned groups cannot block joins.
 pub const MEMBERS_MEMORY_DIVISOR: u64 = 16;
 
+/// Transactional ids may use 1/N of the node's memory, and twice that with their open transactions.
+pub const TRANSACTIONS_MEMORY_DIVISOR: u64 = 32;
+
+/// Operations of one transactional id that may wait for its previous transaction. More get CONCURRENT_TRANSACTIONS.
+pub const HELD_TRANSACTION_OPERATIONS_MAX: usize = 10_000;
+
 /// Minimum interval between warnings that group memory is exhausted.
 pub const GROUPS_FULL_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 

@@ -275,6 +275,7 @@ impl Shard {
             self.replicas.next_deadline(&self.logs),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
+            self.services.transactions.next_deadline(),
             self.shutdown.next_deadline(),
         ];
         parts.into_iter().flatten().min()
@@ -306,6 +307,8 @@ impl Shard {
             topology: self.topology,
             logs,
             replicas,
+            calls,
+            transaction_writes,
             metadata,
             quotas,
             config,
@@ -341,6 +344,7 @@ impl Shard {
             }
             for (read, result) in &events.reads {
                 env.services.coordinator.handle_read(&mut env.cx, *read, result);
+                env.services.transactions.handle_read(&mut env.cx, *read, result);
             }
             server.handle_log_events(&mut env, &events);
             env.cx.logs.recycle_events(events);
@@ -352,8 +356,10 @@ impl Shard {
         calls::poll(server, &mut env);
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
+        env.services.transactions.flush(&mut env.cx);
         server.poll_requests(&mut env);
         env.services.coordinator.poll(&mut env.cx);
+        env.services.poll_transactions(&mut env.cx);
         server.poll_delayed(&mut env);
         if is_clustered {
             let (replicas, mut cx) = env.cx.replication();
@@ -386,6 +392,11 @@ impl Shard {
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             Body::Submit(_) => unreachable!("addressed to the control plane"),
             Body::Call(call) => self.calls.handle_shard_call(from, call),
+            Body::RequestProducerIds => self.services.producer_ids.requesters.push(from),
+            Body::ProducerIds(ids) => {
+                let (_, _, mut env) = self.split(now, actions);
+                env.services.transactions.handle_producer_ids(&mut env.cx, ids);
+            }
             Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),
@@ -452,6 +463,7 @@ fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
     for (id, is_leadership_change) in env.cx.replicas.take_role_changes() {
         if is_leadership_change {
             env.services.coordinator.handle_leadership_change(&mut env.cx, id);
+            env.services.transactions.handle_leadership_change(&mut env.cx, id);
         }
         server.interrupt_watchers(env, id);
     }

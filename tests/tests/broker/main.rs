@@ -15,4 +15,5 @@ mod metrics;
 mod segment_reads;
 mod stalled_shard;
 mod topic_admin;
+mod transactions;
 mod unprivileged;

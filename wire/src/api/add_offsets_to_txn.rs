@@ -6,7 +6,7 @@
 
 use crate::error_code::ErrorCode;
 
-request!(unserved AddOffsetsToTxn: AddOffsetsToTxnRequest<'a> => AddOffsetsToTxnResponse);
+request!(AddOffsetsToTxn: AddOffsetsToTxnRequest<'a> => AddOffsetsToTxnResponse);
 
 message! {
     versions 0-4, flexible 3+;

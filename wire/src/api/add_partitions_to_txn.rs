@@ -8,7 +8,7 @@
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-request!(unserved AddPartitionsToTxn: AddPartitionsToTxnRequest<'a> => AddPartitionsToTxnResponse<'r>);
+request!(AddPartitionsToTxn: AddPartitionsToTxnRequest<'a> => AddPartitionsToTxnResponse<'r>);
 
 message! {
     versions 0-5, flexible 3+;

@@ -3,7 +3,7 @@
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-request!(unserved DescribeTransactions: DescribeTransactionsRequest<'a> => DescribeTransactionsResponse<'r>);
+request!(DescribeTransactions: DescribeTransactionsRequest<'a> => DescribeTransactionsResponse<'r>);
 
 message! {
     versions 0, flexible 0+;

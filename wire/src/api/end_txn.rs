@@ -7,7 +7,7 @@
 
 use crate::error_code::ErrorCode;
 
-request!(unserved EndTxn: EndTxnRequest<'a> => EndTxnResponse);
+request!(EndTxn: EndTxnRequest<'a> => EndTxnResponse);
 
 message! {
     versions 0-5, flexible 3+;

@@ -119,6 +119,21 @@ macro_rules! api_table {
             /// Finds the end offsets of leader epochs.
             OffsetForLeaderEpoch = 23, versions 2-4, advertised from 2, flexible 4+;
                 offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
+            /// Adds partitions to a transaction.
+            AddPartitionsToTxn = 24, versions 0-5, advertised from 0, flexible 3+;
+                add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+            /// Adds a group's offsets partition to a transaction.
+            AddOffsetsToTxn = 25, versions 0-4, advertised from 0, flexible 3+;
+                add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+            /// Commits or aborts a transaction.
+            EndTxn = 26, versions 0-5, advertised from 0, flexible 3+;
+                end_txn EndTxnRequest EndTxnResponse;
+            /// Appends transaction markers to partitions.
+            WriteTxnMarkers = 27, versions 1-2, advertised from 1, flexible 1+;
+                write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
+            /// Commits a group's offsets in a transaction.
+            TxnOffsetCommit = 28, versions 0-6, advertised from 0, flexible 3+;
+                txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse;
             /// Describes ACLs.
             DescribeAcls = 29, versions 1-3, advertised from 1, flexible 2+;
                 describe_acls DescribeAclsRequest DescribeAclsResponse;
@@ -185,6 +200,9 @@ macro_rules! api_table {
             /// Removes a broker's registration.
             UnregisterBroker = 64, versions 0-0, advertised from 0, flexible 0+;
                 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
+            /// Describes transactional producers.
+            DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
+                describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
             /// Lists transactional producers.
             ListTransactions = 66, versions 0-2, advertised from 0, flexible 0+;
                 list_transactions ListTransactionsRequest ListTransactionsResponse;
@@ -201,24 +219,6 @@ macro_rules! api_table {
             DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
                 describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
         } UnservedApi {
-            /// Adds partitions to a transaction.
-            AddPartitionsToTxn = 24, versions 0-5, advertised from 0, flexible 3+;
-                add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
-            /// Adds a group's offsets partition to a transaction.
-            AddOffsetsToTxn = 25, versions 0-4, advertised from 0, flexible 3+;
-                add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
-            /// Commits or aborts a transaction.
-            EndTxn = 26, versions 0-5, advertised from 0, flexible 3+;
-                end_txn EndTxnRequest EndTxnResponse;
-            /// Appends transaction markers to partitions.
-            WriteTxnMarkers = 27, versions 1-2, advertised from 1, flexible 1+;
-                write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
-            /// Commits a group's offsets in a transaction.
-            TxnOffsetCommit = 28, versions 0-6, advertised from 0, flexible 3+;
-                txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse;
-            /// Describes transactional producers.
-            DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
-                describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
         } }
     };
 }

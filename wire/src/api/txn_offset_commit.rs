@@ -10,7 +10,7 @@ use crate::array::Array;
 use crate::error_code::ErrorCode;
 use crate::ids::TopicId;
 
-request!(unserved TxnOffsetCommit: TxnOffsetCommitRequest<'a> => TxnOffsetCommitResponse<'r>);
+request!(TxnOffsetCommit: TxnOffsetCommitRequest<'a> => TxnOffsetCommitResponse<'r>);
 
 message! {
     versions 0-6, flexible 3+;

@@ -6,7 +6,7 @@
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-request!(unserved WriteTxnMarkers: WriteTxnMarkersRequest<'a> => WriteTxnMarkersResponse<'r>);
+request!(WriteTxnMarkers: WriteTxnMarkersRequest<'a> => WriteTxnMarkersResponse<'r>);
 
 message! {
     versions 1-2, flexible 1+;

@@ -3,11 +3,13 @@
 mod cluster;
 mod keys;
 mod listeners;
+mod transactions;
 mod values;
 
 pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint};
+pub use transactions::TransactionsConfig;
 
 use super::dynamic::{Dynamic, Values};
 use super::error::{ConfigError, ConfigErrorKind, Hint};
@@ -28,6 +30,7 @@ use cluster::{CLUSTER_KEYS, MembershipKeys};
 use core::fmt;
 use core::net::IpAddr;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
+use transactions::TRANSACTION_KEYS;
 
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -188,6 +191,8 @@ pub struct BrokerConfig {
     pub telemetry_bytes_max: usize,
     /// Consumer groups and their committed offsets.
     pub groups: GroupsConfig,
+    /// Transactional producers.
+    pub transactions: TransactionsConfig,
     /// `corelog.memory.bytes`, divided by purpose.
     pub memory: MemoryBudget,
     /// `corelog.memory.touch`: prefault the tail cache at startup.
@@ -241,6 +246,7 @@ impl Default for BrokerConfig {
             mutation_quota_windows: (0, 0),
             telemetry_bytes_max: 0,
             groups: GroupsConfig::default(),
+            transactions: TransactionsConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
             journal: JournalConfig {
@@ -260,6 +266,7 @@ impl Default for BrokerConfig {
         };
         set_defaults(BROKER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
+        set_defaults(TRANSACTION_KEYS, &mut config);
         config.derive();
         config
     }
@@ -512,7 +519,7 @@ pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
 
 /// Iterates over all broker keys, including ignored ones.
 pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
-    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(ignored::keys())
+    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(TRANSACTION_KEYS).chain(ignored::keys())
 }
 
 /// Replaces the topic key in `error` with its broker synonym.

@@ -8,12 +8,18 @@ use corelog_wire::encoder::EncodeError;
 use super::group::classic::{PersistTicket, StoredGroup};
 use super::offsets::OffsetAndMetadata;
 use super::{records, runtime};
+use crate::partition::calls::CallTicket;
+use crate::storage::Marker;
 
 /// The state change that one record represents.
 #[derive(Debug)]
 pub(crate) enum Change {
     /// An offset commit, or a tombstone if `committed` is `None`.
     Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<OffsetAndMetadata> },
+    /// An offset commit in a producer's transaction.
+    PendingOffset { group: Arc<str>, topic: Arc<str>, partition: i32, producer_id: i64, offset: OffsetAndMetadata },
+    /// The end of a producer's transaction, with the call that waits for it.
+    Marker { marker: Marker, ticket: CallTicket },
     /// Creation of an empty group.
     Created { group: Arc<str> },
     /// A metadata write requested by the group.
@@ -23,19 +29,25 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    pub(crate) fn group(&self) -> &Arc<str> {
+    pub(crate) fn group(&self) -> Option<&Arc<str>> {
         match self {
+            Self::Marker { .. } => None,
             Self::Offset { group, .. }
+            | Self::PendingOffset { group, .. }
             | Self::Created { group }
             | Self::Stored { group, .. }
-            | Self::Deleted { group } => group,
+            | Self::Deleted { group } => Some(group),
         }
     }
 
     /// Returns the topic and partition if this is an offset change of the given group.
-    pub(crate) fn offset_of(&self, group_id: &str) -> Option<(&str, i32)> {
+    pub(crate) fn offset_of(&self, group_id: &str) -> Option<(&Arc<str>, i32)> {
         match self {
-            Self::Offset { group, topic, partition, .. } if **group == *group_id => Some((topic, *partition)),
+            Self::Offset { group, topic, partition, .. } | Self::PendingOffset { group, topic, partition, .. }
+                if **group == *group_id =>
+            {
+                Some((topic, *partition))
+            }
             _ => None,
         }
     }
@@ -55,6 +67,20 @@ impl ChangeSet {
     ) -> Result<(), EncodeError> {
         let record = records::offset(group, &topic, partition, committed.as_ref())?;
         self.push(record, Change::Offset { group: Arc::clone(group), topic, partition, committed });
+        Ok(())
+    }
+
+    /// Adds a transactional offset commit.
+    pub(crate) fn pending_offset(
+        &mut self,
+        group: &Arc<str>,
+        topic: Arc<str>,
+        partition: i32,
+        producer_id: i64,
+        offset: OffsetAndMetadata,
+    ) -> Result<(), EncodeError> {
+        let record = records::offset(group, &topic, partition, Some(&offset))?;
+        self.push(record, Change::PendingOffset { group: Arc::clone(group), topic, partition, producer_id, offset });
         Ok(())
     }
 

@@ -1,11 +1,13 @@
-//! Committed offsets.
+//! Committed offsets, and those that wait for the end of a transaction.
 
 pub(super) mod expiration;
+pub(crate) mod transactional;
 
 use crate::types::{LeaderEpoch, Offset};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use corelog_wire::ids::TopicId;
 
@@ -38,10 +40,21 @@ impl OffsetAndMetadata {
     }
 }
 
-/// The offsets of one group. Holds only durable commits, so all of it may be returned to clients.
+/// An offset that was written in an open transaction.
+#[derive(Debug)]
+struct PendingOffset {
+    producer_id: i64,
+    offset: OffsetAndMetadata,
+    /// A commit that is later in the log has taken effect, so this one never will.
+    is_superseded: bool,
+}
+
+/// The offsets of one group. Holds only durable records.
 #[derive(Debug, Default)]
 pub(crate) struct Offsets {
     topics: BTreeMap<Arc<str>, BTreeMap<i32, OffsetAndMetadata>>,
+    /// By topic and partition, in log order.
+    pending: BTreeMap<Arc<str>, BTreeMap<i32, Vec<PendingOffset>>>,
     count: usize,
     memory: usize,
 }
@@ -56,8 +69,9 @@ impl Offsets {
         self.memory
     }
 
+    /// Returns whether there are neither committed nor pending offsets.
     pub(crate) fn is_empty(&self) -> bool {
-        self.count == 0
+        self.count == 0 && self.pending.is_empty()
     }
 
     pub(crate) fn get(&self, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
@@ -76,6 +90,12 @@ impl Offsets {
         partition: i32,
         committed: OffsetAndMetadata,
     ) -> Option<OffsetAndMetadata> {
+        let pending = self.pending.get_mut(&**topic).and_then(|of_topic| of_topic.get_mut(&partition));
+        pending.into_iter().flatten().for_each(|earlier| earlier.is_superseded = true);
+        self.insert(topic, partition, committed)
+    }
+
+    fn insert(&mut self, topic: &Arc<str>, partition: i32, committed: OffsetAndMetadata) -> Option<OffsetAndMetadata> {
         let of_topic = match self.topics.get_mut(&**topic) {
             Some(of_topic) => of_topic,
             None => self.topics.entry(Arc::clone(topic)).or_default(),
@@ -87,8 +107,58 @@ impl Offsets {
         previous
     }
 
-    /// Applies a durable tombstone and returns the previous value.
+    /// Applies a durable transactional commit, replacing the producer's earlier one.
+    pub(crate) fn set_pending(
+        &mut self,
+        producer_id: i64,
+        topic: &Arc<str>,
+        partition: i32,
+        offset: OffsetAndMetadata,
+    ) {
+        let pending = self.pending.entry(Arc::clone(topic)).or_default().entry(partition).or_default();
+        self.memory -=
+            pending.extract_if(.., |it| it.producer_id == producer_id).map(|it| it.offset.memory()).sum::<usize>();
+        self.memory += offset.memory();
+        pending.push(PendingOffset { producer_id, offset, is_superseded: false });
+    }
+
+    /// Applies a durable marker. As with compaction, the commit that is last in the log wins.
+    pub(crate) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
+        let mut topics = core::mem::take(&mut self.pending);
+        topics.retain(|topic, of_topic| {
+            of_topic.retain(|partition, pending| {
+                let Some(position) = pending.iter().position(|it| it.producer_id == producer_id) else { return true };
+                let ended = pending.remove(position);
+                self.memory -= ended.offset.memory();
+                if is_commit && !ended.is_superseded {
+                    pending[..position].iter_mut().for_each(|earlier| earlier.is_superseded = true);
+                    self.insert(topic, *partition, ended.offset);
+                }
+                !pending.is_empty()
+            });
+            !of_topic.is_empty()
+        });
+        self.pending = topics;
+    }
+
+    /// Returns whether an open transaction has written an offset for the partition.
+    pub(crate) fn is_pending(&self, topic: &str, partition: i32) -> bool {
+        self.pending.get(topic).is_some_and(|of_topic| of_topic.contains_key(&partition))
+    }
+
+    /// Iterates over the partitions that have pending offsets.
+    pub(crate) fn pending_partitions(&self) -> impl Iterator<Item = (&Arc<str>, i32)> {
+        self.pending.iter().flat_map(|(topic, of_topic)| of_topic.keys().map(move |partition| (topic, *partition)))
+    }
+
+    /// Applies a durable tombstone, also to pending offsets, and returns the previous value.
     pub(crate) fn remove(&mut self, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
+        if let Some(of_topic) = self.pending.get_mut(topic) {
+            self.memory -= of_topic.remove(&partition).iter().flatten().map(|it| it.offset.memory()).sum::<usize>();
+            if of_topic.is_empty() {
+                self.pending.remove(topic);
+            }
+        }
         let of_topic = self.topics.get_mut(topic)?;
         let previous = of_topic.remove(&partition)?;
         if of_topic.is_empty() {
@@ -131,6 +201,25 @@ mod tests {
             expire_ms: -1,
             topic_id: TopicId::ZERO,
         }
+    }
+
+    #[test]
+    fn the_commit_that_is_last_in_the_log_wins() {
+        let (mut offsets, t): (_, Arc<str>) = (Offsets::default(), "t".into());
+        for partition in 0..4 {
+            offsets.set_pending(1, &t, partition, at(9));
+            offsets.set_pending(1, &t, partition, at(10));
+        }
+        offsets.set(&t, 0, at(5));
+        offsets.remove("t", 1);
+        offsets.set_pending(2, &t, 2, at(20));
+        offsets.set_pending(3, &t, 3, at(30));
+        offsets.end_transaction(2, true);
+        offsets.end_transaction(3, false);
+        assert!(offsets.pending_partitions().map(|(_, partition)| partition).eq([0, 2, 3]));
+        offsets.end_transaction(1, true);
+        assert!(offsets.iter().map(|(_, index, it)| (index, it.offset.0)).eq([(0, 5), (2, 20), (3, 10)]));
+        assert_eq!((offsets.pending_partitions().count(), offsets.memory()), (0, 3 * at(0).memory()));
     }
 
     #[test]

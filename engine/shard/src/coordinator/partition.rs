@@ -1,12 +1,14 @@
 //! Coordinator state of one `__consumer_offsets` partition.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use core::ops::Bound;
 
 use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
+use crate::partition::calls::CallTicket;
 use crate::types::{Instant, Now, RequestId};
 
 /// A group with its offsets and the coordinator's bookkeeping.
@@ -68,6 +70,10 @@ impl GroupEntry {
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     pub(super) is_loaded: bool,
+    /// The groups in which each producer may have pending offsets.
+    pub(super) open_transactions: BTreeMap<i64, BTreeSet<Arc<str>>>,
+    /// The calls whose markers are not committed yet.
+    pub(super) marker_tickets: Vec<CallTicket>,
     groups: BTreeMap<Arc<str>, GroupEntry>,
 }
 

@@ -7,7 +7,7 @@ use alloc::format;
 use super::group::classic::Group;
 use super::partition::GroupEntry;
 use super::records::{self, CoordinatorRecord};
-use super::runtime::Records;
+use super::runtime::{Records, Replayed};
 use super::{Coordinator, OFFSETS_TOPIC, settings};
 use crate::context::Context;
 use crate::io::LogLevel;
@@ -16,30 +16,43 @@ use crate::limits;
 impl Coordinator {
     /// Applies records to the partition's state.
     pub(super) fn replay(&mut self, cx: &mut Context<'_>, index: i32, records: &Records) {
-        let malformed = records
-            .replay(|key, value| records::decode(key, value).map(|it| self.replay_record(cx, index, it)).is_ok());
+        let malformed = records.replay(|replayed| match replayed {
+            Replayed::Record { key, value, producer_id } => {
+                records::decode(key, value).map(|it| self.replay_record(cx, index, it, producer_id)).is_ok()
+            }
+            Replayed::Marker { producer_id, is_commit } => {
+                self.apply_marker(index, producer_id, is_commit);
+                true
+            }
+        });
         if malformed > 0 {
             let message = format!("skipped {malformed} malformed records or batches in {OFFSETS_TOPIC}-{index}");
             cx.log(LogLevel::Error, message);
         }
     }
 
-    fn replay_record(&mut self, cx: &mut Context<'_>, index: i32, decoded: CoordinatorRecord<'_>) {
+    fn replay_record(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        decoded: CoordinatorRecord<'_>,
+        producer_id: Option<i64>,
+    ) {
         match decoded {
             CoordinatorRecord::Offset { group, topic, partition, committed: Some(committed) } => {
                 let entry = self.loaded_entry(cx, index, group);
                 let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into());
-                let memory = committed.memory();
-                let before = entry.offsets.set(&topic, partition, committed);
-                self.memory += memory;
-                self.memory -= before.map_or(0, |it| it.memory());
+                match producer_id {
+                    Some(id) => self.apply_pending_offset(index, id, (group, &topic, partition), committed),
+                    None => {
+                        self.update_offsets(index, group, |offsets| drop(offsets.set(&topic, partition, committed)))
+                    }
+                }
             }
             CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
-                let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
-                let before = entry.offsets.remove(topic, partition);
-                let is_unused = entry.offsets.is_empty() && entry.stored.is_none();
-                self.memory -= before.map_or(0, |it| it.memory());
-                if is_unused {
+                self.update_offsets(index, group, |offsets| drop(offsets.remove(topic, partition)));
+                let entry = self.partitions.get(&index).and_then(|it| it.entry(group));
+                if entry.is_some_and(|entry| entry.offsets.is_empty() && entry.stored.is_none()) {
                     self.remove_group(index, &group.into());
                 }
             }

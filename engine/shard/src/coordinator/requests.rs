@@ -5,11 +5,12 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::changes::{Change, ChangeSet};
+use super::changes::ChangeSet;
 use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
+use super::transactions::state::Producer;
 use super::{Coordinator, OFFSETS_TOPIC, Waiter, settings};
 use crate::context::Context;
 use crate::ids::random_topic_id;
@@ -25,7 +26,7 @@ pub(crate) enum LocateError {
     Rejected(ErrorCode),
 }
 
-/// The sender of an OffsetCommit request.
+/// The sender of an OffsetCommit or TxnOffsetCommit request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Committer<'a> {
     /// Empty for a non-member.
@@ -35,6 +36,8 @@ pub(crate) struct Committer<'a> {
     pub(crate) generation: i32,
     /// The error for an unknown group, which depends on the request version.
     pub(crate) unknown_group_error: ErrorCode,
+    /// Set for a verified transactional commit.
+    pub(crate) producer: Option<Producer>,
 }
 
 /// Whether an operation must wait for a write.
@@ -216,7 +219,8 @@ impl Coordinator {
             .get_mut(&index)
             .and_then(|partition| partition.entry_mut(name))
             .expect("created by the caller");
-        entry.group.check_commit(cx.now, committer.member_id, committer.instance_id, committer.generation, false)?;
+        let Committer { member_id, instance_id, generation, producer, .. } = committer;
+        entry.group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())?;
         if offsets.is_empty() {
             return Ok(WriteStatus::NotNeeded);
         }
@@ -229,7 +233,7 @@ impl Coordinator {
             }
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
-        let mut set = ChangeSet::default();
+        let mut set = ChangeSet::new(committer.batch_kind());
         // A topic's partitions are adjacent, so its name is allocated once.
         let mut last: Option<Arc<str>> = None;
         for (topic, partition, committed) in offsets {
@@ -238,7 +242,10 @@ impl Coordinator {
                 _ => entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into()),
             };
             last = Some(Arc::clone(&topic));
-            let written = set.offset(name, topic, partition, Some(committed));
+            let written = match producer {
+                Some(producer) => set.pending_offset(name, topic, partition, producer.id, committed),
+                None => set.offset(name, topic, partition, Some(committed)),
+            };
             written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         }
         self.write(cx, index, set, Some(waiter))?;
@@ -276,7 +283,10 @@ impl Coordinator {
             }
             errors.push(ErrorCode::NONE);
             // A pending write may contain a commit for this partition.
-            if entry.pending > 0 || entry.offsets.get(topic, *partition).is_some() {
+            if entry.pending > 0
+                || entry.offsets.get(topic, *partition).is_some()
+                || entry.offsets.is_pending(topic, *partition)
+            {
                 let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| (*topic).into());
                 let written = set.offset(&name, topic, *partition, None);
                 written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
@@ -305,17 +315,13 @@ impl Coordinator {
         }
         let mut keys: Vec<(Arc<str>, i32)> =
             entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
+        keys.extend(entry.offsets.pending_partitions().map(|(topic, partition)| (Arc::clone(topic), partition)));
         if entry.pending > 0 {
-            let pending_keys = self.runtime.pending(index).filter_map(|change| match change {
-                Change::Offset { group, topic, partition, committed: Some(_) } if *group == name => {
-                    Some((Arc::clone(topic), *partition))
-                }
-                _ => None,
-            });
-            keys.extend(pending_keys);
-            keys.sort_unstable();
-            keys.dedup();
+            let pending_keys = self.runtime.pending(index).filter_map(|change| change.offset_of(&name));
+            keys.extend(pending_keys.map(|(topic, partition)| (Arc::clone(topic), partition)));
         }
+        keys.sort_unstable();
+        keys.dedup();
         let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
         let mut set = ChangeSet::default();
         for (topic, partition) in keys {

@@ -20,9 +20,10 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use self::loading::Loader;
-pub(crate) use self::loading::Records;
+pub(crate) use self::loading::{Records, Replayed};
 use self::writes::WriteQueue;
-pub(crate) use self::writes::{ChangeSet, NewRecord, Waiter, Write};
+pub(crate) use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write};
+use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::storage::{Fetched, PartitionId, ReadId};
 use crate::types::{Instant, LeaderEpoch};
@@ -64,12 +65,13 @@ pub(crate) struct Runtime<C> {
 }
 
 impl<C> Runtime<C> {
-    pub(crate) fn new(topic: &'static str) -> Self {
+    /// `read_bytes` returns the configured size of a read during loading.
+    pub(crate) fn new(topic: &'static str, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
         Self {
             topic,
             metadata_offset: None,
             partitions: BTreeMap::new(),
-            loader: Loader::new(topic),
+            loader: Loader::new(topic, read_bytes),
             writes: WriteQueue::default(),
             events: VecDeque::new(),
         }
@@ -182,6 +184,11 @@ impl<C> Runtime<C> {
             let config = &cx.logs.partition(log).config;
             config.message_bytes_max().min(usize::try_from(config.segment_bytes).unwrap_or(usize::MAX))
         })
+    }
+
+    /// Returns the leader epoch of an assigned partition.
+    pub(crate) fn leader_epoch(&self, index: i32) -> LeaderEpoch {
+        self.partitions.get(&index).map_or(LeaderEpoch(-1), |partition| partition.epoch)
     }
 
     fn log(&self, cx: &Context<'_>, index: i32) -> Option<PartitionId> {

@@ -17,6 +17,7 @@ use super::response::Frame;
 use super::{Delayed, Env, HandlerResult, Services, SubResponse};
 use crate::context::Context;
 use crate::coordinator::group::classic::{JoinResponse, SyncResponse};
+use crate::coordinator::transactions::Outcome;
 use crate::limits;
 use crate::storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
 use crate::types::{Instant, ShardId};
@@ -136,6 +137,8 @@ pub(crate) struct GroupJoined(pub(crate) JoinResponse);
 pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
+/// The transaction coordinator finished the operation.
+pub(crate) struct TransactionChanged(pub(crate) Outcome);
 /// The call for the entry with this index returned.
 pub(crate) struct CallCompleted(pub(crate) usize, pub(crate) ErrorCode);
 /// The high watermark or log start offset may have advanced for the entry with this index.
@@ -168,6 +171,7 @@ pub(crate) enum Trigger {
     GroupJoined(GroupJoined),
     GroupSynced(GroupSynced),
     GroupWritten(GroupWritten),
+    TransactionChanged(TransactionChanged),
     CallCompleted(CallCompleted),
     NewRecords(NewRecords),
     Interrupted(Interrupted),

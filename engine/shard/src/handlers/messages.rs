@@ -41,6 +41,10 @@ pub(crate) enum Body {
     Submit(Vec<MetadataRecord>),
     /// A call to a partition's leader, or its result.
     Call(ShardCall),
+    /// To the metadata shard: the sender's transaction coordinator needs producer ids.
+    RequestProducerIds,
+    /// The response to [`Self::RequestProducerIds`]. Empty if none could be allocated.
+    ProducerIds(Vec<i64>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.

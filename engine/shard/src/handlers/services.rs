@@ -6,17 +6,18 @@ use alloc::string::String;
 use corelog_wire::ids::ClientInstanceId;
 
 use super::RequestContext;
-use super::delayed::{GroupJoined, GroupSynced, GroupWritten, Trigger};
+use super::delayed::{GroupJoined, GroupSynced, GroupWritten, TransactionChanged, Trigger};
 use super::messages::{Body, Outbox, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::metadata::TopicCreator;
 use crate::config::BrokerConfig;
 use crate::context::Context;
+use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::{Coordinator, Reply};
 use crate::limits;
 use crate::partition::fetch_session::FetchSessions;
 use crate::telemetry::{Source, Telemetry};
-use crate::types::{ConnectionId, RequestId, ShardId};
+use crate::types::{ConnectionId, METADATA_SHARD, RequestId, ShardId};
 
 /// The broker's identity as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,7 @@ pub(crate) struct Services {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) topic_creator: TopicCreator,
     pub(crate) coordinator: Coordinator,
+    pub(crate) transactions: TransactionCoordinator,
     pub(crate) telemetry: Telemetry,
     pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
@@ -47,6 +49,7 @@ impl Services {
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),
             coordinator: Coordinator::new(seed),
+            transactions: TransactionCoordinator::new(),
             telemetry: Telemetry::new(seed),
             clients: BTreeMap::new(),
             outbox: Outbox::default(),
@@ -59,9 +62,30 @@ impl Services {
         }
     }
 
+    /// Advances the transaction coordinator, and passes producer ids from the metadata shard to those that need them.
+    #[inline]
+    pub(crate) fn poll_transactions(&mut self, cx: &mut Context<'_>) {
+        if self.transactions.poll_id_request() {
+            match cx.topology.is_metadata_shard() {
+                true => self.producer_ids.requesters.push(METADATA_SHARD),
+                false => self.outbox.send(METADATA_SHARD, Body::RequestProducerIds, cx.actions),
+            }
+        }
+        while let Some((shard, ids)) = self.producer_ids.poll_grant(cx) {
+            match shard {
+                METADATA_SHARD => self.transactions.handle_producer_ids(cx, ids),
+                _ => self.outbox.send(shard, Body::ProducerIds(ids), cx.actions),
+            }
+        }
+        self.transactions.poll(cx);
+    }
+
     /// Returns the next coordinator result for a delayed operation.
     #[inline]
     pub(crate) fn poll_trigger(&mut self) -> Option<(RequestId, Trigger)> {
+        if let Some((id, outcome)) = self.transactions.poll_reply() {
+            return Some((id, Trigger::TransactionChanged(TransactionChanged(outcome))));
+        }
         let reply = self.coordinator.poll_reply()?;
         let id = reply.request();
         let trigger = match reply {

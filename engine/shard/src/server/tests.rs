@@ -445,7 +445,11 @@ fn api_versions() {
         let finalized = finalized.map(|it| (it.name, it.min_version_level, it.max_version_level));
         let (name, epoch) = ("metadata.version", response.finalized_features_epoch);
         match version >= 3 {
-            true => assert!(supported.eq([(name, 7, 30)]) && finalized.eq([(name, 30, 30)]) && epoch == 1),
+            true => {
+                let all = [(name, 7, 30), ("transaction.version", 0, 2)];
+                assert!(supported.eq(all.into_iter().take(if version >= 4 { 2 } else { 1 })));
+                assert!(finalized.eq(all.map(|(name, _, level)| (name, level, level))) && epoch == 2);
+            }
             false => assert!(supported.len() == 0 && finalized.len() == 0 && epoch == -1),
         }
     }

@@ -60,6 +60,7 @@ impl Shutdown {
         if !self.has_begun() {
             self.phase = Phase::Draining { until: env.cx.now.monotonic + DRAIN_TIMEOUT };
             env.services.coordinator.stop(&mut env.cx);
+            env.services.transactions.stop(&mut env.cx);
             server.handle_stop(env);
         }
     }

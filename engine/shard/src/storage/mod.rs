@@ -54,7 +54,7 @@ pub struct PartitionId(pub u32);
 pub const MARKER_BYTES: usize = 78;
 
 /// The outcome of a transaction, to be written to one of its partitions (KIP-98).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 pub struct Marker {
     /// The producer.
     pub producer_id: i64,

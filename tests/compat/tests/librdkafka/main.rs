@@ -11,3 +11,4 @@ mod group_faults;
 mod interop;
 mod many_connections;
 mod quotas;
+mod transactions;

@@ -146,25 +146,11 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
     "share.fetch.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
         "Requests between purges of the ShareFetch purgatory.";
     "transaction.abort.timed.out.transaction.cleanup.interval.ms", Int(1, I32_MAX) => Some("10000"),
-        "Interval between checks for timed-out transactions.";
-    "transaction.max.timeout.ms", Int(1, I32_MAX) => Some("900000"),
-        "Maximum transaction timeout that a client may ask for.";
+        "Interval between checks for timed-out transactions. Corelog aborts each at its timeout.";
     "transaction.partition.verification.enable", Kind::Boolean => Some("true"),
-        "Whether a partition's membership in a transaction is verified before appending.";
+        "Whether a partition's membership in a transaction is verified before appending. Corelog always verifies it.";
     "transaction.remove.expired.transaction.cleanup.interval.ms", Int(1, I32_MAX) => Some("3600000"),
-        "Interval between checks for expired transactional ids.";
-    "transaction.state.log.load.buffer.size", Int(1, I32_MAX) => Some("5242880"),
-        "Read size in bytes when a coordinator loads transactions.";
-    "transaction.state.log.min.isr", Int(1, I32_MAX) => Some("2"),
-        "Minimum ISR size of the transaction state topic.";
-    "transaction.state.log.num.partitions", Int(1, I32_MAX) => Some("50"),
-        "Partition count of the transaction state topic.";
-    "transaction.state.log.replication.factor", Short(1, 32_767) => Some("3"),
-        "Replication factor of the transaction state topic.";
-    "transaction.state.log.segment.bytes", Int(1, I32_MAX) => Some("104857600"),
-        "The segment size of the transaction state topic.";
+        "Interval between checks for expired transactional ids. Corelog removes each when it expires.";
     "transaction.two.phase.commit.enable", Kind::Boolean => Some("false"),
         "Whether transactions may join an external two-phase commit.";
-    "transactional.id.expiration.ms", Int(1, I32_MAX) => Some("604800000"),
-        "Idle time after which a transactional id expires.";
 };

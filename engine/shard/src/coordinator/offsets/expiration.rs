@@ -144,7 +144,7 @@ impl Coordinator {
         if entry.group.state() == GroupState::Dead {
             return;
         }
-        let expired = match kind {
+        let mut expired = match kind {
             ExpirationKind::Retention => {
                 let retention_ms = cx.config.groups.offsets_retention_ms;
                 let mut expired = expired(entry, cx.metadata.image(), cx.now.wall_ms, retention_ms);
@@ -154,7 +154,7 @@ impl Coordinator {
                     let all = self.runtime.pending(index).inspect(|_| visited += 1);
                     let pending: BTreeSet<_> = all.filter_map(|it| it.offset_of(name)).collect();
                     *budget = budget.saturating_sub(visited / 16);
-                    expired.retain(|(topic, partition)| !pending.contains(&(&**topic, *partition)));
+                    expired.retain(|(topic, partition)| !pending.contains(&(topic, *partition)));
                 }
                 expired
             }
@@ -168,11 +168,13 @@ impl Coordinator {
                 orphaned.keys.into_iter().collect()
             }
         };
+        // A tombstone would also erase the offset of an open transaction.
+        expired.retain(|(topic, partition)| !entry.offsets.is_pending(topic, *partition));
         *budget = budget.saturating_sub(entry.offsets.len() / 16);
         let should_delete = matches!(kind, ExpirationKind::Retention)
             && expired.len() == entry.offsets.len()
             && entry.group.is_empty_and_idle();
-        let should_delete = should_delete && entry.pending == 0;
+        let should_delete = should_delete && entry.pending == 0 && entry.offsets.pending_partitions().next().is_none();
         let mut set = ChangeSet::default();
         for (topic, partition) in expired {
             if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
@@ -270,13 +272,10 @@ impl<'a> DeletedTopicOffsets<'a> {
         let mut count = 0;
         for change in pending {
             count += 1;
-            let Change::Offset { group: of, topic, partition, committed } = change else { continue };
-            if **of != *group {
-                continue;
-            }
-            let key = (Arc::clone(topic), *partition);
-            match committed {
-                Some(committed) if self.is_deleted(topic, committed) => self.keys.insert(key),
+            let Some((topic, partition)) = change.offset_of(group) else { continue };
+            let key = (Arc::clone(topic), partition);
+            match change {
+                Change::Offset { committed: Some(it), .. } if self.is_deleted(topic, it) => self.keys.insert(key),
                 _ => self.keys.remove(&key),
             };
         }

@@ -8,9 +8,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch;
+use corelog_wire::record_batch::{self, ControlRecord, ControlType};
 
 use super::Event;
+use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::LogLevel;
 use crate::limits;
@@ -32,16 +33,29 @@ pub(crate) struct Records {
     from: Offset,
 }
 
+/// A record of a loading partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Replayed<'a> {
+    /// `producer_id` is set if the record belongs to a transaction.
+    Record {
+        key: &'a [u8],
+        value: Option<&'a [u8]>,
+        producer_id: Option<i64>,
+    },
+    Marker {
+        producer_id: i64,
+        is_commit: bool,
+    },
+}
+
 impl Records {
-    /// Passes each record's key and value to `apply`, which returns whether they are valid. Returns the number of
-    /// malformed records and batches.
-    pub(crate) fn replay(&self, mut apply: impl FnMut(&[u8], Option<&[u8]>) -> bool) -> usize {
+    /// Passes each record to `apply`, which returns whether it is valid. Returns the number of malformed records and
+    /// batches.
+    pub(crate) fn replay(&self, mut apply: impl FnMut(Replayed<'_>) -> bool) -> usize {
         let (from, mut malformed) = (self.from, 0);
         for batch in record_batch::batches(&self.bytes) {
             let Ok(batch) = batch else { return malformed + 1 };
-            if batch.attributes().is_control() {
-                continue;
-            }
+            let producer_id = batch.attributes().is_transactional().then_some(batch.producer_id());
             let Ok(payload) = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) else {
                 malformed += 1;
                 continue;
@@ -54,7 +68,16 @@ impl Records {
                 if Offset(record.offset) < from {
                     continue;
                 }
-                malformed += usize::from(!record.key.is_some_and(|key| apply(key, record.value)));
+                let replayed = match batch.attributes().is_control() {
+                    false => record.key.map(|key| Replayed::Record { key, value: record.value, producer_id }),
+                    true => ControlRecord::parse(&record).filter(|it| it.coordinator_epoch.is_some()).map(|it| {
+                        Replayed::Marker {
+                            producer_id: batch.producer_id(),
+                            is_commit: it.control_type == ControlType::Commit,
+                        }
+                    }),
+                };
+                malformed += usize::from(!replayed.is_some_and(&mut apply));
             }
         }
         malformed
@@ -90,12 +113,13 @@ struct Load {
 #[derive(Debug)]
 pub(super) struct Loader {
     topic: &'static str,
+    read_bytes: fn(&BrokerConfig) -> usize,
     loads: BTreeMap<i32, Load>,
 }
 
 impl Loader {
-    pub(super) fn new(topic: &'static str) -> Self {
-        Self { topic, loads: BTreeMap::new() }
+    pub(super) fn new(topic: &'static str, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
+        Self { topic, read_bytes, loads: BTreeMap::new() }
     }
 
     pub(super) fn begin(&mut self, index: i32, log: PartitionId) {
@@ -148,7 +172,8 @@ impl Loader {
                 } else if bytes_left == 0 || reads >= limits::GROUP_LOADS_MAX {
                     break;
                 } else {
-                    bytes_left = bytes_left.saturating_sub(load.read(self.topic, cx, end, bytes_left, events));
+                    let max_bytes = bytes_left.min((self.read_bytes)(cx.config).max(1));
+                    bytes_left = bytes_left.saturating_sub(load.read(self.topic, cx, end, max_bytes, events));
                     reads += usize::from(matches!(load.stage, Stage::Reading { .. }));
                 }
             }
@@ -186,10 +211,9 @@ impl Load {
         topic: &str,
         cx: &mut Context<'_>,
         end: Offset,
-        bytes_max: usize,
+        max_bytes: usize,
         events: &mut VecDeque<Event<C>>,
     ) -> usize {
-        let max_bytes = bytes_max.min(cx.config.groups.load_buffer_bytes.max(1));
         let request = ReadRequest {
             from: self.next_offset,
             end,

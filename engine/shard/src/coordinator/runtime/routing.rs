@@ -4,6 +4,7 @@ use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::partition::transactions::partition_of;
 use crate::types::ShardId;
 
 /// The location of a key's coordinator.
@@ -32,19 +33,6 @@ pub(crate) fn route(cx: &Context<'_>, topic: &str, key: &str) -> Route {
     }
 }
 
-/// Returns the same partition as Kafka does.
-pub(crate) fn partition_of(key: &str, partitions: i32) -> i32 {
-    // Kafka's `Utils.abs` maps `i32::MIN` to 0.
-    let hash = java_hash(key);
-    let positive = if hash == i32::MIN { 0 } else { hash.abs() };
-    positive % partitions.max(1)
-}
-
-/// Java's `String.hashCode`, computed over UTF-16 code units.
-fn java_hash(text: &str) -> i32 {
-    text.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,7 +40,7 @@ mod tests {
     #[test]
     fn partitioning_matches_kafka() {
         for (text, hash) in [
-            ("", 0),
+            ("", 0_i32),
             ("a", 97),
             ("group", 98_629_247),
             ("my-group", -1_906_497_762),
@@ -63,7 +51,7 @@ mod tests {
             ("\u{1f600}", 0xd83d * 31 + 0xde00),
             ("é", 233),
         ] {
-            assert_eq!(java_hash(text), hash, "{text}");
+            assert_eq!(partition_of(text, i32::MAX), hash.checked_abs().unwrap_or(0), "{text}");
         }
         assert_eq!(partition_of("polygenelubricants", 50), 0);
         assert_eq!(partition_of("group", 50), 47);

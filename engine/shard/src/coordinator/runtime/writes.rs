@@ -8,16 +8,14 @@ use alloc::vec::Vec;
 
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::{
-    self, BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, RecordBatch, Validated,
-};
+use corelog_wire::record_batch::{self, BatchBuilder, NO_SEQUENCE, RecordBatch, Validated};
 
 use super::Event;
 use crate::context::Context;
 use crate::limits;
 use crate::partition::replica::{Commit, CommitPoint};
-use crate::storage::PartitionId;
-use crate::types::{Instant, RequestId};
+use crate::storage::{MARKER_BYTES, Marker, PartitionId};
+use crate::types::{Instant, ProducerEpoch, RequestId};
 
 /// An encoded record. A missing value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,9 +36,22 @@ impl NewRecord {
     }
 }
 
+/// The way in which a change set is appended. Only sets of the same kind share a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchKind {
+    Plain,
+    /// Ends a transaction, so it is accepted even if the disk is full.
+    Reserved,
+    /// Belongs to the transaction of this producer id and epoch.
+    Transactional(i64, ProducerEpoch),
+    /// A marker, which has a batch of its own.
+    Marker(Marker),
+}
+
 /// Changes that are written atomically, one per record.
 #[derive(Debug)]
 pub(crate) struct ChangeSet<C> {
+    kind: BatchKind,
     records: Vec<NewRecord>,
     changes: Vec<C>,
     bytes: usize,
@@ -48,11 +59,19 @@ pub(crate) struct ChangeSet<C> {
 
 impl<C> Default for ChangeSet<C> {
     fn default() -> Self {
-        Self { records: Vec::new(), changes: Vec::new(), bytes: 0 }
+        Self::new(BatchKind::Plain)
     }
 }
 
 impl<C> ChangeSet<C> {
+    pub(crate) fn new(kind: BatchKind) -> Self {
+        Self { kind, records: Vec::new(), changes: Vec::new(), bytes: 0 }
+    }
+
+    pub(crate) fn marker(marker: Marker, change: C) -> Self {
+        Self { changes: [change].into(), ..Self::new(BatchKind::Marker(marker)) }
+    }
+
     /// Returns an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -93,8 +112,15 @@ pub(crate) struct Write<C> {
 #[derive(Debug)]
 struct Unwritten<C> {
     log: PartitionId,
+    kind: BatchKind,
     builder: BatchBuilder,
     write: Write<C>,
+}
+
+impl<C> Unwritten<C> {
+    fn bytes(&self) -> usize {
+        if matches!(self.kind, BatchKind::Marker(_)) { MARKER_BYTES } else { self.builder.uncompressed_size() }
+    }
 }
 
 /// A batch that is in the log, above the high watermark.
@@ -156,14 +182,23 @@ impl<C> WriteQueue<C> {
         }
         let batches = self.unwritten.entry(partition).or_default();
         let size_max = size_max.min(limits::GROUP_BATCH_BYTES);
-        if batches.back().is_none_or(|batch| batch.builder.uncompressed_size() + set.bytes > size_max) {
+        let has_room = |batch: &Unwritten<C>| batch.kind == set.kind && batch.bytes() + set.bytes <= size_max;
+        if matches!(set.kind, BatchKind::Marker(_)) || !batches.back().is_some_and(has_room) {
+            let builder = match set.kind {
+                BatchKind::Transactional(id, epoch) => {
+                    BatchBuilder::new().producer(id, epoch.0, NO_SEQUENCE).transactional(true)
+                }
+                BatchKind::Plain | BatchKind::Reserved | BatchKind::Marker(_) => BatchBuilder::new(),
+            };
             let write = Write { partition, changes: Vec::new(), waiters: Vec::new() };
-            batches.push_back(Unwritten { log, builder: BatchBuilder::new(), write });
+            let batch = Unwritten { log, kind: set.kind, builder, write };
+            self.unwritten_bytes += batch.bytes();
+            batches.push_back(batch);
         }
         let batch = batches.back_mut().expect("pushed above");
-        let before = batch.builder.uncompressed_size();
+        let before = batch.bytes();
         set.records.iter().for_each(|record| batch.builder.append(&record.timestamped(now_ms)));
-        self.unwritten_bytes += batch.builder.uncompressed_size() - before;
+        self.unwritten_bytes += batch.bytes() - before;
         batch.write.changes.extend(set.changes);
         batch.write.waiters.extend(waiter);
         Ok(())
@@ -175,13 +210,13 @@ impl<C> WriteQueue<C> {
                 entry.remove();
                 continue;
             };
-            let bytes = batch.builder.uncompressed_size();
+            let bytes = batch.bytes();
             if !cx.logs.has_capacity(bytes) {
                 break;
             }
-            let Unwritten { log, builder, write } = entry.get_mut().pop_front().expect("checked above");
-            self.unwritten_bytes -= bytes - record_batch::HEADER_LEN;
-            match append(cx, log, builder) {
+            let Unwritten { log, kind, builder, write } = entry.get_mut().pop_front().expect("checked above");
+            self.unwritten_bytes -= bytes;
+            match append(cx, log, kind, builder) {
                 Ok(point) => {
                     let empty = || Uncommitted { batches: VecDeque::new(), bytes: 0, overdue: 0 };
                     let uncommitted = self.uncommitted.entry(write.partition).or_insert_with(empty);
@@ -224,7 +259,7 @@ impl<C> WriteQueue<C> {
         let appended = self.uncommitted.remove(&partition).into_iter().flat_map(|it| it.batches);
         let mut waiters: Vec<_> = appended.flat_map(|batch| batch.write.waiters).collect();
         for batch in self.unwritten.remove(&partition).unwrap_or_default() {
-            self.unwritten_bytes -= batch.builder.uncompressed_size() - record_batch::HEADER_LEN;
+            self.unwritten_bytes -= batch.bytes();
             waiters.extend(batch.write.waiters);
         }
         waiters
@@ -247,12 +282,21 @@ impl<C> WriteQueue<C> {
     }
 }
 
-fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Result<CommitPoint, ErrorCode> {
+fn append(
+    cx: &mut Context<'_>,
+    log: PartitionId,
+    kind: BatchKind,
+    builder: BatchBuilder,
+) -> Result<CommitPoint, ErrorCode> {
     if !cx.logs.exists(log) || !cx.replicas.is_leader(log) {
         return Err(ErrorCode::NOT_COORDINATOR);
     }
     if !cx.replicas.has_min_isr(log) {
         return Err(client_error(ErrorCode::NOT_ENOUGH_REPLICAS));
+    }
+    if let BatchKind::Marker(marker) = kind {
+        cx.logs.append_marker(cx.now, log, marker).map_err(|rejected| rejected.code())?;
+        return Ok(CommitPoint::log_end(cx.logs, log));
     }
     let record_count = builder.record_count();
     let bytes = builder.build();
@@ -267,13 +311,17 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
         timestamp_patch: None,
         compression: Compression::None,
         uncompressed_bytes: batch.payload().len(),
-        producer_id: NO_PRODUCER_ID,
-        producer_epoch: NO_PRODUCER_EPOCH,
+        producer_id: batch.producer_id(),
+        producer_epoch: batch.producer_epoch(),
         base_sequence: NO_SEQUENCE,
         last_sequence: NO_SEQUENCE,
-        is_transactional: false,
+        is_transactional: batch.attributes().is_transactional(),
     };
-    match cx.logs.append(cx.now, log, &batch, &validated) {
+    let appended = match kind == BatchKind::Reserved {
+        true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
+        false => cx.logs.append(cx.now, log, &batch, &validated),
+    };
+    match appended {
         Ok(_) => Ok(CommitPoint::log_end(cx.logs, log)),
         Err(rejected) => Err(client_error(rejected.code())),
     }
@@ -286,6 +334,7 @@ fn client_error(error: ErrorCode) -> ErrorCode {
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         }
         ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR => ErrorCode::NOT_COORDINATOR,
+        ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::INVALID_TXN_STATE => error,
         _ => ErrorCode::UNKNOWN_SERVER_ERROR,
     }
 }

@@ -1,7 +1,7 @@
 //! ApiVersions handler.
 //!
-//! Only implemented APIs and features are advertised. The sole feature is `metadata.version`, at Kafka 4.3's level: it
-//! does not affect clients, but tools display it as the cluster version.
+//! Only implemented APIs and features are advertised. `metadata.version` is at Kafka 4.3's level: it does not affect
+//! clients, but tools display it as the cluster version. `transaction.version` 2 makes Java producers use KIP-890.
 //!
 //! The telemetry APIs are advertised only while a client metrics subscription exists. Otherwise librdkafka would
 //! request subscriptions, and log that, on every connection.
@@ -21,12 +21,11 @@ use corelog_wire::error_code::ErrorCode;
 /// Node ID sent by a client that does not expect a particular broker.
 const NO_NODE: i32 = -1;
 
-/// The only supported feature.
-pub(super) const METADATA_VERSION: &str = "metadata.version";
-/// Supported levels (Kafka 3.3 to 4.3). The highest is the finalized level.
-pub(super) const METADATA_LEVELS: RangeInclusive<i16> = 7..=30;
+/// The features and their supported levels. The highest level is finalized.
+pub(super) const FEATURES: [(&str, RangeInclusive<i16>); 2] =
+    [("metadata.version", 7..=30), ("transaction.version", 0..=2)];
 /// Must be incremented whenever the finalized features change: clients keep those with the highest epoch.
-const FEATURES_EPOCH: i64 = 1;
+const FEATURES_EPOCH: i64 = 2;
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -63,10 +62,18 @@ pub(crate) fn handle(
         // Cluster ID and node ID must be set together.
         _ => return Ok(error_response(&request_cx.to, ErrorCode::INVALID_REQUEST, &[])),
     }
-    let (lowest, highest) = METADATA_LEVELS.into_inner();
-    let supported = [SupportedFeatureKey { name: METADATA_VERSION, min_version: lowest, max_version: highest }];
-    let finalized =
-        [FinalizedFeatureKey { name: METADATA_VERSION, max_version_level: highest, min_version_level: highest }];
+    let supported = FEATURES.map(|(name, levels)| SupportedFeatureKey {
+        name,
+        min_version: *levels.start(),
+        max_version: *levels.end(),
+    });
+    // Before version 4, Java clients reject a minimum of 0.
+    let supported: Vec<_> = supported.into_iter().filter(|feature| version >= 4 || feature.min_version > 0).collect();
+    let finalized = FEATURES.map(|(name, levels)| FinalizedFeatureKey {
+        name,
+        max_version_level: *levels.end(),
+        min_version_level: *levels.end(),
+    });
     Ok(request_cx.to.respond(&ApiVersionsResponse {
         api_keys: (&version_ranges(image)).into(),
         supported_features: (&supported).into(),

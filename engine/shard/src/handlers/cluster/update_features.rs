@@ -1,7 +1,6 @@
 //! UpdateFeatures handler (KIP-584, KIP-778, KIP-1022).
 //!
-//! The only feature, `metadata.version`, is finalized at its highest level. Setting that level is a no-op; all other
-//! updates are rejected.
+//! Every feature is finalized at its highest level. Setting that level is a no-op; all other updates are rejected.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -15,7 +14,7 @@ use corelog_wire::api::update_features::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::cluster::api_versions::{METADATA_LEVELS, METADATA_VERSION};
+use crate::handlers::cluster::api_versions::FEATURES;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
@@ -53,14 +52,15 @@ pub(crate) fn handle(
 /// Returns the error message if the update is invalid.
 fn validation_error(update: &FeatureUpdateKey<'_>) -> Option<String> {
     let FeatureUpdateKey { feature, max_version_level: level, upgrade_type, .. } = *update;
-    let (lowest, highest) = METADATA_LEVELS.into_inner();
+    let levels = FEATURES.into_iter().find(|(name, _)| *name == feature).map(|(_, levels)| levels.into_inner());
+    let (lowest, highest) = levels.unwrap_or_default();
     let reason = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
         format!("The controller does not support the given upgrade type {upgrade_type}")
     } else if level < 0 {
         "The version cannot be less than 0".into()
-    } else if feature != METADATA_VERSION {
+    } else if levels.is_none() {
         "The controller does not support this feature".into()
-    } else if !METADATA_LEVELS.contains(&level) {
+    } else if !(lowest..=highest).contains(&level) {
         format!("The controller only supports versions {lowest}-{highest}")
     } else if level == highest {
         return None;
@@ -68,7 +68,7 @@ fn validation_error(update: &FeatureUpdateKey<'_>) -> Option<String> {
         format!("Can't downgrade from {highest} unless the upgrade type is safe or unsafe downgrade")
     } else {
         format!(
-            "Unsupported metadata.version downgrade from {highest} to {level}: it might delete metadata \
+            "Unsupported {feature} downgrade from {highest} to {level}: it might delete metadata \
          information"
         )
     };
@@ -93,7 +93,8 @@ mod tests {
         let same = update("metadata.version", 30, UPGRADE);
         let cases = [
             (&[][..], ErrorCode::NONE),
-            (&[same], ErrorCode::NONE),
+            (&[same, update("transaction.version", 2, UPGRADE)], ErrorCode::NONE),
+            (&[update("transaction.version", 1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("metadata.version", 31, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("metadata.version", 29, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("metadata.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),

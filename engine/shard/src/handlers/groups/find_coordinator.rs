@@ -1,7 +1,7 @@
-//! FindCoordinator handler: returns the leader of a group's `__consumer_offsets` partition. Other valid keys map to
-//! this broker.
+//! FindCoordinator handler: returns the leader of a key's partition of `__consumer_offsets` or `__transaction_state`.
+//! Valid share keys map to this broker.
 //!
-//! The first group lookup creates `__consumer_offsets` and waits for it, whereas Kafka returns a retriable error.
+//! The first lookup creates the topic and waits for it, whereas Kafka returns a retriable error.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,6 +19,7 @@ use crate::coordinator::{OFFSETS_TOPIC, partition_of};
 use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::types::METADATA_SHARD;
 
 /// The first version with batched keys (KIP-699).
@@ -29,7 +30,7 @@ const FIRST_WITH_SHARE_KEYS: i16 = 6;
 /// Kafka's error message on success, up to version 3.
 const NO_ERROR_MESSAGE: &str = "NONE";
 
-/// A request waiting for the creation of the offsets topic.
+/// A request waiting for the creation of its internal topic.
 #[derive(Debug)]
 pub(crate) struct DelayedFindCoordinator {
     to: ReplyTo,
@@ -49,17 +50,17 @@ pub(crate) fn handle(
         false => [request.key.to_string()].into(),
     };
     let pending = DelayedFindCoordinator { to: request_cx.to, key_type: request.key_type, keys };
-    let needs_offsets_topic = pending.key_type == GROUP_KEY && !pending.keys.is_empty();
-    if !needs_offsets_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
+    let is_missing = |topic: &&str| !pending.keys.is_empty() && cx.metadata.image().topic_by_name(topic).is_none();
+    let Some(topic) = topic_of(pending.key_type).filter(is_missing) else {
         return Ok(pending.on_complete(services, cx));
-    }
+    };
     if !cx.topology.is_metadata_shard() {
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
     let deadline = request_cx.auto_creation_deadline(cx);
     let proposal = match request_cx.attempt.permit {
         WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
-        WritePermit::Granted => services.topic_creator.create_offsets_topic(cx).ok(),
+        WritePermit::Granted => services.topic_creator.create_internal_topic(cx, topic).ok(),
         WritePermit::TimedOut => None,
     };
     let Some(proposal) = proposal else { return Ok(pending.on_complete(services, cx)) };
@@ -102,13 +103,22 @@ impl TryComplete<Expired> for DelayedFindCoordinator {
     }
 }
 
-/// Returns the leader of a group's partition of the offsets topic.
-fn group_coordinator(image: &MetadataImage, group: &str) -> Result<BrokerId, &'static str> {
-    let topic = image.topic_by_name(OFFSETS_TOPIC);
+/// Returns the internal topic whose leaders coordinate keys of this type.
+fn topic_of(key_type: i8) -> Option<&'static str> {
+    match key_type {
+        GROUP_KEY => Some(OFFSETS_TOPIC),
+        TRANSACTION_KEY => Some(TRANSACTION_STATE_TOPIC),
+        _ => None,
+    }
+}
+
+/// Returns the leader of a key's partition of its internal topic.
+fn leader_of(image: &MetadataImage, key_type: i8, key: &str) -> Result<BrokerId, &'static str> {
+    let topic = topic_of(key_type).and_then(|name| image.topic_by_name(name));
     let partitions =
-        topic.ok_or("The coordinator is not available: __consumer_offsets is not created yet")?.partitions();
-    let leader = partitions[partition_of(group, partitions.len() as i32) as usize].leader;
-    leader.ok_or("The coordinator is not available: its partition of __consumer_offsets has no leader")
+        topic.ok_or("The coordinator is not available: its internal topic is not created yet")?.partitions();
+    let leader = partitions[partition_of(key, partitions.len() as i32) as usize].leader;
+    leader.ok_or("The coordinator is not available: its partition of the internal topic has no leader")
 }
 
 /// Builds the response entry for `key`.
@@ -129,11 +139,10 @@ fn coordinator<'a>(
         error_message: Some(message),
     };
     let id = match key_type {
-        GROUP_KEY => match group_coordinator(image, key) {
+        GROUP_KEY | TRANSACTION_KEY => match leader_of(image, key_type, key) {
             Ok(leader) => leader,
             Err(message) => return failure(ErrorCode::COORDINATOR_NOT_AVAILABLE, message),
         },
-        TRANSACTION_KEY => node,
         SHARE_KEY if version < FIRST_WITH_SHARE_KEYS => {
             return failure(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
@@ -219,6 +228,7 @@ mod tests {
         let mut host = TestBroker::new();
         let id = host.open(1);
         host.create_topic(OFFSETS_TOPIC, 1, &[]);
+        host.create_topic(TRANSACTION_STATE_TOPIC, 1, &[]);
         for version in 0..=6 {
             // Version 0 has no key type.
             let types: &[_] = match version {

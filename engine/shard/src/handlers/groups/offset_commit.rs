@@ -11,17 +11,21 @@ use core::ops::Range;
 use corelog_replication::ids::PartitionIndex;
 use corelog_replication::metadata::TopicImage;
 use corelog_wire::api::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestTopic, OffsetCommitResponse, OffsetCommitResponsePartition,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
 };
+use corelog_wire::api::txn_offset_commit::{
+    TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::routing::{forward_or_reject, locate};
 use crate::context::Context;
-use crate::coordinator::Waiter;
 use crate::coordinator::offsets::OffsetAndMetadata;
 use crate::coordinator::requests::{Committer, WriteStatus};
+use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
@@ -30,9 +34,11 @@ const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
 /// The first version that names topics by id.
 const FIRST_WITH_TOPIC_IDS: i16 = 10;
 /// Selects the broker's `offsets.retention.minutes`.
-const DEFAULT_RETENTION: i64 = -1;
+pub(super) const DEFAULT_RETENTION: i64 = -1;
+/// The first TxnOffsetCommit version that returns `TRANSACTION_ABORTABLE` (KIP-890).
+const FIRST_WITH_ABORTABLE: i16 = 4;
 
-/// A request whose offsets are being written.
+/// An OffsetCommit or TxnOffsetCommit request whose offsets are being written.
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetCommit {
     to: ReplyTo,
@@ -59,23 +65,70 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let coordinator = &mut services.coordinator;
     let request: OffsetCommitRequest<'_> = request_cx.decode()?;
-    let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    request_cx.check_entries(request.topics.len() + count)?;
-    let by_id = request_cx.to.version >= FIRST_WITH_TOPIC_IDS;
+    let committer = Committer {
+        member_id: request.member_id,
+        instance_id: request.group_instance_id,
+        generation: request.generation_id_or_member_epoch,
+        unknown_group_error: match request_cx.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
+            true => ErrorCode::GROUP_ID_NOT_FOUND,
+            false => ErrorCode::ILLEGAL_GENERATION,
+        },
+        producer: None,
+    };
+    let requested = RequestedOffsets {
+        group: request.group_id,
+        by_id: request_cx.to.version >= FIRST_WITH_TOPIC_IDS,
+        retention_ms: request.retention_time_ms,
+        topics: || request.topics.iter().map(|topic| (topic.name, topic.topic_id, topic.partitions.into_iter())),
+    };
+    commit(services, cx, request_cx, &requested, |coordinator, cx, index, offsets, waiter| {
+        coordinator.commit(cx, index, request.group_id, committer, offsets, waiter)
+    })
+}
+
+/// The fields that OffsetCommit and TxnOffsetCommit have in common.
+pub(super) struct RequestedOffsets<'a, T> {
+    pub(super) group: &'a str,
+    pub(super) by_id: bool,
+    pub(super) retention_ms: i64,
+    /// Returns an iterator over the name, id and partitions of each topic.
+    pub(super) topics: T,
+}
+
+/// Validates the offsets and passes the valid ones to `write`, with the group's partition.
+pub(super) fn commit<'a, I, P>(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &RequestedOffsets<'_, impl Fn() -> I>,
+    write: impl FnOnce(
+        &mut Coordinator,
+        &mut Context<'_>,
+        i32,
+        Vec<(&str, i32, OffsetAndMetadata)>,
+        Waiter,
+    ) -> Result<WriteStatus, ErrorCode>,
+) -> Result<HandlerResult, RequestError>
+where
+    I: ExactSizeIterator<Item = (&'a str, TopicId, P)>,
+    P: ExactSizeIterator<Item = OffsetCommitRequestPartition<'a>>,
+{
+    let (coordinator, by_id, topics) = (&mut services.coordinator, request.by_id, &request.topics);
+    let count = topics().map(|(.., partitions)| partitions.len()).sum::<usize>();
+    request_cx.check_entries(topics().len() + count)?;
     let mut pending = DelayedOffsetCommit {
         to: request_cx.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-        topics: Vec::with_capacity(request.topics.len()),
+        topics: Vec::with_capacity(topics().len()),
         partitions: Vec::with_capacity(count),
     };
-    let found: Vec<_> = request.topics.iter().map(|topic| find_topic(cx, by_id, &topic)).collect();
+    let found: Vec<_> = topics().map(|(name, id, _)| find_topic(cx, by_id, name, id)).collect();
     let mut any_known = false;
     let mut offsets = Vec::with_capacity(count);
-    for (topic, found) in request.topics.iter().zip(&found) {
+    for ((name, id, partitions), found) in topics().zip(&found) {
         let first = pending.partitions.len();
-        for partition in topic.partitions {
+        for partition in partitions {
             let partition_index = partition.partition_index;
             let metadata = partition.committed_metadata.unwrap_or_default();
             let exists = |image: &&Arc<TopicImage>| image.partition(PartitionIndex(partition_index)).is_some();
@@ -91,7 +144,7 @@ pub(crate) fn handle(
                             leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
                             metadata: metadata.into(),
                             commit_ms: cx.now.wall_ms,
-                            expire_ms: expire_ms(cx.now.wall_ms, request.retention_time_ms),
+                            expire_ms: expire_ms(cx.now.wall_ms, request.retention_ms),
                             topic_id: image.id(),
                         };
                         offsets.push((image.name(), partition_index, committed));
@@ -104,7 +157,7 @@ pub(crate) fn handle(
         }
         let name = match found {
             Some(image) => TopicName::Known(Arc::clone(image)),
-            None => TopicName::Unknown(topic.name.to_string(), topic.topic_id),
+            None => TopicName::Unknown(name.to_string(), id),
         };
         pending.topics.push(Topic { name, partitions: first..pending.partitions.len() });
     }
@@ -112,21 +165,12 @@ pub(crate) fn handle(
         // As in Kafka, skip group validation if no partition exists.
         return Ok(pending.respond(Ok(())));
     }
-    let index = match locate(coordinator, cx, request_cx, request.group_id) {
+    let index = match locate(coordinator, cx, request_cx, request.group) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
-    let committer = Committer {
-        member_id: request.member_id,
-        instance_id: request.group_instance_id,
-        generation: request.generation_id_or_member_epoch,
-        unknown_group_error: match request_cx.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
-            true => ErrorCode::GROUP_ID_NOT_FOUND,
-            false => ErrorCode::ILLEGAL_GENERATION,
-        },
-    };
     let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-    match coordinator.commit(cx, index, request.group_id, committer, offsets, waiter) {
+    match write(coordinator, cx, index, offsets, waiter) {
         Ok(WriteStatus::NotNeeded) => Ok(pending.respond(Ok(()))),
         Ok(WriteStatus::Pending) => {
             let wait = Wait::new(request_cx.body.remaining() * 2)
@@ -137,11 +181,11 @@ pub(crate) fn handle(
     }
 }
 
-fn find_topic(cx: &Context<'_>, by_id: bool, topic: &OffsetCommitRequestTopic<'_>) -> Option<Arc<TopicImage>> {
+fn find_topic(cx: &Context<'_>, by_id: bool, name: &str, id: TopicId) -> Option<Arc<TopicImage>> {
     let image = cx.metadata.image();
     match by_id {
-        true => image.topic_by_id(topic.topic_id).cloned(),
-        false => image.topic_by_name(topic.name).cloned(),
+        true => image.topic_by_id(id).cloned(),
+        false => image.topic_by_name(name).cloned(),
     }
 }
 
@@ -163,6 +207,8 @@ impl DelayedOffsetCommit {
     /// Builds the response. A group-level error applies to every existing partition.
     pub(crate) fn respond(mut self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error) = result {
+            let is_unknown = error == ErrorCode::TRANSACTION_ABORTABLE && self.to.version < FIRST_WITH_ABORTABLE;
+            let error = if is_unknown { ErrorCode::INVALID_TXN_STATE } else { error };
             let affected = self.partitions.iter_mut().filter(|partition| {
                 partition.error_code.is_none() || partition.error_code == ErrorCode::OFFSET_METADATA_TOO_LARGE
             });
@@ -180,6 +226,21 @@ impl DelayedOffsetCommit {
                 OffsetCommitResponseTopic { name, topic_id, partitions }
             })
             .collect();
+        if self.to.api == ApiKey::TxnOffsetCommit {
+            let convert = |it: &OffsetCommitResponsePartition| TxnOffsetCommitResponsePartition {
+                partition_index: it.partition_index,
+                error_code: it.error_code,
+            };
+            let partitions: Vec<_> = self.partitions.iter().map(convert).collect();
+            let topics: Vec<_> = (topics.iter().zip(&self.topics))
+                .map(|(it, topic)| TxnOffsetCommitResponseTopic {
+                    name: it.name,
+                    topic_id: it.topic_id,
+                    partitions: partitions[topic.partitions.clone()].into(),
+                })
+                .collect();
+            return self.to.respond(&TxnOffsetCommitResponse { topics: (&topics).into(), ..Default::default() });
+        }
         self.to.respond(&OffsetCommitResponse { topics: (&topics).into(), ..OffsetCommitResponse::default() })
     }
 }

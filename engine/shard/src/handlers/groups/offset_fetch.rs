@@ -1,7 +1,7 @@
 //! OffsetFetch handler: returns durable committed offsets, gathered from the shards that coordinate the groups.
 //!
-//! With `require_stable` (KIP-447), the request first waits for in-flight commits. Member ID and epoch do not apply to
-//! classic groups and are ignored.
+//! With `require_stable` (KIP-447), the request first waits for in-flight commits, and a partition with an offset in an
+//! open transaction gets `UNSTABLE_OFFSET_COMMIT`. Member ID and epoch do not apply to classic groups and are ignored.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -37,6 +37,7 @@ const NO_OFFSET: i64 = -1;
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetFetch {
     to: ReplyTo,
+    require_stable: bool,
     groups: PerGroup<GroupOffsets>,
 }
 
@@ -122,6 +123,7 @@ fn fetch_offsets(
     let mut remaining = limits::FETCHED_OFFSETS_BYTES_MAX;
     let mut pending = DelayedOffsetFetch {
         to: request_cx.to,
+        require_stable: request.require_stable,
         groups: PerGroup::new(request_cx.is_subrequest, request.groups.len().max(1)),
     };
     if version < FIRST_WITH_GROUPS {
@@ -192,6 +194,9 @@ impl DelayedOffsetFetch {
                         None => result.error = ErrorCode::UNKNOWN_SERVER_ERROR,
                     },
                 },
+            }
+            if let (true, Ok(Some(offsets))) = (self.require_stable, offsets) {
+                result.topics.iter_mut().for_each(|topic| topic.hide_unstable(offsets));
             }
             result
         });
@@ -335,6 +340,12 @@ fn all_offsets(cx: &Context<'_>, by_id: bool, offsets: &Offsets) -> Vec<Topic> {
 }
 
 impl Topic {
+    fn hide_unstable(&mut self, offsets: &Offsets) {
+        for partition in self.partitions.iter_mut().filter(|it| offsets.is_pending(&self.name, it.index)) {
+            *partition = Partition::none(partition.index, ErrorCode::UNSTABLE_OFFSET_COMMIT);
+        }
+    }
+
     fn response<'r>(&'r self, partitions: &'r Vec<OffsetFetchResponsePartitions<'r>>) -> OffsetFetchResponseTopics<'r> {
         OffsetFetchResponseTopics { name: &self.name, topic_id: self.id, partitions: partitions.into() }
     }

@@ -50,9 +50,9 @@ pub(super) fn forward_or_reject(error: LocateError, reject: impl FnOnce(ErrorCod
     }
 }
 
-/// Per-group results in request order, gathered from several shards.
+/// Results per group or transactional id in request order, gathered from several shards.
 #[derive(Debug)]
-pub(super) struct PerGroup<R> {
+pub(crate) struct PerGroup<R> {
     is_subrequest: bool,
     results: Vec<R>,
     /// The shard responsible for each result.
@@ -67,7 +67,7 @@ enum Owner {
 }
 
 impl<R> PerGroup<R> {
-    pub(super) fn new(is_subrequest: bool, groups: usize) -> Self {
+    pub(crate) fn new(is_subrequest: bool, groups: usize) -> Self {
         Self {
             is_subrequest,
             results: Vec::with_capacity(groups),
@@ -77,7 +77,7 @@ impl<R> PerGroup<R> {
     }
 
     /// Appends a group. `result` receives its partition, or the error to report unless another shard supplies a result.
-    pub(super) fn push(&mut self, found: Result<i32, LocateError>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
+    pub(crate) fn push(&mut self, found: Result<i32, LocateError>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
         let (owner, result) = match found {
             Ok(index) => (Owner::Local, result(Ok(index))),
             Err(LocateError::OtherShard(shard)) => (Owner::Remote(shard), result(Err(ErrorCode::NOT_COORDINATOR))),
@@ -94,21 +94,21 @@ impl<R> PerGroup<R> {
         self.results.push(result);
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.results.len()
     }
 
     /// Returns the shards that have not responded.
-    pub(super) fn pending_shards(&self) -> &[ShardId] {
+    pub(crate) fn pending_shards(&self) -> &[ShardId] {
         &self.pending_shards
     }
 
-    pub(super) fn result_mut(&mut self, entry: usize) -> &mut R {
+    pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
         &mut self.results[entry]
     }
 
     /// Merges the results of another shard. Returns whether all shards have responded.
-    pub(super) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
+    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
         self.pending_shards.retain(|shard| *shard != from);
         for (entry, result) in results {
             // After a metadata change, a shard may report on a group that was not routed to it.
@@ -120,7 +120,7 @@ impl<R> PerGroup<R> {
     }
 
     /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
-    pub(super) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
+    pub(crate) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
         if !self.is_subrequest {
             return Ok(self.results);
         }

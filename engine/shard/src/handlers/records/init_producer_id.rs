@@ -1,7 +1,9 @@
-//! InitProducerId handler for idempotent producers. Transactional producers are rejected.
+//! InitProducerId handler. Transactional producers are passed to their coordinator.
 //!
-//! IDs are allocated in blocks through the metadata log and issued only after the block commits. The next block is
-//! prefetched.
+//! The metadata shard allocates IDs in blocks through the metadata log and issues them only after the block commits. The
+//! next block is prefetched. The transaction coordinators of all shards take a few IDs at a time from it.
+
+use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
 use corelog_replication::ids::BrokerId;
@@ -11,12 +13,17 @@ use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdR
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::coordinator::transactions::state::{Operation, Producer};
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::transactions::operation::{Response, submit};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
+use crate::types::{METADATA_SHARD, ShardId};
 
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;
+/// The number of IDs that a transaction coordinator gets at a time.
+const IDS_PER_GRANT: usize = 16;
 
 /// A request that waits for a block of ids.
 #[derive(Debug)]
@@ -32,6 +39,8 @@ pub(crate) struct ProducerIds {
     current: Block,
     next: Block,
     pending_block: Option<(ProposalId, Block)>,
+    /// The shards whose transaction coordinators wait for IDs.
+    pub(crate) requesters: Vec<ShardId>,
 }
 
 /// The ID range `first..end`.
@@ -52,8 +61,16 @@ pub(crate) fn handle(
     Ok(match request.transactional_id {
         _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),
         Some("") => pending.error_response(ErrorCode::INVALID_REQUEST),
-        // Kafka's error for an unavailable feature.
-        Some(_) => pending.error_response(ErrorCode::UNSUPPORTED_VERSION),
+        Some(_) if !(1..=cx.config.transactions.timeout_ms_max).contains(&request.transaction_timeout_ms) => {
+            pending.error_response(ErrorCode::INVALID_TRANSACTION_TIMEOUT)
+        }
+        Some(id) => {
+            let current =
+                Some(Producer::new(request.producer_id, request.producer_epoch)).filter(|it| *it != Producer::NONE);
+            let operation = Operation::Init { timeout_ms: request.transaction_timeout_ms, current };
+            submit(services, cx, request_cx, id, operation, Response::InitProducerId)
+        }
+        None if !cx.topology.is_metadata_shard() => HandlerResult::Forward(METADATA_SHARD),
         // An idempotent producer always gets a new ID.
         None => pending.on_complete(services, cx),
     })
@@ -104,6 +121,21 @@ impl TryComplete<Decided> for DelayedInitProducerId {
 }
 
 impl ProducerIds {
+    /// Returns a waiting shard and its IDs, which are empty if none can be allocated now.
+    #[inline]
+    pub(crate) fn poll_grant(&mut self, cx: &mut Context<'_>) -> Option<(ShardId, Vec<i64>)> {
+        let (shard, mut ids) = (*self.requesters.first()?, Vec::new());
+        while ids.len() < IDS_PER_GRANT && !cx.logs.is_stopping() {
+            match self.take(cx, BrokerId(cx.config.node_id)) {
+                Ok(Ok(id)) => ids.push(id),
+                Ok(Err(_)) if ids.is_empty() => return None,
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        self.requesters.remove(0);
+        Some((shard, ids))
+    }
+
     /// Returns the next ID, or the block proposal to wait for.
     fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Result<i64, ProposalId>, Rejection> {
         if self.current.remaining() == 0 {

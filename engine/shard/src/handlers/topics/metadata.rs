@@ -32,6 +32,7 @@ use crate::handlers::topics::create_topics::check_configs;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::random_topic_id;
+use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::types::METADATA_SHARD;
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
@@ -45,7 +46,9 @@ pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
 /// write.
 pub(crate) const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 /// Topics owned by coordinators.
-const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, "__transaction_state", "__share_group_state"];
+const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state"];
+/// The internal topics whose coordinators are implemented.
+const COORDINATOR_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC];
 
 /// Returns whether `name` is an internal topic.
 pub(crate) fn is_internal(name: &str) -> bool {
@@ -153,27 +156,40 @@ impl TopicCreator {
         Self { rng_state: seed }
     }
 
-    /// Proposes the creation of `__consumer_offsets`.
+    /// Proposes the creation of `__consumer_offsets` or `__transaction_state`.
     ///
     /// # Errors
     /// Fails if the controller rejects the topic or the proposal cannot be queued.
-    pub(crate) fn create_offsets_topic(&mut self, cx: &mut Context<'_>) -> Result<ProposalId, Rejection> {
-        let groups = &cx.config.groups;
+    pub(crate) fn create_internal_topic(&mut self, cx: &mut Context<'_>, name: &str) -> Result<ProposalId, Rejection> {
+        let BrokerConfig { groups, transactions, replication, .. } = cx.config;
+        let (partitions, factor, segment_bytes) = match name {
+            OFFSETS_TOPIC => {
+                (groups.topic_partitions, replication.internal_replication_factor, groups.topic_segment_bytes)
+            }
+            _ => {
+                (transactions.topic_partitions, transactions.topic_replication_factor, transactions.topic_segment_bytes)
+            }
+        };
         // The controller adds the missing replicas when more brokers join.
         let brokers = Placement::new(cx.metadata.image()).capacity().clamp(1, REPLICAS_PER_PARTITION_MAX);
         // Clamp instead of failing: as in Kafka, these configs are not checked against topic limits at startup.
-        let segment_bytes =
-            groups.topic_segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
+        let segment_bytes = segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
         let partitions_max = i32::try_from(PARTITIONS_PER_REQUEST_MAX).expect("limit fits in i32");
+        let min_isr = transactions.topic_min_isr.to_string();
+        let mut configs = vec![("cleanup.policy", Some("compact")), ("segment.bytes", Some(&*segment_bytes))];
+        match name {
+            OFFSETS_TOPIC => configs.push(("compression.type", Some("producer"))),
+            _ => configs.extend([
+                ("compression.type", Some("uncompressed")),
+                ("min.insync.replicas", Some(&*min_isr)),
+                ("unclean.leader.election.enable", Some("false")),
+            ]),
+        }
         let topic = NewTopic {
-            name: OFFSETS_TOPIC,
-            num_partitions: groups.topic_partitions.min(partitions_max),
-            replication_factor: cx.config.replication.internal_replication_factor.min(brokers) as i16,
-            configs: vec![
-                ("cleanup.policy", Some("compact")),
-                ("compression.type", Some("producer")),
-                ("segment.bytes", Some(&segment_bytes)),
-            ],
+            name,
+            num_partitions: partitions.min(partitions_max),
+            replication_factor: factor.min(brokers) as i16,
+            configs,
             ..NewTopic::default()
         };
         let mut results = self.create_with(cx, &[topic]);
@@ -221,7 +237,7 @@ impl DelayedMetadata {
     /// Returns whether a requested topic is missing and eligible for auto-creation.
     fn needs_auto_creation(&self, cx: &Context<'_>) -> bool {
         let TopicSelection::Names(names) = &self.selection else { return false };
-        let may_be_created = |name: &String| name == OFFSETS_TOPIC || !is_internal(name);
+        let may_be_created = |name: &String| COORDINATOR_TOPICS.contains(&name.as_str()) || !is_internal(name);
         names.iter().any(|name| may_be_created(name) && cx.metadata.image().topic_by_name(name).is_none())
     }
 
@@ -234,15 +250,15 @@ impl DelayedMetadata {
             if cx.metadata.image().topic_by_name(name).is_some() {
                 continue;
             }
-            if name == OFFSETS_TOPIC {
-                match services.topic_creator.create_offsets_topic(cx) {
+            if COORDINATOR_TOPICS.contains(&name.as_str()) {
+                match services.topic_creator.create_internal_topic(cx, name) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {
                         self.creation_errors.insert(name.clone(), auto_creation_error(rejection.code));
                     }
                 }
             } else if !is_internal(name) {
-                // The other internal topics are skipped: their coordinators are not implemented.
+                // The other internal topic is skipped: its coordinator is not implemented.
                 missing.push(name.as_str());
             }
         }

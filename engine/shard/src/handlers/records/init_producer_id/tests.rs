@@ -85,7 +85,7 @@ fn rejects_invalid_requests() {
     let mut host = TestBroker::with_large_metadata();
     let id = host.open(1);
     let cases = vec![
-        (InitProducerIdRequest { transactional_id: Some("tx"), ..IDEMPOTENT }, ErrorCode::UNSUPPORTED_VERSION),
+        (InitProducerIdRequest { transactional_id: Some("tx"), ..IDEMPOTENT }, ErrorCode::INVALID_TRANSACTION_TIMEOUT),
         (InitProducerIdRequest { transactional_id: Some(""), ..IDEMPOTENT }, ErrorCode::INVALID_REQUEST),
         (InitProducerIdRequest { producer_id: 5, ..IDEMPOTENT }, ErrorCode::INVALID_REQUEST),
         (InitProducerIdRequest { producer_epoch: 5, ..IDEMPOTENT }, ErrorCode::INVALID_REQUEST),

@@ -189,10 +189,10 @@ fn response_waits_for_auto_creation() {
 }
 
 #[test]
-fn offsets_topic_is_only_auto_created_internal_topic() {
+fn internal_topics_are_auto_created_only_if_they_have_a_coordinator() {
     let mut host = TestBroker::new();
     let id = host.open(1);
-    let names = ["__transaction_state", "__share_group_state"];
+    let names = ["__share_group_state"];
     send(&mut host, id, NEWEST, Some(&named(&names)), true);
     assert_eq!(
         read_topics(&mut host, id, NEWEST),

@@ -38,7 +38,8 @@ pub(crate) fn handle(
     let request: WriteTxnMarkersRequest<'_> = request_cx.decode()?;
     let topics = request.markers.iter().flat_map(|marker| marker.topics);
     request_cx.check_entries(request.markers.len() + topics.map(|it| 1 + it.partition_indexes.len()).sum::<usize>())?;
-    let mut operation = DelayedWriteTxnMarkers { to: request_cx.to, markers: Vec::new(), results: Vec::new(), pending: 0 };
+    let mut operation =
+        DelayedWriteTxnMarkers { to: request_cx.to, markers: Vec::new(), results: Vec::new(), pending: 0 };
     for requested in request.markers {
         let marker = Marker {
             producer_id: requested.producer_id,
@@ -54,7 +55,9 @@ pub(crate) fn handle(
                     None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                     Some(_) if topic.name == TRANSACTION_STATE_TOPIC => ErrorCode::INVALID_TOPIC_EXCEPTION,
                     Some(_) if marker.producer_id < 0 || marker.producer_epoch.0 < 0 => ErrorCode::INVALID_REQUEST,
-                    Some((_, it)) if it.leader != Some(BrokerId(cx.config.node_id)) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                    Some((_, it)) if it.leader != Some(BrokerId(cx.config.node_id)) => {
+                        ErrorCode::NOT_LEADER_OR_FOLLOWER
+                    }
                     Some((topic, _)) => {
                         let owner = CallOwner::Request(request_cx.request.id, operation.results.len());
                         cx.calls.send(owner, topic.id(), partition_index, Call::WriteMarker { marker });

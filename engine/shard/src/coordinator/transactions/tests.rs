@@ -1,0 +1,311 @@
+//! Tests of ordering and timing, through the request handlers. `tests/tests/broker/transactions.rs` covers the protocol.
+
+use alloc::format;
+use alloc::string::String;
+
+use corelog_wire::api::add_partitions_to_txn::*;
+use corelog_wire::api::describe_transactions::*;
+use corelog_wire::api::end_txn::*;
+use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, TRANSACTION_KEY};
+use corelog_wire::api::init_producer_id::*;
+use corelog_wire::api::offset_fetch::*;
+use corelog_wire::api::txn_offset_commit::*;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::ids::TopicId;
+
+use super::*;
+use crate::coordinator::OFFSETS_TOPIC;
+use crate::server::testing::{TestBroker, decode, on_shard};
+use crate::types::{ConnectionId, Offset};
+
+const TIMEOUT_MS: u64 = 5_000;
+
+/// A broker with a four-partition topic `t`, and a client on its last shard.
+struct Fixture {
+    host: TestBroker,
+    client: ConnectionId,
+    topic: TopicId,
+}
+
+impl Fixture {
+    fn new(shards: u32) -> Self {
+        let mut host = TestBroker::with_shards(shards, |config| {
+            config.set("transaction.state.log.num.partitions", "6").unwrap();
+            config.set("transactional.id.expiration.ms", "60000").unwrap();
+        });
+        let client = host.open(on_shard(shards as u16 - 1, 1));
+        host.send(client, 3, &FindCoordinatorRequest { key: "a", key_type: TRANSACTION_KEY, ..Default::default() });
+        host.commit();
+        host.reply(client);
+        host.create_topic(OFFSETS_TOPIC, 1, &[]);
+        Self { topic: host.create_topic("t", 4, &[]), host, client }
+    }
+
+    fn restart(&mut self) {
+        self.host.restart();
+        self.client = self.host.open(1);
+        self.host.commit();
+    }
+
+    /// Completes as few disk operations as the next response needs.
+    fn reply(&mut self) -> Vec<u8> {
+        loop {
+            if let Some(reply) = self.host.try_reply(self.client) {
+                return reply;
+            }
+            if !self.host.step() {
+                assert!(self.host.has_more(), "the request is stuck");
+                self.host.tick();
+            }
+        }
+    }
+
+    fn init(&mut self, id: &str) -> Outcome {
+        let request = InitProducerIdRequest {
+            transactional_id: Some(id),
+            transaction_timeout_ms: TIMEOUT_MS as i32,
+            ..Default::default()
+        };
+        self.host.send(self.client, 5, &request);
+        let response: InitProducerIdResponse = decode(ApiKey::InitProducerId, 5, &self.reply());
+        if response.error_code.is_none() {
+            Ok(Producer::new(response.producer_id, response.producer_epoch))
+        } else {
+            Err(response.error_code)
+        }
+    }
+
+    fn send_add(&mut self, id: &str, producer: Producer) {
+        let topics = [AddPartitionsToTxnTopic { name: "t", partitions: (&[0, 1, 2, 3]).into() }];
+        let request = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: id,
+            v3_and_below_producer_id: producer.id,
+            v3_and_below_producer_epoch: producer.epoch.0,
+            v3_and_below_topics: (&topics).into(),
+            ..Default::default()
+        };
+        self.host.send(self.client, 3, &request);
+    }
+
+    fn add_result(&mut self) -> ErrorCode {
+        let reply = self.reply();
+        let response: AddPartitionsToTxnResponse<'_> = decode(ApiKey::AddPartitionsToTxn, 3, &reply);
+        response
+            .results_by_topic_v3_and_below
+            .first()
+            .unwrap()
+            .results_by_partition
+            .first()
+            .unwrap()
+            .partition_error_code
+    }
+
+    fn add(&mut self, id: &str, producer: Producer) -> ErrorCode {
+        self.send_add(id, producer);
+        self.add_result()
+    }
+
+    fn send_commit(&mut self, id: &str, version: i16, producer: Producer) {
+        let request = EndTxnRequest {
+            transactional_id: id,
+            producer_id: producer.id,
+            producer_epoch: producer.epoch.0,
+            committed: true,
+        };
+        self.host.send(self.client, version, &request);
+    }
+
+    /// Commits with transaction version 2 and returns the next epoch. The markers are not durable yet.
+    fn commit(&mut self, id: &str, producer: Producer) -> Producer {
+        self.send_commit(id, 5, producer);
+        let response: EndTxnResponse = decode(ApiKey::EndTxn, 5, &self.reply());
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        Producer::new(response.producer_id, response.producer_epoch)
+    }
+
+    fn send_offset(&mut self, version: i16, producer: Producer, offset: i64) {
+        let partitions = [TxnOffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
+        let topics =
+            [TxnOffsetCommitRequestTopic { name: "t", topic_id: self.topic, partitions: (&partitions).into() }];
+        let request = TxnOffsetCommitRequest {
+            transactional_id: "a",
+            group_id: "g",
+            producer_id: producer.id,
+            producer_epoch: producer.epoch.0,
+            topics: (&topics).into(),
+            ..Default::default()
+        };
+        self.host.send(self.client, version, &request);
+    }
+
+    fn commit_offset(&mut self, version: i16, producer: Producer, offset: i64) -> ErrorCode {
+        self.send_offset(version, producer, offset);
+        let reply = self.reply();
+        let response: TxnOffsetCommitResponse<'_> = decode(ApiKey::TxnOffsetCommit, version, &reply);
+        response.topics.first().unwrap().partitions.first().unwrap().error_code
+    }
+
+    fn offset(&mut self) -> Option<i64> {
+        self.host.send(self.client, 7, &OffsetFetchRequest { group_id: "g", topics: None, ..Default::default() });
+        let reply = self.reply();
+        let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, 7, &reply);
+        Some(response.topics.first()?.partitions.first()?.committed_offset)
+    }
+
+    /// Returns the state's name, which is empty for an unknown id.
+    fn state(&mut self, id: &str) -> String {
+        self.host.send(self.client, 0, &DescribeTransactionsRequest { transactional_ids: (&[id]).into() });
+        let reply = self.reply();
+        let response: DescribeTransactionsResponse<'_> = decode(ApiKey::DescribeTransactions, 0, &reply);
+        response.transaction_states.first().unwrap().transaction_state.into()
+    }
+
+    /// Returns the number of markers in `t-0`, which shard 0 must own.
+    fn markers(&mut self) -> i64 {
+        let log = self.host.partition(self.topic, 0);
+        let Offset(end) = self.host.logs().partition(log).log_end;
+        end
+    }
+
+    fn advance_ms(&mut self, ms: u64) {
+        self.host.advance_ms(ms);
+        self.host.commit();
+    }
+}
+
+#[test]
+fn responses_and_markers_wait_for_the_prepare_record() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.send_add("a", producer);
+    assert_eq!(f.host.try_reply(f.client), None);
+    assert_eq!(f.add_result(), ErrorCode::NONE);
+    f.send_commit("a", 4, producer);
+    f.host.tick();
+    assert_eq!((f.host.try_reply(f.client), f.markers()), (None, 0));
+    f.reply();
+    assert_eq!(f.state("a"), "PrepareCommit");
+    f.host.commit();
+    assert_eq!((f.state("a").as_str(), f.markers()), ("CompleteCommit", 1));
+}
+
+#[test]
+fn back_to_back_transactions_succeed_on_every_shard() {
+    let mut f = Fixture::new(3);
+    let mut ids = Vec::new();
+    for id in ["a", "b", "c", "d", "e", "f"] {
+        let mut producer = f.init(id).unwrap();
+        for _ in 0..3 {
+            assert_eq!(f.add(id, producer), ErrorCode::NONE);
+            producer = f.commit(id, producer);
+        }
+        assert_eq!(f.init(id), Ok(Producer::new(producer.id, 4)));
+        assert!(!ids.contains(&producer.id));
+        ids.push(producer.id);
+    }
+}
+
+#[test]
+fn a_held_request_is_rejected_if_the_markers_take_long() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.add("a", producer);
+    let producer = f.commit("a", producer);
+    f.send_add("a", producer);
+    f.host.advance_ms(1_999);
+    assert_eq!(f.host.try_reply(f.client), None);
+    f.host.advance_ms(1);
+    assert_eq!(f.add_result(), ErrorCode::CONCURRENT_TRANSACTIONS);
+}
+
+#[test]
+fn an_uncommitted_write_fails_its_request_and_may_still_commit() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.send_add("a", producer);
+    f.host.advance_ms(WRITE_TIMEOUT.0 / 1_000);
+    assert_eq!([f.add_result(), f.add("a", producer)], [ErrorCode::COORDINATOR_NOT_AVAILABLE; 2]);
+    f.host.commit();
+    assert_eq!(f.state("a"), "CompleteAbort", "it opened a transaction, which timed out");
+}
+
+#[test]
+fn loading_resumes_markers_and_timeouts() {
+    let mut f = Fixture::new(1);
+    let [a, b] = ["a", "b"].map(|id| f.init(id).unwrap());
+    assert_eq!([f.add("a", a), f.add("b", b)], [ErrorCode::NONE; 2]);
+    f.send_commit("a", 5, a);
+    f.restart();
+    assert_eq!([f.state("a"), f.state("b")], ["CompleteCommit", "Ongoing"]);
+    f.advance_ms(TIMEOUT_MS - 1);
+    assert_eq!((f.state("b").as_str(), f.markers()), ("Ongoing", 1));
+    f.advance_ms(1);
+    assert_eq!((f.state("b").as_str(), f.markers()), ("CompleteAbort", 2));
+}
+
+#[test]
+fn idle_ids_expire() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.advance_ms(59_999);
+    f.init("b").unwrap();
+    assert_eq!(f.state("a"), "Empty");
+    f.advance_ms(1);
+    assert_eq!(f.add("a", producer), ErrorCode::INVALID_PRODUCER_ID_MAPPING);
+    f.restart();
+    assert_eq!([f.state("a"), f.state("b")], ["", "Empty"]);
+}
+
+#[test]
+fn a_full_disk_stops_new_transactions_but_not_the_end_of_open_ones() {
+    let mut f = Fixture::new(1);
+    let [a, b] = ["a", "b"].map(|id| f.init(id).unwrap());
+    assert_eq!([f.add("a", a), f.commit_offset(5, a, 7), f.add("b", b)], [ErrorCode::NONE; 3]);
+    f.host.event(crate::io::Event::FreeSpace { bytes: 0, total_bytes: 1 << 30 });
+    let a = f.commit("a", a);
+    f.advance_ms(TIMEOUT_MS);
+    assert_eq!([f.state("a"), f.state("b")], ["CompleteCommit", "CompleteAbort"]);
+    assert_eq!((f.markers(), f.offset()), (2, Some(7)));
+    assert_eq!(f.add("a", a), ErrorCode::NOT_COORDINATOR);
+}
+
+#[test]
+fn an_offset_commit_waits_for_the_previous_transaction() {
+    let mut f = Fixture::new(2);
+    let mut producer = f.init("a").unwrap();
+    for offset in 1..4 {
+        assert_eq!(f.commit_offset(6, producer, offset), ErrorCode::NONE);
+        assert_eq!(f.offset(), Some(offset - 1).filter(|it| *it > 0));
+        producer = f.commit("a", producer);
+    }
+}
+
+#[test]
+fn pending_offsets_prevent_expiration() {
+    let mut f = Fixture::new(1);
+    let groups = &mut f.host.config().groups;
+    (groups.offsets_retention_ms, groups.offsets_check_interval_ms) = (1, 100);
+    let producer = f.init("a").unwrap();
+    f.commit_offset(5, producer, 1);
+    let producer = f.commit("a", producer);
+    f.commit_offset(5, producer, 2);
+    f.advance_ms(1_000);
+    assert_eq!(f.offset(), Some(1));
+    f.commit("a", producer);
+    f.host.commit();
+    assert_eq!(f.offset(), Some(2));
+    f.advance_ms(1_000);
+    assert_eq!(f.offset(), None);
+}
+
+#[test]
+fn new_ids_are_rejected_when_memory_is_full() {
+    let mut f = Fixture::new(1);
+    f.host.config().memory.total = 8 * 1024 * limits::TRANSACTIONS_MEMORY_DIVISOR;
+    let producer = f.init("a").unwrap();
+    let rejection = (0..8).find_map(|number| f.init(&format!("id-{number}")).err());
+    assert_eq!(rejection, Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(f.add("a", producer), ErrorCode::NONE);
+    f.advance_ms(60_000);
+    assert!(f.init("z").is_ok(), "expiration frees the memory");
+}

@@ -1,0 +1,26 @@
+//! AddOffsetsToTxn handler: adds a group's partition of `__consumer_offsets` to the transaction.
+
+use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
+
+use super::operation::{Response, submit};
+use crate::context::Context;
+use crate::coordinator::transactions::state::{Operation, Producer};
+use crate::coordinator::{OFFSETS_TOPIC, partition_of};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AddOffsetsToTxnRequest<'_> = request_cx.decode()?;
+    // Clients look up the group coordinator, which creates the topic, only afterwards.
+    let topic = cx.metadata.image().topic_by_name(OFFSETS_TOPIC);
+    let count = topic.map_or(cx.config.groups.topic_partitions, |topic| topic.partitions().len() as i32);
+    let operation = Operation::Add {
+        producer: Producer::new(request.producer_id, request.producer_epoch),
+        partitions: [(OFFSETS_TOPIC, partition_of(request.group_id, count))].into_iter().collect(),
+        is_v2: false,
+    };
+    Ok(submit(services, cx, request_cx, request.transactional_id, operation, Response::AddOffsetsToTxn))
+}

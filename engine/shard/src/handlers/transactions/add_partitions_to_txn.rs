@@ -1,0 +1,182 @@
+//! AddPartitionsToTxn handler.
+//!
+//! Clients use versions 0 to 3, which add all partitions or none. Kafka's brokers use the later versions. Here, each of
+//! their partitions becomes the call that a partition leader would make.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_replication::ids::PartitionIndex;
+use corelog_wire::api::add_partitions_to_txn::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult,
+};
+use corelog_wire::array::Array;
+use corelog_wire::error_code::ErrorCode;
+
+use super::operation::{Response, submit};
+use crate::context::Context;
+use crate::coordinator::transactions::state::{Operation, Producer};
+use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::limits;
+use crate::partition::calls::{Call, CallOwner};
+use crate::partition::transactions::{TRANSACTION_STATE_TOPIC, transaction_partition};
+use crate::types::ProducerEpoch;
+
+/// The first version with several transactions (KIP-890).
+const FIRST_WITH_TRANSACTIONS: i16 = 4;
+
+/// Topic names with their partitions.
+type Topics = Vec<(String, Vec<i32>)>;
+
+/// A request of version 4 or later, waiting for its calls.
+#[derive(Debug)]
+pub(crate) struct DelayedAddPartitions {
+    to: ReplyTo,
+    transactions: Vec<(String, Topics)>,
+    /// The results of all partitions, in order.
+    codes: Vec<ErrorCode>,
+    pending: usize,
+}
+
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AddPartitionsToTxnRequest<'_> = request_cx.decode()?;
+    let all = request.transactions.iter().flat_map(|it| it.topics).chain(request.v3_and_below_topics);
+    request_cx.check_entries(request.transactions.len() + all.map(|it| 1 + it.partitions.len()).sum::<usize>())?;
+    if request_cx.to.version >= FIRST_WITH_TRANSACTIONS {
+        return Ok(call_coordinators(services, cx, request_cx, &request));
+    }
+    let topics = owned(request.v3_and_below_topics);
+    let requested =
+        || topics.iter().flat_map(|(name, indexes)| indexes.iter().map(move |index| (name.as_str(), *index)));
+    if requested().any(|(name, index)| check_partition(cx, name, index).is_err()) {
+        let code =
+            |name: &str, index| check_partition(cx, name, index).err().unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
+        return Ok(respond(&request_cx.to, &topics, code));
+    }
+    let producer = Producer::new(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    let operation = Operation::Add { producer, partitions: requested().collect(), is_v2: false };
+    let id = request.v3_and_below_transactional_id;
+    Ok(submit(services, cx, request_cx, id, operation, Response::AddPartitionsToTxn(topics)))
+}
+
+fn owned(topics: Array<'_, AddPartitionsToTxnTopic<'_>>) -> Topics {
+    topics.iter().map(|topic| (topic.name.into(), topic.partitions.iter().collect())).collect()
+}
+
+fn check_partition(cx: &Context<'_>, name: &str, index: i32) -> Result<(), ErrorCode> {
+    match cx.metadata.image().topic_by_name(name).and_then(|topic| topic.partition(PartitionIndex(index))) {
+        None => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        // Markers do not belong in the coordinator's own log.
+        Some(_) if name == TRANSACTION_STATE_TOPIC => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
+        Some(_) => Ok(()),
+    }
+}
+
+fn call_coordinators(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &AddPartitionsToTxnRequest<'_>,
+) -> HandlerResult {
+    let mut operation =
+        DelayedAddPartitions { to: request_cx.to, transactions: Vec::new(), codes: Vec::new(), pending: 0 };
+    // Every call copies the transactional id.
+    let mut bytes = request_cx.body.remaining() * 2;
+    for transaction in request.transactions {
+        let id = transaction.transactional_id;
+        let coordinator = transaction_partition(cx.metadata.image(), id).ok_or(ErrorCode::NOT_COORDINATOR);
+        for (topic, partition) in
+            transaction.topics.iter().flat_map(|it| it.partitions.into_iter().map(move |index| (it.name, index)))
+        {
+            let code = match check_partition(cx, topic, partition).and(coordinator) {
+                Err(error) => error,
+                Ok(_) if bytes > limits::UNWRITTEN_GROUP_BYTES_MAX => ErrorCode::OPERATION_NOT_ATTEMPTED,
+                Ok((topic_id, index)) => {
+                    let call = Call::AddPartition {
+                        transactional_id: id.into(),
+                        producer_id: transaction.producer_id,
+                        producer_epoch: ProducerEpoch(transaction.producer_epoch),
+                        topic: topic.into(),
+                        partition,
+                        verify_only: transaction.verify_only,
+                    };
+                    bytes += size_of::<Call>() + id.len() + topic.len();
+                    cx.calls.send(
+                        CallOwner::Request(request_cx.request.id, operation.codes.len()),
+                        topic_id,
+                        index,
+                        call,
+                    );
+                    operation.pending += 1;
+                    ErrorCode::NONE
+                }
+            };
+            operation.codes.push(code);
+        }
+        operation.transactions.push((id.into(), owned(transaction.topics)));
+    }
+    match operation.pending {
+        0 => operation.on_complete(services, cx),
+        _ => Wait::new(bytes).delay(operation),
+    }
+}
+
+/// Builds a response of version 3 or earlier.
+pub(super) fn respond(to: &ReplyTo, topics: &Topics, code: impl FnMut(&str, i32) -> ErrorCode) -> HandlerResult {
+    let partitions = partition_results(topics, code);
+    let results = topic_results(topics, &partitions);
+    to.respond(&AddPartitionsToTxnResponse { results_by_topic_v3_and_below: (&results).into(), ..Default::default() })
+}
+
+fn partition_results(
+    topics: &Topics,
+    mut code: impl FnMut(&str, i32) -> ErrorCode,
+) -> Vec<Vec<AddPartitionsToTxnPartitionResult>> {
+    let mut result = |name: &str, partition_index| AddPartitionsToTxnPartitionResult {
+        partition_index,
+        partition_error_code: code(name, partition_index),
+    };
+    topics.iter().map(|(name, indexes)| indexes.iter().map(|index| result(name, *index)).collect()).collect()
+}
+
+fn topic_results<'a>(
+    topics: &'a Topics,
+    partitions: &'a [Vec<AddPartitionsToTxnPartitionResult>],
+) -> Vec<AddPartitionsToTxnTopicResult<'a>> {
+    let named = topics.iter().zip(partitions);
+    named
+        .map(|((name, _), results)| AddPartitionsToTxnTopicResult { name, results_by_partition: results.into() })
+        .collect()
+}
+
+impl DelayedOperation for DelayedAddPartitions {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let mut codes = self.codes.iter().copied();
+        let partitions: Vec<_> = (self.transactions.iter())
+            .map(|(_, topics)| partition_results(topics, |_, _| codes.next().expect("one code per partition")))
+            .collect();
+        let topics: Vec<_> =
+            self.transactions.iter().zip(&partitions).map(|((_, topics), it)| topic_results(topics, it)).collect();
+        let results: Vec<_> = (self.transactions.iter().zip(&topics))
+            .map(|((id, _), topics)| AddPartitionsToTxnResult { transactional_id: id, topic_results: topics.into() })
+            .collect();
+        self.to.respond(&AddPartitionsToTxnResponse { results_by_transaction: (&results).into(), ..Default::default() })
+    }
+}
+
+impl TryComplete<CallCompleted> for DelayedAddPartitions {
+    fn try_complete(&mut self, _: &mut Env<'_>, CallCompleted(entry, code): CallCompleted) -> Status {
+        self.codes[entry] = match code {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER => ErrorCode::NOT_COORDINATOR,
+            code => code,
+        };
+        self.pending -= 1;
+        Status::complete_if(self.pending == 0)
+    }
+}

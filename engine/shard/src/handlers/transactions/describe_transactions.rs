@@ -1,0 +1,88 @@
+//! DescribeTransactions handler (KIP-664): gathers committed states from the coordinating shards.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::api::describe_transactions::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
+};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::coordinator::transactions::state::Transaction;
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::groups::routing::PerGroup;
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::limits;
+
+/// A transactional id with its state.
+pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
+
+/// A request waiting for sub-responses.
+#[derive(Debug)]
+pub(crate) struct DelayedDescribeTransactions {
+    to: ReplyTo,
+    ids: PerGroup<Description>,
+}
+
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeTransactionsRequest<'_> = request_cx.decode()?;
+    request_cx.check_entries(request.transactional_ids.len())?;
+    let mut ids = PerGroup::new(request_cx.is_subrequest, request.transactional_ids.len());
+    let mut remaining = limits::DESCRIBED_BYTES_MAX;
+    for id in request.transactional_ids {
+        ids.push(services.transactions.locate(cx, id), |index| {
+            let state = index.and_then(|index| {
+                let state = services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
+                remaining = remaining.checked_sub(state.partitions.memory()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+                Ok(state.clone())
+            });
+            (id.into(), state)
+        });
+    }
+    let shards = ids.pending_shards().to_vec();
+    let operation = DelayedDescribeTransactions { to: request_cx.to, ids };
+    Ok(match shards.is_empty() {
+        true => operation.on_complete(services, cx),
+        false => Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation),
+    })
+}
+
+impl DelayedOperation for DelayedDescribeTransactions {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let described = match self.ids.finish() {
+            Ok(described) => described,
+            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeTransactions(local)),
+        };
+        let topics: Vec<Vec<_>> = (described.iter())
+            .map(|(_, state)| state.iter().flat_map(|state| state.partitions.topics()))
+            .map(|topics| topics.map(|(topic, indexes)| TopicData { topic, partitions: indexes.into() }).collect())
+            .collect();
+        let states: Vec<_> = (described.iter().zip(&topics))
+            .map(|((id, state), topics)| match state {
+                Ok(state) => TransactionState {
+                    error_code: ErrorCode::NONE,
+                    transactional_id: id,
+                    transaction_state: state.status.name(),
+                    transaction_timeout_ms: state.timeout_ms,
+                    transaction_start_time_ms: state.start_ms,
+                    producer_id: state.producer.id,
+                    producer_epoch: state.producer.epoch.0,
+                    topics: topics.into(),
+                },
+                Err(error) => TransactionState { error_code: *error, transactional_id: id, ..Default::default() },
+            })
+            .collect();
+        self.to.respond(&DescribeTransactionsResponse { transaction_states: (&states).into(), ..Default::default() })
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDescribeTransactions {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, described): Gathered<Self>) -> Status {
+        Status::complete_if(self.ids.merge(from, described))
+    }
+}
