@@ -60,6 +60,7 @@ public class TransactionCalls {
         second.commitTransaction();
         begin(second, "open");
 
+        consumer.seekToBeginning(List.of(partition));
         List<String> values = new ArrayList<>();
         deadline = System.nanoTime() + WAIT.toNanos();
         while (!values.contains("last") && System.nanoTime() < deadline)

@@ -1,7 +1,9 @@
 //! The transaction protocols, versions 1 and 2 (KIP-890). The expected results are those of Apache Kafka 4.4.0.
 //!
-//! Set `CORELOG_TEST_BOOTSTRAP` to verify them against Kafka.
+//! Set `CORELOG_TEST_BOOTSTRAP` to verify them against Kafka, with `--test-threads 1`: Kafka mixes up the error codes
+//! of different Produce versions that it verifies together.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -201,22 +203,29 @@ impl Session {
 
     /// Reads a partition with `read_committed`. Returns each batch with its epoch, then the aborted transactions.
     fn read(&mut self, partition: i32) -> String {
-        let partitions = [FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() }];
-        let topics = [FetchTopic { topic: &self.name, partitions: (&partitions).into(), ..Default::default() }];
-        call!(self, 11, FetchRequest { isolation_level: 1, topics: (&topics).into() }, |it| {
-            let data = it.responses.first().unwrap().partitions.first().unwrap();
-            let mut words = Vec::new();
-            for batch in record_batch::batches(data.records.and_then(|it| it.as_slice()).unwrap_or_default()) {
-                let batch = batch.unwrap();
-                let record = batch.records(batch.payload()).next().unwrap().unwrap();
-                let kind = ControlRecord::parse(&record).map_or("Data".into(), |it| format!("{:?}", it.control_type));
-                words.push(format!("{kind}@{}", batch.producer_epoch()));
+        let (mut words, mut aborted, mut next) = (Vec::new(), BTreeSet::new(), 0);
+        loop {
+            let fetch_offset = next;
+            let partitions =
+                [FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
+            let topics = [FetchTopic { topic: &self.name, partitions: (&partitions).into(), ..Default::default() }];
+            call!(self, 11, FetchRequest { isolation_level: 1, topics: (&topics).into() }, |it| {
+                let data = it.responses.first().unwrap().partitions.first().unwrap();
+                for batch in record_batch::batches(data.records.and_then(|it| it.as_slice()).unwrap_or_default()) {
+                    let batch = batch.unwrap();
+                    let record = batch.records(batch.payload()).next().unwrap().unwrap();
+                    let kind =
+                        ControlRecord::parse(&record).map_or("Data".into(), |it| format!("{:?}", it.control_type));
+                    words.push(format!("{kind}@{}", batch.producer_epoch()));
+                    next = batch.next_offset();
+                }
+                aborted.extend(data.aborted_transactions.into_iter().flatten().map(|it| it.first_offset));
+            });
+            if next == fetch_offset {
+                words.extend(aborted.iter().map(|offset| format!("aborted:{offset}")));
+                return words.join(" ");
             }
-            words.extend(
-                data.aborted_transactions.into_iter().flatten().map(|it| format!("aborted:{}", it.first_offset)),
-            );
-            words.join(" ")
-        })
+        }
     }
 
     #[track_caller]

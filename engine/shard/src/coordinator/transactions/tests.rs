@@ -263,6 +263,7 @@ fn a_full_disk_stops_new_transactions_but_not_the_end_of_open_ones() {
     assert_eq!([f.add("a", a), f.commit_offset(5, a, 7), f.add("b", b)], [ErrorCode::NONE; 3]);
     f.host.event(crate::io::Event::FreeSpace { bytes: 0, total_bytes: 1 << 30 });
     let a = f.commit("a", a);
+    f.host.commit();
     f.advance_ms(TIMEOUT_MS);
     assert_eq!([f.state("a"), f.state("b")], ["CompleteCommit", "CompleteAbort"]);
     assert_eq!((f.markers(), f.offset()), (2, Some(7)));

@@ -213,8 +213,11 @@ fn rejects_invalid_requests() {
         ("no key", Request { topic: "compacted", ..base() }, ErrorCode::INVALID_RECORD),
         ("acks 2", Request { acks: 2, ..base() }, ErrorCode::INVALID_REQUIRED_ACKS),
         ("acks -2", Request { acks: -2, ..base() }, ErrorCode::INVALID_REQUIRED_ACKS),
-        ("transactional id", Request { transactional_id: Some("tx"), ..base() }, ErrorCode::INVALID_TXN_STATE),
-        ("transactional", Request { records: Some(&transactional), ..base() }, ErrorCode::INVALID_TXN_STATE),
+        (
+            "transactional",
+            Request { records: Some(&transactional), ..base() },
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ),
         ("internal", Request { topic: "__consumer_offsets", ..base() }, ErrorCode::INVALID_TOPIC_EXCEPTION),
         ("no topic", Request { topic: "missing", ..base() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         ("no partition", Request { index: 1, ..base() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
