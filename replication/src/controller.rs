@@ -36,7 +36,7 @@ pub use self::create_topics::{
 };
 pub use self::delete_topics::{DeletionResult, TopicToDelete, delete_topics};
 pub use self::partitions::{elect_leader, reassign};
-pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topics};
+pub use self::periodic::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
 use crate::ids::{BrokerId, ProducerId, TopicId};
 use crate::metadata::encoding::EncodeError;
 use crate::metadata::topic_name::TopicNameError;

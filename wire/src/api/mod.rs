@@ -4,6 +4,7 @@
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
+pub mod add_raft_voter;
 pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
@@ -49,9 +50,11 @@ pub mod offset_fetch;
 pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
+pub mod remove_raft_voter;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
+pub mod unregister_controller;
 pub mod update_features;
 pub mod write_txn_markers;
 
@@ -218,6 +221,15 @@ macro_rules! api_table {
             /// Describes topics and partitions, a page at a time.
             DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
                 describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+            /// Adds a voter to the metadata quorum.
+            AddRaftVoter = 80, versions 0-1, advertised from 0, flexible 0+;
+                add_raft_voter AddRaftVoterRequest AddRaftVoterResponse;
+            /// Removes a voter from the metadata quorum.
+            RemoveRaftVoter = 81, versions 0-0, advertised from 0, flexible 0+;
+                remove_raft_voter RemoveRaftVoterRequest RemoveRaftVoterResponse;
+            /// Removes a controller's registration.
+            UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
+                unregister_controller UnregisterControllerRequest UnregisterControllerResponse;
         } UnservedApi {
         } }
     };

@@ -49,6 +49,8 @@ pub(super) enum SyncState {
 pub(super) struct Follower {
     pub(super) broker: BrokerId,
     pub(super) state: SyncState,
+    /// Whether it is in the ELR, and so may become the leader without catching up.
+    pub(super) is_eligible: bool,
     pub(super) durable_end: Offset,
     pub(super) log_start: Offset,
     /// The log end offset at `target_since`. The follower lags for as long as it has not reached it.
@@ -114,6 +116,7 @@ impl Leader {
             }
         }
         for follower in &mut self.followers {
+            follower.is_eligible = assignment.elr.contains(&follower.broker);
             follower.state = match follower.state {
                 _ if assignment.isr.contains(&follower.broker) => SyncState::InSync,
                 SyncState::Joining | SyncState::Proposed => SyncState::Joining,
@@ -175,7 +178,7 @@ impl Leader {
     /// Proposes to remove the followers that lag by more than `lag_max`. Returns whether there is a new proposal.
     pub(super) fn propose_shrink(&mut self, now: Instant, log: &PartitionLog, lag_max: Micros) -> bool {
         for follower in &mut self.followers {
-            follower.is_close &= follower.lag(now) <= JOIN_LAG;
+            follower.is_close &= follower.lag(now) <= JOIN_LAG.min(lag_max);
         }
         let lagging = self.in_sync().filter(|follower| follower.lag(now) > lag_max);
         let remove = lagging.map(|follower| follower.broker).collect();
@@ -197,6 +200,7 @@ impl Follower {
         Self {
             broker,
             state: SyncState::OutOfSync,
+            is_eligible: false,
             durable_end: Offset::NONE,
             log_start: Offset::NONE,
             target: log_end,

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
 use super::super::plan::{Direction, Target};
-use super::super::replicas::compare_files;
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::OBSERVED_GROUP;
@@ -53,6 +53,16 @@ impl World {
         if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
         }
+        for topic in self.history.metadata.topics() {
+            let is_lossy = |index: i32| self.history.is_lossy(topic.name(), index);
+            for lossy in topic.partitions().iter().map(|it| is_lossy(it.index.0)) {
+                self.report.increment(if lossy {
+                    "partitions allowed to lose records"
+                } else {
+                    "partitions checked for loss"
+                });
+            }
+        }
         self.stop_and_compare();
     }
 
@@ -91,18 +101,23 @@ impl World {
         })
     }
 
-    /// Describes a running controller-role node that has not become a voter.
+    /// Describes a node that is missing from the quorum, or a lack of voters.
     fn pending_voters(&self) -> Option<String> {
         let Some(controller) = self.controller() else { return Some("there is no active controller".to_owned()) };
-        let voters = self.nodes[controller].process.as_ref()?.voters();
-        let is_missing = |(id, directory): &(BrokerId, _)| {
-            let is_eligible =
-                self.history.metadata.nodes().get(id).is_none_or(|it| it.is_controller && !it.is_voter_excluded);
-            is_eligible && !voters.contains(&(*id, *directory))
-        };
-        let enabled = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled);
-        let (id, _) = enabled.map(|node| (BrokerId(node as i32), self.directory_id(node))).find(is_missing)?;
-        Some(format!("node {id} is not a voter"))
+        let control = self.nodes[controller].process.as_ref()?.control()?;
+        let (mut eligible, mut voters) = (0, 0);
+        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_enabled) {
+            let (id, directory) = (BrokerId(node as i32), self.directory_id(node));
+            let member = control.image().nodes().get(&id).filter(|it| it.directory_id.0 == directory);
+            let (Some(member), Some(role)) = (member, control.membership().role(id)) else {
+                return Some(format!("node {node} is not a member of the quorum"));
+            };
+            eligible += usize::from(member.is_controller && !member.is_voter_excluded);
+            voters += usize::from(role == Role::Voter);
+        }
+        // Automatic promotion stops at an odd number.
+        (voters + 1 < eligible + eligible % 2 && voters < 5)
+            .then(|| format!("only {voters} of {eligible} nodes are voters"))
     }
 
     fn pending_replication(&self, is_idle: bool) -> Option<String> {
@@ -123,7 +138,6 @@ impl World {
 
     /// Stops all nodes at once and compares their files.
     fn stop_and_compare(&mut self) {
-        let log_starts = self.checker.log_starts();
         let image = self.history.metadata.clone();
         for node in 0..self.nodes.len() {
             self.nodes[node].is_enabled = false;
@@ -134,7 +148,7 @@ impl World {
         });
         let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
         if self.history.violation().is_none()
-            && let Err(message) = compare_files(&image, &log_starts, disk, self.history.corrupt_replica.as_ref())
+            && let Err(message) = self.checker.compare_files(&image, disk, self.history.corrupt_replica.as_ref())
         {
             self.history.fail(message);
         }
@@ -142,7 +156,10 @@ impl World {
 
     /// Returns the running node that leads the metadata quorum in the highest term.
     fn controller(&self) -> Option<usize> {
-        let term = |node: usize| Some((self.nodes[node].process.as_ref()?.leader_term()?, node));
+        let term = |node: usize| {
+            let control = self.nodes[node].process.as_ref()?.control()?;
+            control.is_active_controller().then(|| (control.image().term(), node))
+        };
         (0..self.nodes.len()).filter_map(term).max().map(|(_, node)| node)
     }
 

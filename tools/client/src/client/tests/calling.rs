@@ -54,7 +54,7 @@ fn does_not_retry_mutating_call() {
 #[test]
 fn times_out_at_deadline() {
     let mut mock = MockCluster::ready(&[1], |config| config.request_timeout = Duration::from_secs(5));
-    let id = mock.client.call(mock.now, admin::describe_cluster().to(Target::Broker(9)));
+    let id = mock.client.call(mock.now, admin::describe_cluster().to(Target::Leader(Arc::from(TOPIC), 9)));
     mock.advance(Duration::from_millis(4990));
     assert!(mock.client.take_response(id).is_none());
     mock.advance(Duration::from_millis(20));
@@ -99,5 +99,31 @@ fn encodes_for_negotiated_version() {
         let sent = mock.next(ApiKey::DeleteTopics);
         let request: DeleteTopicsRequest<'_> = sent.decode();
         assert_eq!((request.topics.len(), request.topic_names.len()), (by_state, 2 - by_state));
+    }
+}
+
+#[test]
+fn call_to_absent_broker_fails_after_refresh() {
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    let id = mock.client.call(mock.now, admin::describe_log_dirs(9));
+    mock.advance(Duration::from_secs(1));
+    assert_eq!(mock.client.take_response(id).unwrap().unwrap_err(), CallError::BrokerUnavailable(9));
+}
+
+#[test]
+fn metadata_refresh_avoids_busy_connection() {
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    mock.client.call(mock.now, admin::describe_log_dirs(1));
+    mock.client.call(mock.now, admin::describe_log_dirs(2));
+    mock.run();
+    mock.sent.retain(|sent| mock.open[&sent.connection] == address(2));
+    let sent = mock.next(ApiKey::DescribeLogDirs);
+    mock.respond(&sent, &corelog_wire::api::describe_log_dirs::DescribeLogDirsResponse::default());
+    // Broker 1 never responds.
+    for leader in [2, 3] {
+        mock.leaders = vec![leader];
+        mock.client.refresh_metadata();
+        mock.advance(Duration::from_secs(1));
+        assert_eq!(mock.client.metadata().leader(TOPIC, 0), Some((leader, 3)));
     }
 }
