@@ -12,3 +12,4 @@ pub(crate) mod group;
 pub(crate) mod produce;
 pub(crate) mod start;
 pub(crate) mod topic;
+pub(crate) mod txn;

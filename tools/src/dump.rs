@@ -3,6 +3,7 @@
 //! Files are never modified. Their contents are untrusted: every size is bounded by the file length.
 
 mod ab_file;
+mod aborted;
 mod extent;
 mod index;
 mod journal;
@@ -44,6 +45,7 @@ enum FileKind {
     Segment,
     OffsetIndex,
     TimeIndex,
+    TransactionIndex,
     ProducerSnapshot,
     EpochCheckpoint,
     PartitionMetadata,
@@ -68,6 +70,7 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
         FileKind::Segment => segment::dump(path, &file, len, options, report),
         FileKind::OffsetIndex => index::dump_offsets(path, &file, len, options, report),
         FileKind::TimeIndex => index::dump_times(path, &file, len, options, report),
+        FileKind::TransactionIndex => aborted::dump(path, &file, len, options, report),
         FileKind::ProducerSnapshot => producers::dump(path, &file, len, options, report),
         FileKind::EpochCheckpoint => text::dump_epochs(&file, len, report),
         FileKind::PartitionMetadata => text::dump_metadata(&file, len, report),
@@ -99,6 +102,7 @@ fn detect_kind(path: &Path, start: &[u8]) -> Option<FileKind> {
         (_, Some("log")) => Some(FileKind::Segment),
         (_, Some("index")) => Some(FileKind::OffsetIndex),
         (_, Some("timeindex")) => Some(FileKind::TimeIndex),
+        (_, Some("txnindex")) => Some(FileKind::TransactionIndex),
         (_, Some("snapshot")) => Some(FileKind::ProducerSnapshot),
         _ if name.starts_with("journal-") => Some(FileKind::Journal),
         _ => None,

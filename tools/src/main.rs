@@ -67,6 +67,8 @@ enum Command {
     Config(command::config::Config),
     /// Inspect consumer groups, reset their offsets or delete them
     Group(command::group::Group),
+    /// Inspect transactions or abort hanging ones
+    Txn(command::txn::Txn),
     /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
     /// Produce lines of text to a topic
@@ -91,6 +93,7 @@ impl Command {
             Self::Topic(topic) => topic.run(),
             Self::Config(config) => config.run(),
             Self::Group(group) => group.run(),
+            Self::Txn(txn) => txn.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),

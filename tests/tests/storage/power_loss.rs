@@ -15,6 +15,7 @@ mod replicas;
 mod resharding;
 mod stale_dir;
 mod store;
+mod transactions;
 mod truncation;
 mod world;
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use corelog_wire::api::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+use corelog_wire::api::find_coordinator::GROUP_KEY;
 use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use corelog_wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
@@ -392,10 +393,22 @@ pub fn call_coordinator<T>(
     read: impl Fn(&Response) -> Result<T, DecodeError>,
     error: impl Fn(&T) -> ErrorCode,
 ) -> Result<T, CoordinatorError> {
+    call_coordinator_of(driver, (GROUP_KEY, group), timeout, call, read, error)
+}
+
+/// Like [`call_coordinator`], for any FindCoordinator key type and key.
+pub fn call_coordinator_of<T>(
+    driver: &mut Driver,
+    (key_type, key): (i8, &Arc<str>),
+    timeout: Duration,
+    call: impl Fn(i32) -> Call,
+    read: impl Fn(&Response) -> Result<T, DecodeError>,
+    error: impl Fn(&T) -> ErrorCode,
+) -> Result<T, CoordinatorError> {
     let deadline = Instant::now() + timeout;
     loop {
-        let key = group.clone();
-        let lookup = Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, &key));
+        let key = key.clone();
+        let lookup = Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, key_type, &key));
         let response = driver.call(lookup).map_err(CoordinatorError::Call)?;
         let found = read_coordinator(&response)
             .map_err(|error| CoordinatorError::Malformed(ApiKey::FindCoordinator, error.to_string()))?;

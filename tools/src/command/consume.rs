@@ -13,7 +13,7 @@ use crate::interrupt::{INTERRUPTED, on_interrupt};
 use crate::offset_spec::{OffsetSpec, now_ms};
 use crate::output::{Output, OutputError, notice};
 use crate::stall::{StallAction, StallMonitor};
-use clap::Args;
+use clap::{Args, ValueEnum};
 use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
@@ -82,11 +82,20 @@ pub(crate) struct Consume {
     /// Print each record as a line of JSON
     #[arg(long)]
     json: bool,
-    /// Include records of aborted and open transactions (read_uncommitted)
-    #[arg(long)]
-    uncommitted: bool,
+    /// Isolation level (isolation.level)
+    #[arg(long, value_name = "LEVEL", default_value = "read_committed")]
+    isolation: Isolation,
     #[command(flatten)]
     connect: Connect,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[value(rename_all = "snake_case")]
+enum Isolation {
+    /// Skip aborted transactions and wait for open ones
+    ReadCommitted,
+    /// Include the records of aborted and open transactions
+    ReadUncommitted,
 }
 
 impl Consume {
@@ -99,7 +108,7 @@ impl Consume {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
         }
         let mut config = self.connect.config();
-        config.consumer.read_committed = !self.uncommitted;
+        config.consumer.read_committed = self.isolation == Isolation::ReadCommitted;
         let mut driver = self.connect.connect_with(config)?;
         let partition_count = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
         let watched = driver.watch_reader(std::io::stdout().as_fd());
@@ -316,8 +325,15 @@ impl Consume {
 
     /// Resolves `position` to an offset in each partition.
     fn offsets(&self, driver: &mut Driver, partitions: &[i32], position: Position) -> Result<Offsets, Failure> {
-        offsets(driver, &self.topic, partitions, position, !self.uncommitted, self.connect.timeout())
-            .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
+        offsets(
+            driver,
+            &self.topic,
+            partitions,
+            position,
+            self.isolation == Isolation::ReadCommitted,
+            self.connect.timeout(),
+        )
+        .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
     }
 
     /// Formats up to `remaining` records below offset `end` into `text` and returns the next offset.

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Supports journal files, checkpoints, superblocks, metadata snapshots and the files of a partition\n\
-     directory: .log, .index, .timeindex, .snapshot, leader-epoch-checkpoint, partition.metadata. Files are\n\
-     opened read-only. If the broker is running, writes in progress may appear incomplete.\n\n\
+     directory: .log, .index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint, partition.metadata.\n\
+     Files are opened read-only. If the broker is running, writes in progress may appear incomplete.\n\n\
      Examples:\n  \
        corelog dump corelog-data/topics/orders-0/*\n  \
        corelog dump --records corelog-data/topics/orders-0/00000000000000000000.log\n  \

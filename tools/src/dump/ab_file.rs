@@ -113,6 +113,13 @@ pub(super) fn dump_checkpoint(
         for producer in &p.producers {
             let last = producer.batches.last().map_or(-1, |batch| batch.1);
             report.line(format_args!("    producer {} epoch {}: last sequence {last}", producer.id, producer.epoch))?;
+            if producer.transaction_first_offset != Offset::NONE {
+                report
+                    .line(format_args!("      open transaction from offset {}", producer.transaction_first_offset))?;
+            }
+        }
+        for (segment, index) in &p.transactions.indexes {
+            report.line(format_args!("    segment {segment} has {} aborted transactions", index.count))?;
         }
     }
     report.line(format_args!(

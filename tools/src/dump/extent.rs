@@ -8,6 +8,7 @@ use corelog_shard::storage::checkpoint::PartitionCheckpoint;
 use corelog_shard::storage::compaction::Replacement;
 use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
 use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::log::aborted::AbortedSummary;
 use corelog_shard::storage::paths::{parse_cleaned_name, parse_name};
 use corelog_shard::storage::superblock::BLOCK_MIN;
 use corelog_shard::types::Offset;
@@ -119,6 +120,24 @@ fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Opt
         }
     }
     known
+}
+
+/// Returns the entries that the transaction index at `path` must have, if its partition is in a shard checkpoint.
+pub(super) fn aborted_summary(path: &Path) -> Option<AbortedSummary> {
+    let path = std::path::absolute(path).ok()?;
+    let (base, "txnindex") = parse_name(path.file_name()?.to_str()?)? else { return None };
+    let dir = path.parent()?;
+    let name = dir.file_name()?.to_str()?;
+    let entries = dir.parent()?.parent()?.read_dir().ok()?.flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("shard-")).find_map(|shard| {
+        let checkpoint = newest_checkpoint(&shard.path())?;
+        let partition = checkpoint.partitions.iter().find(|p| format!("{}-{}", p.topic, p.index) == name)?;
+        let truncated = newest_state(&shard.path(), partition, checkpoint.journal_end);
+        let partition = truncated.as_ref().unwrap_or(partition);
+        let saved = partition.transactions.indexes.iter().find(|(segment, _)| *segment == base);
+        let replaced = newest_replacement(&shard.path(), partition, base).map(|newer| newer.aborted);
+        Some(replaced.or(saved.map(|(_, summary)| *summary)).unwrap_or(AbortedSummary::EMPTY))
+    })
 }
 
 /// Returns the latest compaction replacement at `base` journaled after the checkpoint.

@@ -6,7 +6,9 @@
 
 use super::extent::{Extent, base_offset, extent_of};
 use super::{DumpError, Options, Report};
-use corelog_wire::record_batch::{HEADER_LEN, MalformedBatch, NO_PRODUCER_ID, RecordBatch, TimestampType};
+use corelog_wire::record_batch::{
+    ControlRecord, ControlType, HEADER_LEN, MalformedBatch, NO_PRODUCER_ID, RecordBatch, TimestampType,
+};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -203,7 +205,14 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
         extra.push_str(", transactional");
     }
     if attributes.is_control() {
-        extra.push_str(", control");
+        let record = batch.records(batch.payload()).next().and_then(Result::ok);
+        extra += &match record.as_ref().and_then(ControlRecord::parse) {
+            Some(ControlRecord { control_type, coordinator_epoch: Some(epoch) }) => {
+                let outcome = if control_type == ControlType::Commit { "commit" } else { "abort" };
+                format!(", {outcome} marker of coordinator epoch {epoch}")
+            }
+            _ => ", control".to_owned(),
+        };
     }
     report.line(format_args!(
         "  {}..{} at {position}, {} bytes: {} records, {codec}, leader epoch {}, {times}{extra}",

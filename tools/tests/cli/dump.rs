@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use corelog_shard::storage::ab_file::Slot;
-use corelog_shard::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint, SealedSegment};
+use corelog_shard::storage::checkpoint::{
+    self, Checkpoint, PartitionCheckpoint, SealedSegment, TransactionsCheckpoint,
+};
 use corelog_shard::storage::journal::format::{CommitHeader, FileHeader};
 use corelog_shard::storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
+use corelog_shard::storage::log::aborted::{AbortedSummary, AbortedTransaction};
 use corelog_shard::storage::log::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
 use corelog_shard::storage::log::producer_snapshot::{self, ProducerEntry};
 use corelog_shard::types::{LeaderEpoch, Offset, ProducerEpoch};
@@ -14,6 +17,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const CORRUPT: i32 = 65;
+/// The checkpointed entry of the first segment's transaction index.
+const ABORTED: AbortedTransaction = AbortedTransaction {
+    producer_id: 7,
+    first_offset: Offset(3),
+    last_offset: Offset(9),
+    last_stable_offset: Offset(10),
+};
 
 /// Runs `corelog dump` and returns its exit status and stdout.
 fn dump_with(options: &[&str], files: &[&Path]) -> (i32, String) {
@@ -120,7 +130,10 @@ impl DataDir {
             has_gaps: false,
             assigned_at: 0,
             high_watermark_hint: Offset(0),
-            transactions: Default::default(),
+            transactions: TransactionsCheckpoint {
+                indexes: vec![(Offset(0), AbortedSummary::EMPTY.extended([&ABORTED]))],
+                ..Default::default()
+            },
         };
         let content = Checkpoint { metadata_offset: 5, journal_end: (1, 0), partitions: vec![partition] }.to_bytes();
         let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
@@ -521,4 +534,20 @@ fn closed_stderr_preserves_exit_status() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));
     let output = command.args(["dump", "/no/such/file"]).stderr(writer).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn transaction_index() {
+    let (data, entry) = (DataDir::new(), ABORTED.encode());
+    let write = |bytes: &[u8]| data.write(&format!("topics/orders-0/{:020}.txnindex", 0), bytes);
+    assert_valid(&write(&entry), "producer 7 aborted offsets 3 to 9, last stable offset 10");
+    assert_corrupt(&write(&[entry, entry].concat()), 34, "out of order");
+    assert_corrupt(&write(&entry[..33]), 0, "incomplete");
+    data.checkpoint(2, 0, 0, 0);
+    assert_valid(&write(&[&entry[..], &[0; 20]].concat()), "torn write");
+    assert_corrupt(
+        &write(&AbortedTransaction { producer_id: 8, ..ABORTED }.encode()),
+        0,
+        "the checkpoint expects 1 entries",
+    );
 }

@@ -112,7 +112,7 @@ mod tests {
     fn evicts_least_recently_active_producers() {
         let mut host = TestBroker::new();
         host.create_topic("t", PARTITIONS, &[]);
-        host.logs().producer_limit.limit = 16;
+        host.logs().set_producer_limit(16);
         for producer in 0..40 {
             write(&mut host, producer, 0);
             assert!(known(&mut host).iter().map(Vec::len).sum::<usize>() <= 16);

@@ -52,7 +52,7 @@ pub struct LogStore {
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
-    pub(super) producer_limit: ProducerLimit,
+    producer_limit: ProducerLimit,
     write_back: WriteBack,
     retention: Retention,
     removals: Removals,
@@ -208,6 +208,11 @@ impl LogStore {
     #[cfg(test)]
     pub(crate) fn set_available_disk_bytes(&mut self, bytes: u64) {
         self.disk.available = bytes;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_producer_limit(&mut self, producers: usize) {
+        self.producer_limit.limit = producers;
     }
 
     /// Sets the leader epoch stamped on subsequent appends.
@@ -533,7 +538,7 @@ impl LogStore {
     }
 
     /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
-    pub(crate) fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
+    pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
         let previous = core::mem::replace(&mut log.replicated_end, offset);
         if previous < offset.min(log.durable_end) {

@@ -74,6 +74,8 @@ fn broker_metrics_are_summed_over_shards() {
         "kafka_controller_kafkacontroller_activecontrollercount 1",
         "kafka_controller_kafkacontroller_globalpartitioncount 3",
         "kafka_log_log_logendoffset{topic=\"a\\\"b\",partition=\"1\"} 7",
+        "kafka_cluster_partition_laststableoffsetlag{topic=\"a\\\"b\",partition=\"1\"} 2",
+        "corelog_partition_open_transactions{topic=\"a\\\"b\",partition=\"1\"} 1",
         "kafka_consumergroup_members{consumergroup=\"g\"} 2",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"} 4",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"0\"} 0",

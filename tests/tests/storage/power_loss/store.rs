@@ -8,10 +8,12 @@ use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{Action, LogLevel};
 use corelog_shard::recovery::{StartOptions, recover};
 use corelog_shard::storage::{
-    Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest, TimestampTarget, TruncateError,
+    AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest,
+    TimestampTarget, TruncateError,
 };
 use corelog_shard::types::{LeaderEpoch, Now, Offset};
 use corelog_tests::sim::disk::{Advance, FaultDisk};
+use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 
@@ -125,6 +127,21 @@ impl Store {
         Self { logs, disk, now, actions, reads, truncated, lookups, corrupt, committed: Offset::MAX }
     }
 
+    /// Returns the store after a power loss or kill, and sometimes an interrupted recovery or a change of the shard count.
+    pub(super) fn crash(&self, seed: u64) -> Self {
+        let (mut random, now) = (Random::new(seed), self.now);
+        let mut disk = if random.chance(75) { self.disk.restart(seed) } else { self.disk.kill(seed) };
+        if random.chance(30) {
+            let options = Self::options(now, 1 + random.below(2) as u32);
+            let mut recovered = disk.clone();
+            recover(&mut recovered, Self::config(), &options).unwrap();
+            disk.cut_at(random.below(recovered.boundaries() as usize * 3 / 2) as u64);
+            drop(recover(&mut disk, Self::config(), &options));
+            disk = disk.restart(seed);
+        }
+        Self::start(disk, now)
+    }
+
     pub(super) fn id(&self, index: usize) -> PartitionId {
         self.logs.find(TOPIC, index as i32).unwrap()
     }
@@ -181,6 +198,26 @@ impl Store {
                 self.run_until_idle();
                 let Fetched::Memory(pieces) = self.reads.remove(&read).unwrap()? else { panic!("a file range") };
                 Some(pieces.concat())
+            }
+            other => panic!("{other:?} at {from}"),
+        }
+    }
+
+    /// Returns the batches and aborted transactions of one read.
+    pub(super) fn read_committed(
+        &mut self,
+        id: PartitionId,
+        from: Offset,
+        end: Offset,
+    ) -> (Vec<u8>, Vec<AbortedTransaction>) {
+        let request =
+            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false };
+        match self.logs.read_committed(id, request, &mut self.actions) {
+            (Read::Records { segments, .. }, aborted) => (segments.concat(), aborted),
+            (Read::Pending(read), _) => {
+                self.run_until_idle();
+                let fetched = self.reads.remove(&read).unwrap().expect("the read succeeds");
+                (fetched.slices().concat(), fetched.aborted().to_vec())
             }
             other => panic!("{other:?} at {from}"),
         }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use corelog_shard::io::ENOSPC;
-use corelog_shard::recovery::recover;
 use corelog_shard::storage::journal::inspect::inspect;
 use corelog_shard::storage::{AckPoint, FollowerAppendError, PartitionId, TimestampTarget, TruncateError};
 use corelog_shard::types::{LeaderEpoch, Micros, Offset};
@@ -91,21 +90,6 @@ struct Script {
 }
 
 impl Script {
-    /// Returns the store after a power loss or kill, and sometimes an interrupted recovery or a change of the shard count.
-    fn crash(&self, seed: u64) -> Store {
-        let (mut random, now) = (Random::new(seed), self.store.now);
-        let mut disk = if random.chance(75) { self.store.disk.restart(seed) } else { self.store.disk.kill(seed) };
-        if random.chance(30) {
-            let options = Store::options(now, 1 + random.below(2) as u32);
-            let mut recovered = disk.clone();
-            recover(&mut recovered, Store::config(), &options).unwrap();
-            disk.cut_at(random.below(recovered.boundaries() as usize * 3 / 2) as u64);
-            drop(recover(&mut disk, Store::config(), &options));
-            disk = disk.restart(seed);
-        }
-        Store::start(disk, now)
-    }
-
     fn step(&mut self) -> bool {
         let moved = self.store.step();
         for (states, id) in self.states.iter_mut().zip(self.ids) {
@@ -121,7 +105,7 @@ impl Script {
         }
         let seed = self.random.next_u64();
         if moved && seed.is_multiple_of(self.stride as u64) {
-            let mut store = self.crash(seed);
+            let mut store = self.store.crash(seed);
             (0..PARTITIONS).for_each(|index| drop(store.verify(index, &self.states[index])));
         }
         moved
@@ -235,12 +219,12 @@ impl Script {
                 script.step();
             }
             match script.random.below(150) {
-                0 => script.store = script.crash(number as u64),
+                0 => script.store = script.store.crash(number as u64),
                 1 => {
                     script.store.logs.begin_stop();
                     while script.step() {}
                     assert!(script.store.logs.is_stopped());
-                    script.store = script.crash(number as u64);
+                    script.store = script.store.crash(number as u64);
                 }
                 2..6 => {
                     while script.step() {}

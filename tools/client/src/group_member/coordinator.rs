@@ -94,12 +94,12 @@ pub(crate) fn read_coordinator(raw_response: &Response) -> Result<CoordinatorLoo
 }
 
 /// Encodes a FindCoordinator request for one group.
-pub(crate) fn find_coordinator(header: &RequestHeader<'_>, group: &str) -> Result<Segments, EncodeError> {
-    let keys = [group];
+pub(crate) fn find_coordinator(header: &RequestHeader<'_>, key_type: i8, key: &str) -> Result<Segments, EncodeError> {
+    let keys = [key];
     let is_batched = header.request_api_version >= BATCHED_VERSION;
     let request = FindCoordinatorRequest {
-        key: if is_batched { "" } else { group },
-        key_type: GROUP_KEY,
+        key: if is_batched { "" } else { key },
+        key_type,
         coordinator_keys: if is_batched { (&keys).into() } else { Array::EMPTY },
     };
     encode_request(header, &request)
@@ -120,8 +120,9 @@ impl GroupMember {
             let tag = Tag::Group(self.next_serial);
             let group = &self.config.group_id;
             let Some(connection) = cluster.any(now) else { return false };
-            let sent = connection
-                .send_with(ApiKey::FindCoordinator, i16::MAX, deadline, tag, |header| find_coordinator(header, group));
+            let sent = connection.send_with(ApiKey::FindCoordinator, i16::MAX, deadline, tag, |header| {
+                find_coordinator(header, GROUP_KEY, group)
+            });
             match sent {
                 Ok(_) => {
                     self.find_request = Some(self.next_serial);

@@ -1,5 +1,7 @@
 //! Fetch handler tests.
 
+mod transactions;
+
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -24,8 +26,8 @@ struct PartitionResponse {
     high_watermark: i64,
     last_stable_offset: i64,
     log_start_offset: i64,
-    /// Number of aborted transactions, or `None` for null.
-    aborted: Option<usize>,
+    /// Producer id and first offset of each aborted transaction, or `None` for null.
+    aborted: Option<Vec<(i64, i64)>>,
     /// Base offset and last offset of each batch.
     batches: Vec<(i64, i64)>,
     bytes: usize,
@@ -183,7 +185,9 @@ impl Fetcher {
                     high_watermark: partition.high_watermark,
                     last_stable_offset: partition.last_stable_offset,
                     log_start_offset: partition.log_start_offset,
-                    aborted: partition.aborted_transactions.map(|aborted| aborted.len()),
+                    aborted: partition
+                        .aborted_transactions
+                        .map(|aborted| aborted.iter().map(|it| (it.producer_id, it.first_offset)).collect()),
                     batches: batches.collect(),
                     bytes: bytes.len(),
                 });
@@ -243,7 +247,7 @@ fn every_version_reads() {
 fn read_committed_has_no_aborted_transactions() {
     let mut fetcher = Fetcher::new();
     fetcher.isolation_level = READ_COMMITTED;
-    assert_eq!(fetcher.fetch_one(PartitionRequest::default()).aborted, Some(0));
+    assert_eq!(fetcher.fetch_one(PartitionRequest::default()).aborted, Some(vec![]));
 }
 
 #[test]
@@ -409,7 +413,7 @@ fn unknown_topics_and_partitions() {
         fetcher.version = version;
         let response = fetcher.fetch_one(entry);
         assert_eq!((response.error, response.high_watermark, response.bytes), (expected, -1, 0));
-        assert_eq!(response.aborted, Some(0), "Kafka's list is empty here, not null");
+        assert_eq!(response.aborted, Some(vec![]), "Kafka's list is empty here, not null");
     }
 }
 

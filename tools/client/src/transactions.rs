@@ -1,0 +1,151 @@
+//! Admin requests for transactions (KIP-664).
+//!
+//! As in [`crate::admin`], each operation is a pure request builder and response decoder.
+
+use std::sync::Arc;
+
+use corelog_wire::api::describe_producers::{
+    DescribeProducersRequest, DescribeProducersResponse, ProducerState, TopicRequest,
+};
+use corelog_wire::api::describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+use corelog_wire::api::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::decoder::DecodeError;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::frame::encode_request;
+
+use crate::call::{Call, Target};
+use crate::connection::Response;
+
+/// The result of an operation whose response may carry an error code.
+pub type Reply<T> = Result<T, ErrorCode>;
+
+/// One entry of a ListTransactions response.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListedTransaction {
+    /// Transactional id.
+    pub id: String,
+    /// Producer id.
+    pub producer_id: i64,
+    /// State, such as `Ongoing`.
+    pub state: String,
+}
+
+/// A transactional id in a DescribeTransactions response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionDescription {
+    /// State, such as `Ongoing`.
+    pub state: String,
+    /// Producer id.
+    pub producer_id: i64,
+    /// Producer epoch.
+    pub producer_epoch: i16,
+    /// The producer's `transaction.timeout.ms`.
+    pub timeout_ms: i32,
+    /// Start of the current or last transaction in Unix milliseconds, or -1.
+    pub start_time_ms: i64,
+    /// The topics and partitions of the current transaction, sorted.
+    pub partitions: Vec<(String, i32)>,
+}
+
+/// Builds a ListTransactions request, filtered by `states` unless that is empty.
+pub fn list_transactions(broker: i32, states: Vec<String>) -> Call {
+    let call = Call::new(ApiKey::ListTransactions, move |header| {
+        let states: Vec<&str> = states.iter().map(String::as_str).collect();
+        encode_request(header, &ListTransactionsRequest { state_filters: (&states).into(), ..Default::default() })
+    });
+    call.to(Target::Broker(broker))
+}
+
+/// Decodes the response to [`list_transactions`].
+pub fn decode_list_transactions(response: &Response) -> Result<Reply<Vec<ListedTransaction>>, DecodeError> {
+    let response: ListTransactionsResponse<'_> = response.decode()?;
+    let listed = response.transaction_states.iter().map(|entry| ListedTransaction {
+        id: entry.transactional_id.to_owned(),
+        producer_id: entry.producer_id,
+        state: entry.transaction_state.to_owned(),
+    });
+    Ok(reply(Some((response.error_code, listed.collect()))))
+}
+
+/// Builds a DescribeTransactions request.
+pub fn describe_transaction(coordinator: i32, id: Arc<str>) -> Call {
+    let call = Call::new(ApiKey::DescribeTransactions, move |header| {
+        encode_request(header, &DescribeTransactionsRequest { transactional_ids: (&[&*id]).into() })
+    });
+    call.to(Target::Broker(coordinator))
+}
+
+/// Decodes the response to [`describe_transaction`].
+pub fn decode_describe_transaction(response: &Response) -> Result<Reply<TransactionDescription>, DecodeError> {
+    let response: DescribeTransactionsResponse<'_> = response.decode()?;
+    Ok(reply(response.transaction_states.first().map(|entry| {
+        let topics = entry.topics.iter();
+        let mut partitions: Vec<_> =
+            topics.flat_map(|it| it.partitions.iter().map(move |index| (it.topic.to_owned(), index))).collect();
+        partitions.sort();
+        let description = TransactionDescription {
+            state: entry.transaction_state.to_owned(),
+            producer_id: entry.producer_id,
+            producer_epoch: entry.producer_epoch,
+            timeout_ms: entry.transaction_timeout_ms,
+            start_time_ms: entry.transaction_start_time_ms,
+            partitions,
+        };
+        (entry.error_code, description)
+    })))
+}
+
+/// Builds a DescribeProducers request to a partition's leader.
+pub fn describe_producers(topic: Arc<str>, partition: i32) -> Call {
+    let target = Target::Leader(topic.clone(), partition);
+    let call = Call::new(ApiKey::DescribeProducers, move |header| {
+        let indexes = [partition];
+        let topics = [TopicRequest { name: &topic, partition_indexes: (&indexes).into() }];
+        encode_request(header, &DescribeProducersRequest { topics: (&topics).into() })
+    });
+    call.to(target)
+}
+
+/// Decodes the response to [`describe_producers`].
+pub fn decode_describe_producers(response: &Response) -> Result<Reply<Vec<ProducerState>>, DecodeError> {
+    let response: DescribeProducersResponse<'_> = response.decode()?;
+    let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+    Ok(reply(partition.map(|it| (it.error_code, it.active_producers.iter().collect()))))
+}
+
+/// Builds a WriteTxnMarkers request that aborts the open transaction of `producer` in one partition, without its coordinator.
+pub fn abort_transaction(topic: Arc<str>, partition: i32, producer: ProducerState) -> Call {
+    let target = Target::Leader(topic.clone(), partition);
+    let call = Call::new(ApiKey::WriteTxnMarkers, move |header| {
+        let indexes = [partition];
+        let topics = [WritableTxnMarkerTopic { name: &topic, partition_indexes: (&indexes).into() }];
+        let markers = [WritableTxnMarker {
+            producer_id: producer.producer_id,
+            producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(-1),
+            transaction_result: false,
+            topics: (&topics).into(),
+            // A producer without a marker has none. Epoch 0 fences no coordinator.
+            coordinator_epoch: producer.coordinator_epoch.max(0),
+            transaction_version: 0,
+        }];
+        encode_request(header, &WriteTxnMarkersRequest { markers: (&markers).into() })
+    });
+    call.to(target).mutating()
+}
+
+/// Decodes the response to [`abort_transaction`].
+pub fn decode_abort_transaction(response: &Response) -> Result<Reply<()>, DecodeError> {
+    let response: WriteTxnMarkersResponse<'_> = response.decode()?;
+    let partition = response.markers.first().and_then(|marker| marker.topics.first()?.partitions.first());
+    Ok(reply(partition.map(|it| (it.error_code, ()))))
+}
+
+/// Converts the requested entry of a response, which a faulty broker may omit.
+fn reply<T>(entry: Option<(ErrorCode, T)>) -> Reply<T> {
+    let (error, value) = entry.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+    if error.is_none() { Ok(value) } else { Err(error) }
+}
