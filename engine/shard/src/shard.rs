@@ -5,6 +5,7 @@
 //! - Journal commits start at the end of an iteration, so that one commit covers all of its appends.
 
 pub(crate) mod apply_metadata;
+mod calls;
 mod shard_sync;
 mod shutdown;
 mod stats;
@@ -16,8 +17,10 @@ use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
 use crate::io::{Action, IoError, OpId, OpOwner};
 use crate::metadata::{Applied, Metadata};
+use crate::partition::calls::Calls;
 use crate::partition::replica::{self, ReplicaContext};
 use crate::partition::replica_manager::Replicas;
+use crate::partition::transactions::TransactionWrites;
 use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
@@ -55,6 +58,8 @@ pub struct Shard {
     node: BrokerId,
     logs: LogStore,
     replicas: Replicas,
+    calls: Calls,
+    transaction_writes: TransactionWrites,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
@@ -96,6 +101,8 @@ impl Shard {
             node,
             logs,
             replicas,
+            calls: Calls::default(),
+            transaction_writes: TransactionWrites::default(),
             metadata,
             server: KafkaServer::default(),
             services,
@@ -169,7 +176,20 @@ impl Shard {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
             }
+            Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
+                env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);
+            }
+            Event::ConnectFailed { attempt, .. } if Calls::owns_attempt(attempt) => {
+                env.cx.calls.handle_connect(attempt, None, env.cx.actions);
+            }
+            Event::PeerFrame { connection, frame } if Calls::owns_frame(&frame) => {
+                env.cx.replicas.keep_alive(now.monotonic, connection);
+                env.cx.calls.handle_frame(connection, &frame, env.cx.actions);
+            }
             Event::PeerConnected { connection, attempt, peer } => {
+                if attempt.is_none() {
+                    env.cx.calls.handle_accepted(connection, peer.node);
+                }
                 let (replicas, mut cx) = env.cx.replication();
                 replicas.handle_connected(&mut cx, connection, attempt, peer.node);
             }
@@ -182,6 +202,7 @@ impl Shard {
                 replicas.handle_frame(&mut cx, connection, &frame);
             }
             Event::PeerClosed { connection } => {
+                env.cx.calls.handle_closed(connection, env.cx.actions);
                 let (replicas, mut cx) = env.cx.replication();
                 replicas.handle_closed(&mut cx, connection);
             }
@@ -208,7 +229,7 @@ impl Shard {
             self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
             self.logs.poll(now, &replica::high_watermark, actions);
-            if !self.logs.has_events() && !self.metadata.has_work() {
+            if !self.logs.has_events() && !self.calls.has_output() && !self.metadata.has_work() {
                 self.has_more = false;
                 break;
             }
@@ -252,9 +273,11 @@ impl Shard {
             self.server.next_deadline(),
             self.quotas.next_deadline(),
             self.logs.next_deadline(),
+            self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
+            self.services.transactions.next_deadline(),
             self.shutdown.next_deadline(),
         ];
         parts.into_iter().flatten().min()
@@ -267,12 +290,27 @@ impl Shard {
         now: Now,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut KafkaServer, &'a mut Shutdown, Env<'a>) {
-        let Self { server, shutdown, services, logs, replicas, metadata, quotas, config, response_memory, .. } = self;
+        let Self {
+            server,
+            shutdown,
+            services,
+            logs,
+            replicas,
+            calls,
+            transaction_writes,
+            metadata,
+            quotas,
+            config,
+            response_memory,
+            ..
+        } = self;
         let cx = Context {
             now,
             topology: self.topology,
             logs,
             replicas,
+            calls,
+            transaction_writes,
             metadata,
             quotas,
             config,
@@ -308,6 +346,7 @@ impl Shard {
             }
             for (read, result) in &events.reads {
                 env.services.coordinator.handle_read(&mut env.cx, *read, result);
+                env.services.transactions.handle_read(&mut env.cx, *read, result);
             }
             server.handle_log_events(&mut env, &events);
             env.cx.logs.recycle_events(events);
@@ -316,10 +355,13 @@ impl Shard {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
+        calls::poll(server, &mut env);
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
+        env.services.transactions.flush(&mut env.cx);
         server.poll_requests(&mut env);
         env.services.coordinator.poll(&mut env.cx);
+        env.services.poll_transactions(&mut env.cx);
         server.poll_delayed(&mut env);
         if is_clustered {
             let (replicas, mut cx) = env.cx.replication();
@@ -349,6 +391,12 @@ impl Shard {
                 self.follow(now, from, Ok(delta), actions);
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
+            Body::Call(call) => self.calls.handle_shard_call(from, call),
+            Body::RequestProducerIds => self.services.producer_ids.requesters.push(from),
+            Body::ProducerIds(ids) => {
+                let (_, _, mut env) = self.split(now, actions);
+                env.services.transactions.handle_producer_ids(&mut env.cx, ids);
+            }
             Body::Decided { id, result, status } => {
                 self.metadata.handle_decided(id, status);
                 self.handle_decision(now, id, &result, actions);
@@ -442,6 +490,7 @@ fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
     for (id, is_leadership_change) in env.cx.replicas.take_role_changes() {
         if is_leadership_change {
             env.services.coordinator.handle_leadership_change(&mut env.cx, id);
+            env.services.transactions.handle_leadership_change(&mut env.cx, id);
         }
         server.interrupt_watchers(env, id);
     }

@@ -7,9 +7,6 @@ use crate::limits;
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
 use crate::placement::Placement;
 
-/// The topics whose replication factor grows with the cluster.
-const INTERNAL_TOPICS: [&str; 1] = ["__consumer_offsets"];
-
 const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 
 /// Makes `configured`, the active controller's static `min.insync.replicas`, the cluster default if there is none.
@@ -42,14 +39,14 @@ pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) ->
     elect(true, image.topics().filter(|topic| is_enabled(topic)).flat_map(|topic| select(topic, is_needed)))
 }
 
-/// Adds replicas to partitions of internal topics that have fewer than `factor`, as far as unfenced brokers are
+/// Adds replicas to the partitions of an internal topic that have fewer than `factor`, as far as unfenced brokers are
 /// available. Also spreads their preferred leaders.
 #[must_use]
-pub fn grow_internal_topics(image: &MetadataImage, factor: usize) -> Vec<MetadataRecord> {
+pub fn grow_internal_topic(image: &MetadataImage, name: &str, factor: usize) -> Vec<MetadataRecord> {
     let factor = factor.min(limits::REPLICAS_PER_PARTITION_MAX);
     let placement = Placement::new(image);
     let mut records = Vec::new();
-    for topic in INTERNAL_TOPICS.iter().filter_map(|name| image.topic_by_name(name)) {
+    if let Some(topic) = image.topic_by_name(name) {
         for (index, partition) in topic.partitions().iter().enumerate() {
             let is_stable = partition.leader.is_some() && !partition.is_reassigning();
             if !is_stable || !partition.replicas.iter().all(|id| image.brokers().contains_key(id)) {

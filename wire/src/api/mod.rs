@@ -2,6 +2,8 @@
 //!
 //! Field and struct names are Kafka's. `wire/README.md` says how to add one.
 
+pub mod add_offsets_to_txn;
+pub mod add_partitions_to_txn;
 pub mod add_raft_voter;
 pub mod alter_client_quotas;
 pub mod alter_configs;
@@ -27,6 +29,7 @@ pub mod describe_topic_partitions;
 pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
+pub mod end_txn;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod get_telemetry_subscriptions;
@@ -49,9 +52,11 @@ pub mod produce;
 pub mod push_telemetry;
 pub mod remove_raft_voter;
 pub mod sync_group;
+pub mod txn_offset_commit;
 pub mod unregister_broker;
 pub mod unregister_controller;
 pub mod update_features;
+pub mod write_txn_markers;
 
 /// Passes the table of APIs to the macro `$callback`: first the served APIs, then those that have no handler yet.
 ///
@@ -117,6 +122,21 @@ macro_rules! api_table {
             /// Finds the end offsets of leader epochs.
             OffsetForLeaderEpoch = 23, versions 2-4, advertised from 2, flexible 4+;
                 offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
+            /// Adds partitions to a transaction.
+            AddPartitionsToTxn = 24, versions 0-5, advertised from 0, flexible 3+;
+                add_partitions_to_txn AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+            /// Adds a group's offsets partition to a transaction.
+            AddOffsetsToTxn = 25, versions 0-4, advertised from 0, flexible 3+;
+                add_offsets_to_txn AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+            /// Commits or aborts a transaction.
+            EndTxn = 26, versions 0-5, advertised from 0, flexible 3+;
+                end_txn EndTxnRequest EndTxnResponse;
+            /// Appends transaction markers to partitions.
+            WriteTxnMarkers = 27, versions 1-2, advertised from 1, flexible 1+;
+                write_txn_markers WriteTxnMarkersRequest WriteTxnMarkersResponse;
+            /// Commits a group's offsets in a transaction.
+            TxnOffsetCommit = 28, versions 0-6, advertised from 0, flexible 3+;
+                txn_offset_commit TxnOffsetCommitRequest TxnOffsetCommitResponse;
             /// Describes ACLs.
             DescribeAcls = 29, versions 1-3, advertised from 1, flexible 2+;
                 describe_acls DescribeAclsRequest DescribeAclsResponse;
@@ -183,6 +203,9 @@ macro_rules! api_table {
             /// Removes a broker's registration.
             UnregisterBroker = 64, versions 0-0, advertised from 0, flexible 0+;
                 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
+            /// Describes transactional producers.
+            DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
+                describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
             /// Lists transactional producers.
             ListTransactions = 66, versions 0-2, advertised from 0, flexible 0+;
                 list_transactions ListTransactionsRequest ListTransactionsResponse;
@@ -208,9 +231,6 @@ macro_rules! api_table {
             UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
                 unregister_controller UnregisterControllerRequest UnregisterControllerResponse;
         } UnservedApi {
-            /// Describes transactional producers.
-            DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
-                describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
         } }
     };
 }

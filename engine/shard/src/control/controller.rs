@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topics};
+use corelog_replication::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
 use corelog_replication::ids::{BrokerId, MetadataOffset};
 use corelog_replication::metadata::{MetadataImage, MetadataRecord, NodeImage};
 use corelog_replication::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
@@ -20,8 +20,10 @@ use super::Context;
 use super::links::Route;
 use super::protocol::{Heartbeat, PeerMessage, Status};
 use super::sessions::{Admission, Sessions, node_image};
+use crate::coordinator::OFFSETS_TOPIC;
 use crate::io::{LogLevel, PeerIdentity};
 use crate::metadata::Applied;
+use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::types::{Instant, Micros};
 
 /// The largest number of voters that automatic promotion leads to.
@@ -236,7 +238,9 @@ impl Controller {
         if offset != self.tasks_offset {
             batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
             batches.push(elect_unclean_leaders(image, config.unclean_election_default));
-            batches.push(grow_internal_topics(image, config.internal_replication_factor));
+            batches.push(grow_internal_topic(image, OFFSETS_TOPIC, config.internal_replication_factor));
+            let factor = cx.config.transactions.topic_replication_factor;
+            batches.push(grow_internal_topic(image, TRANSACTION_STATE_TOPIC, factor));
         }
         if config.auto_leader_rebalance && cx.now >= self.next_balance {
             let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image) };

@@ -22,6 +22,7 @@ use super::records::fetch::sub_fetch::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
 use crate::metadata::{Operation, QuorumStatus};
+use crate::partition::calls::ShardCall;
 use crate::quota::UsageReport;
 use crate::types::{RequestId, ShardId};
 
@@ -43,6 +44,12 @@ pub(crate) enum Body {
     MetadataApplied(u64),
     /// To the control plane: records to propose. There is no response, so the sender retries.
     Submit(Vec<MetadataRecord>),
+    /// A call to a partition's leader, or its result.
+    Call(ShardCall),
+    /// To the metadata shard: the sender's transaction coordinator needs producer ids.
+    RequestProducerIds,
+    /// The response to [`Self::RequestProducerIds`]. Empty if none could be allocated.
+    ProducerIds(Vec<i64>),
     /// From the metadata shard to the control plane: a request for the active controller.
     Operation(ProposalId, Operation),
     /// The response to [`Self::Operation`].

@@ -7,16 +7,16 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::{BrokerEpoch, BrokerId};
-use corelog_replication::metadata::MetadataImage;
+use corelog_replication::metadata::{MetadataImage, PartitionAssignment};
 use corelog_wire::ids::TopicId;
 
 use super::leader::Leader;
 use super::protocol::StreamId;
-use crate::config::BrokerConfig;
-use crate::io::{Action, LogLevel};
+use crate::config::{BrokerConfig, Endpoint};
+use crate::io::{Action, LogLevel, PeerAddress, PeerTarget};
 use crate::metadata::Metadata;
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use crate::storage::{LogStore, Lookup, PartitionId, TimestampTarget};
 use crate::types::{LeaderEpoch, Now, Offset, ShardId, ShardTopology};
 
 /// The shard state that replication borrows for the duration of one event.
@@ -94,6 +94,21 @@ pub(super) struct LeaderShard {
     pub(super) broker: BrokerId,
     pub(super) broker_epoch: BrokerEpoch,
     pub(super) shard: ShardId,
+}
+
+impl LeaderShard {
+    /// Returns `None` if the partition has no leader.
+    pub(super) fn of(image: &MetadataImage, topic_id: TopicId, partition: &PartitionAssignment) -> Option<Self> {
+        let broker = image.brokers().get(&partition.leader?)?;
+        let topology = ShardTopology { shard_count: broker.shard_count, ..ShardTopology::SINGLE };
+        Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
+    }
+
+    pub(super) fn address(self, image: &MetadataImage) -> Option<PeerAddress> {
+        let node = image.nodes().get(&self.broker)?;
+        let endpoint = Endpoint { host: node.peer_host.clone(), port: node.peer_port };
+        Some(PeerAddress { node: Some(node.id), endpoint, target: PeerTarget::Shard(self.shard) })
+    }
 }
 
 /// The state of a follower within one leader epoch.
@@ -208,18 +223,10 @@ pub(crate) fn high_watermark(log: &PartitionLog) -> Offset {
     log.durable_end.min(log.replicated_end)
 }
 
-/// Reads batches below the high watermark. See [`ReadRequest`] for the parameters.
-pub(crate) fn read(
-    logs: &mut LogStore,
-    id: PartitionId,
-    from: Offset,
-    max_bytes: usize,
-    min_one_batch: bool,
-    zero_copy: bool,
-    actions: &mut Vec<Action>,
-) -> Read {
-    let end = high_watermark(logs.partition(id));
-    logs.read(id, ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower: false }, actions)
+/// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
+#[inline]
+pub(crate) fn last_stable_offset(log: &PartitionLog) -> Offset {
+    log.last_stable_offset(high_watermark(log))
 }
 
 /// Finds a record by timestamp below the high watermark.
@@ -230,10 +237,4 @@ pub(crate) fn lookup_timestamp(
     actions: &mut Vec<Action>,
 ) -> Lookup {
     logs.lookup_timestamp(id, target, high_watermark(logs.partition(id)), actions)
-}
-
-/// Estimates the bytes between offset `from` and the high watermark.
-pub(crate) fn available_bytes(logs: &LogStore, id: PartitionId, from: Offset) -> u64 {
-    let log = logs.partition(id);
-    log.available_bytes(from, high_watermark(log))
 }

@@ -24,6 +24,8 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
         log_start_offset: Offset(0),
         log_end_offset: Offset(high_watermark),
         high_watermark: Offset(high_watermark),
+        last_stable_offset: Offset(high_watermark - 2),
+        open_transactions: 1,
         is_leader: true,
         is_in_sync: true,
     }
@@ -72,6 +74,8 @@ fn broker_metrics_are_summed_over_shards() {
         "kafka_controller_kafkacontroller_activecontrollercount 1",
         "kafka_controller_kafkacontroller_globalpartitioncount 3",
         "kafka_log_log_logendoffset{topic=\"a\\\"b\",partition=\"1\"} 7",
+        "kafka_cluster_partition_laststableoffsetlag{topic=\"a\\\"b\",partition=\"1\"} 2",
+        "corelog_partition_open_transactions{topic=\"a\\\"b\",partition=\"1\"} 1",
         "kafka_consumergroup_members{consumergroup=\"g\"} 2",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"} 4",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"0\"} 0",

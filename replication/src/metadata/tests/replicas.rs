@@ -321,15 +321,19 @@ fn offsets_topic_grows_onto_available_brokers() {
     cluster.fence(&[3]);
     cluster.cordon(4);
     for added in [2, 3] {
-        cluster.apply(&controller::grow_internal_topics(&cluster.image, 3));
+        cluster.apply(&controller::grow_internal_topic(&cluster.image, "__consumer_offsets", 3));
         cluster.unfence(3);
-        assert_eq!(controller::grow_internal_topics(&cluster.image, 3), [], "a reassignment is in progress");
+        assert_eq!(
+            controller::grow_internal_topic(&cluster.image, "__consumer_offsets", 3),
+            [],
+            "a reassignment is in progress"
+        );
         for partition in 0..6 {
             assert_eq!(numbers(&cluster.partitions()[partition].adding), [added]);
             cluster.alter_isr(partition, &[added], &[]);
         }
     }
-    assert_eq!(controller::grow_internal_topics(&cluster.image, 4), []);
+    assert_eq!(controller::grow_internal_topic(&cluster.image, "__consumer_offsets", 4), []);
     cluster.apply(&controller::balance_leaders(&cluster.image));
     let leaders: Vec<_> = cluster.partitions().iter().filter_map(|partition| partition.leader).collect();
     assert_eq!(numbers(&leaders), [1, 2, 3, 1, 2, 3]);

@@ -12,3 +12,4 @@ mod group_faults;
 mod interop;
 mod many_connections;
 mod quotas;
+mod transactions;
