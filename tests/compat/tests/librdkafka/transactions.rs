@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::Client;
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
@@ -20,14 +22,14 @@ fn start(topic: &str) -> Broker {
     broker
 }
 
-fn config(broker: &Broker, key: &str, value: &str) -> ClientConfig {
+fn config(bootstrap: &str, key: &str, value: &str) -> ClientConfig {
     let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", broker.bootstrap()).set(key, value);
+    config.set("bootstrap.servers", bootstrap).set("reconnect.backoff.max.ms", "500").set(key, value);
     config
 }
 
-fn producer(broker: &Broker, id: &str) -> BaseProducer {
-    let producer: BaseProducer = config(broker, "transactional.id", id).create().unwrap();
+fn producer(bootstrap: &str, id: &str) -> BaseProducer {
+    let producer: BaseProducer = config(bootstrap, "transactional.id", id).create().unwrap();
     producer.init_transactions(WAIT_MAX).unwrap();
     producer
 }
@@ -48,9 +50,9 @@ fn partitions(topic: &str, offset: Offset) -> TopicPartitionList {
 }
 
 /// Checks that every partition starts with exactly these committed values.
-fn assert_committed(broker: &Broker, topic: &str, expected: &[&str]) {
+fn assert_committed(bootstrap: &str, topic: &str, expected: &[&str]) {
     let consumer: BaseConsumer =
-        config(broker, "group.id", "reader").set("isolation.level", "read_committed").create().unwrap();
+        config(bootstrap, "group.id", "reader").set("isolation.level", "read_committed").create().unwrap();
     consumer.assign(&partitions(topic, Offset::Beginning)).unwrap();
     let (mut seen, deadline) = (vec![Vec::new(); PARTITIONS as usize], Instant::now() + WAIT_MAX);
     while seen.iter().any(|values| values.len() < expected.len()) {
@@ -62,40 +64,69 @@ fn assert_committed(broker: &Broker, topic: &str, expected: &[&str]) {
     assert_eq!(seen, [expected; PARTITIONS as usize]);
 }
 
+/// Commits three transactions and aborts three, calling `disturb` with each one's number while it is open.
+fn check_atomicity(bootstrap: &str, topic: &str, mut disturb: impl FnMut(i32)) {
+    let consumer = || config(bootstrap, "group.id", topic).create::<BaseConsumer>().unwrap();
+    let (producer, group) = (producer(bootstrap, topic), consumer().group_metadata().unwrap());
+    for number in 1..=6 {
+        begin(&producer, topic, &number.to_string());
+        producer
+            .send_offsets_to_transaction(&partitions(topic, Offset::Offset(number.into())), &group, WAIT_MAX)
+            .unwrap();
+        disturb(number);
+        match number % 2 {
+            1 => producer.commit_transaction(WAIT_MAX).unwrap(),
+            _ => producer.abort_transaction(WAIT_MAX).unwrap(),
+        }
+    }
+    assert_committed(bootstrap, topic, &["1", "3", "5"]);
+    let committed = consumer().committed_offsets(partitions(topic, Offset::Invalid), WAIT_MAX).unwrap();
+    assert!(committed.elements().iter().all(|it| it.offset() == Offset::Offset(5)), "{committed:?}");
+}
+
 #[test]
 fn records_and_offsets_commit_together_across_a_broker_kill() {
-    let topic = "txn-atomic";
-    let mut broker = start(topic);
-    let consumer: BaseConsumer =
-        config(&broker, "group.id", topic).set("enable.auto.commit", "false").create().unwrap();
-    let producer = producer(&broker, topic);
-    for (number, is_commit) in [(1, true), (2, false), (3, true), (4, false), (5, true), (6, false)] {
-        begin(&producer, topic, &number.to_string());
-        let offsets = partitions(topic, Offset::Offset(number));
-        producer.send_offsets_to_transaction(&offsets, &consumer.group_metadata().unwrap(), WAIT_MAX).unwrap();
+    let mut broker = start("txn-atomic");
+    check_atomicity(&broker.bootstrap(), "txn-atomic", |number| {
         if number == 3 && broker.is_child_process() {
+            let address = broker.address();
             broker.kill();
-            broker.restart();
+            broker.restart_at(address);
         }
-        if is_commit { producer.commit_transaction(WAIT_MAX) } else { producer.abort_transaction(WAIT_MAX) }.unwrap();
-    }
-    assert_committed(&broker, topic, &["1", "3", "5"]);
-    // A new consumer, because the first may report the connection that the kill closed.
-    let consumer: BaseConsumer = config(&broker, "group.id", topic).create().unwrap();
-    let committed = consumer.committed_offsets(partitions(topic, Offset::Invalid), WAIT_MAX).unwrap();
-    assert!(committed.elements().iter().all(|it| it.offset() == Offset::Offset(5)), "{committed:?}");
+    });
+}
+
+#[test]
+fn open_transactions_survive_the_loss_of_each_node() {
+    let mut cluster = Cluster::start(3);
+    let mut client = ClusterClient::new(&cluster.bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", PARTITIONS, 3);
+    check_atomicity(&cluster.bootstrap(), "t", |number| {
+        if (2..=4).contains(&number) {
+            cluster.restart(number - 1);
+            for topic in ["t", "__consumer_offsets", "__transaction_state"] {
+                client.wait_in_sync(topic, 3);
+            }
+        }
+        if number <= 3 {
+            cluster.node_mut(number).kill();
+        }
+    });
 }
 
 #[test]
 fn a_second_producer_fences_the_first() {
     let topic = "txn-fenced";
     let broker = start(topic);
-    let first = producer(&broker, topic);
+    let bootstrap = &broker.bootstrap();
+    let first = producer(bootstrap, topic);
     begin(&first, topic, "zombie");
-    let second = producer(&broker, topic);
+    let second = producer(bootstrap, topic);
     let error = first.commit_transaction(WAIT_MAX).unwrap_err();
     assert!(matches!(&error, KafkaError::Transaction(error) if error.is_fatal()), "{error}");
     begin(&second, topic, "successor");
     second.commit_transaction(WAIT_MAX).unwrap();
-    assert_committed(&broker, topic, &["successor"]);
+    assert_committed(bootstrap, topic, &["successor"]);
 }
