@@ -16,6 +16,7 @@ pub mod partitions;
 pub mod produce;
 pub mod recovery;
 pub mod topic;
+pub mod transactions;
 
 use std::sync::atomic::AtomicBool;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -63,9 +63,19 @@ impl<'a> Pipeline<'a> {
 
     /// Sends a request and waits for its response.
     pub fn call(&mut self, frame: &[u8]) -> Result<&[u8]> {
+        self.send(frame)?;
+        self.next_response()
+    }
+
+    /// Sends a request without waiting for its response.
+    pub fn send(&mut self, frame: &[u8]) -> Result<()> {
         self.check_interrupt()?;
-        let sent_result = self.stream.write_all(frame).and_then(|()| self.receive());
-        sent_result.map_err(|error| self.failed(error))?;
+        self.stream.write_all(frame).map_err(|error| self.failed(error))
+    }
+
+    /// Waits for the response to the oldest outstanding request.
+    pub fn next_response(&mut self) -> Result<&[u8]> {
+        self.receive().map_err(|error| self.failed(error))?;
         Ok(&self.response_bytes)
     }
 

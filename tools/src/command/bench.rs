@@ -79,6 +79,8 @@ enum Workload {
     Groups(workload::groups::Groups),
     /// Measure offset commit throughput
     Commits(workload::commits::Commits),
+    /// Measure transaction throughput and commit latency
+    Transactions(workload::transactions::Transactions),
     /// Measure how long producers are stalled by a broker restart
     Recovery(workload::recovery::Recovery),
     /// Measure latency and the longest gap between acknowledgements while a broker of a cluster fails
@@ -145,6 +147,7 @@ impl Workload {
             Self::Connections(workload) => workload.run(bench),
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
+            Self::Transactions(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),

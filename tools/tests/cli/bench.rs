@@ -145,6 +145,35 @@ fn every_workload_produces_a_result() {
 }
 
 #[test]
+fn transactions_commit_whole_with_both_versions() {
+    let cluster = in_memory();
+    for (option, version) in [(&[][..], "2"), (&["--transaction-version", "1"], "1")] {
+        let topic = unique_name("transactions");
+        let arguments = ["bench", "transactions", "--topic", &topic, "--keep", "--clients", "3", "--record-size", "1"];
+        let mut command =
+            cluster.command(&[&arguments, option, &["--warm-up", "0", "--duration", "600", "--json"]].concat());
+        let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let count = |isolation| {
+            let arguments = ["consume", &topic, "--from", "beginning", "--exit", "--isolation", isolation];
+            text(&cluster.command(&arguments).output().unwrap().stdout).lines().count()
+        };
+        corelog_harness::wait_until("several transactions are committed", || count("read_committed") >= 500);
+        kill(Pid::from_raw(bench.id() as i32), Signal::SIGINT).unwrap();
+        assert_eq!(wait_for_exit(&mut bench).code(), Some(1));
+        let outcome: Value = serde_json::from_str(&text(&bench.wait_with_output().unwrap().stdout)).unwrap();
+        assert_eq!(outcome["interrupted"], "interrupted");
+        assert_eq!(outcome["options"]["transaction-version"], version);
+        assert_eq!(latencies(&outcome), ["commit", "transaction"]);
+        assert!(number(&outcome["figures"]["transactions/s"]) > 0.0, "{outcome}");
+        assert!(outcome["figures"]["CONCURRENT_TRANSACTIONS responses"].is_number(), "{outcome}");
+
+        let written = count("read_uncommitted");
+        assert_eq!(written % 10, 0, "a transaction has 10 records");
+        corelog_harness::wait_until("no transaction is left open", || count("read_committed") == written);
+    }
+}
+
+#[test]
 fn generator_runs_without_broker() {
     let outcome = corelog(&[&["bench", "generator", "--json"], SHORT].concat());
     let outcome: Value = serde_json::from_str(&text(&outcome.stdout)).unwrap();

@@ -1,0 +1,193 @@
+//! Transaction workload: each producer commits transactions back to back on a thread of its own.
+
+mod producer;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hdrhistogram::Histogram;
+
+use super::options::{RecordedOptions, RunOptions, TopicOptions};
+use super::{Bench, outcome, with_topic};
+use crate::cost::Sample;
+use crate::load::interval_stats::histogram;
+use crate::load::worker_pool::{Measurement, RunConfig, pin};
+use crate::outcome::Outcome;
+use crate::{Error, Result};
+use producer::{Producer, Shape, broker_version};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Time that an interrupted run allows for ending its transactions, which would otherwise block consumers until they
+/// time out.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Options of `corelog bench transactions`.
+#[derive(Clone, Debug, Args)]
+pub struct Transactions {
+    /// Number of producers, each with its own transactional id and connections
+    #[arg(long, value_name = "N", default_value = "16", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    clients: u16,
+    /// Records per transaction, spread evenly over the partitions
+    #[arg(long, value_name = "N", default_value = "10", value_parser = clap::value_parser!(u16).range(1..))]
+    records: u16,
+    /// Value size
+    #[arg(long, value_name = "BYTES", default_value = "200")]
+    record_size: u16,
+    /// Transaction protocol: 1, or 2 for KIP-890 [default: 2 if the broker offers it]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..=2))]
+    transaction_version: Option<i16>,
+    #[command(flatten)]
+    topic: TopicOptions,
+    #[command(flatten)]
+    run: RunOptions,
+}
+
+/// Signals from the coordinating thread to the producers.
+#[derive(Default)]
+struct Signals {
+    is_measuring: AtomicBool,
+    /// No further transaction begins.
+    is_finished: AtomicBool,
+    /// Outstanding requests are abandoned.
+    is_abandoned: AtomicBool,
+}
+
+/// Results of the transactions that ended during the measurement.
+struct Tally {
+    commit_times: Histogram<u64>,
+    transaction_times: Histogram<u64>,
+    concurrent_responses: u64,
+    error: Option<Error>,
+}
+
+impl Tally {
+    fn new() -> Self {
+        Self { commit_times: histogram(), transaction_times: histogram(), concurrent_responses: 0, error: None }
+    }
+
+    fn merge(mut self, other: Self) -> Self {
+        self.commit_times += other.commit_times;
+        self.transaction_times += other.transaction_times;
+        self.concurrent_responses += other.concurrent_responses;
+        self.error = self.error.or(other.error);
+        self
+    }
+
+    fn run(&mut self, mut producer: Producer<'_>, signals: &Signals) -> Result<()> {
+        while !signals.is_finished.load(Ordering::Relaxed) {
+            let begin_time = Instant::now();
+            producer.write()?;
+            let commit_time = Instant::now();
+            producer.commit()?;
+            let concurrent_responses = producer.take_concurrent_responses();
+            if signals.is_measuring.load(Ordering::Relaxed) {
+                self.commit_times.saturating_record(commit_time.elapsed().as_nanos() as u64);
+                self.transaction_times.saturating_record(begin_time.elapsed().as_nanos() as u64);
+                self.concurrent_responses += concurrent_responses;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Transactions {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
+        self.run.process()?;
+        let timing = self.run.timing()?;
+        with_topic(bench, &self.topic, |bench, topic| {
+            let version = match (self.transaction_version, broker_version(topic.leaders[0], bench.stop)?) {
+                (Some(wanted), offered) if wanted > offered => {
+                    return Err(Error::Options(format!("the broker does not offer transaction version {wanted}")));
+                }
+                (wanted, offered) => wanted.unwrap_or(offered),
+            };
+            let shape = Shape { topic, version, records: self.records, value: vec![b'x'; self.record_size.into()] };
+            let signals = Signals::default();
+            let start = |index| Producer::start(&shape, index, bench.stop, &signals.is_abandoned);
+            let producers = (0..usize::from(self.clients)).map(start).collect::<Result<Vec<_>>>()?;
+            let (mut measured, tally) = measure(producers, &timing, &signals, bench.stop)?;
+
+            let count = tally.commit_times.len();
+            let is_stopped = bench.stop.load(Ordering::Relaxed);
+            match if is_stopped { Some(Error::Interrupted) } else { tally.error } {
+                Some(error) if count == 0 => return Err(error),
+                None if count == 0 => return Err(Error::Timeout("no transaction ended within --duration".to_owned())),
+                error => measured.interrupted = error.map(|error| error.to_string()),
+            }
+            measured.stats.times.insert("commit", tally.commit_times);
+            measured.stats.times.insert("transaction", tally.transaction_times);
+            let recorded = RecordedOptions::default()
+                .with("clients", self.clients)
+                .with("records", self.records)
+                .with("record-size", self.record_size)
+                .with("transaction-version", version)
+                .with("partitions", topic.leaders.len());
+            let mut outcome = outcome("transactions", &self.run, recorded, measured);
+            let count = count as f64;
+            let mut metrics = vec![
+                ("transactions/s", count / outcome.seconds),
+                ("CONCURRENT_TRANSACTIONS responses", tally.concurrent_responses as f64),
+            ];
+            if let Some(cost) = outcome.cost {
+                metrics.push(("CPU us per transaction, process", cost.cpu_process * 1e6 / count));
+                metrics.push(("CPU us per transaction, machine", cost.cpu_machine * 1e6 / count));
+            }
+            outcome.metrics = metrics.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+            Ok(outcome)
+        })
+    }
+}
+
+/// Runs the producers until time runs out, one of them fails or `stop` is set.
+fn measure(
+    producers: Vec<Producer<'_>>,
+    timing: &RunConfig,
+    signals: &Signals,
+    stop: &AtomicBool,
+) -> Result<(Measurement, Tally)> {
+    let sample = || timing.broker_pid.map(Sample::take).transpose();
+    thread::scope(|scope| {
+        let mut cores = timing.cores.iter().copied().cycle();
+        let spawn = |producer| {
+            let core = cores.next();
+            scope.spawn(move || {
+                let mut tally = Tally::new();
+                tally.error = pin(core).and_then(|()| tally.run(producer, signals)).err();
+                tally
+            })
+        };
+        let threads: Vec<_> = producers.into_iter().map(spawn).collect();
+        let ends_early = || stop.load(Ordering::Relaxed) || threads.iter().any(ScopedJoinHandle::is_finished);
+
+        wait(timing.warm_up, ends_early);
+        let (before, start_time) = (sample(), Instant::now());
+        signals.is_measuring.store(!ends_early(), Ordering::Relaxed);
+        wait(timing.duration, || before.is_err() || ends_early());
+        signals.is_measuring.store(false, Ordering::Relaxed);
+        let (seconds, after) = (start_time.elapsed().as_secs_f64(), sample().ok().flatten());
+
+        signals.is_finished.store(true, Ordering::Relaxed);
+        let have_ended = || threads.iter().all(ScopedJoinHandle::is_finished);
+        wait(Duration::MAX, || have_ended() || stop.load(Ordering::Relaxed));
+        wait(GRACE_PERIOD, have_ended);
+        signals.is_abandoned.store(true, Ordering::Relaxed);
+        let tallies = threads.into_iter().map(|thread| thread.join().expect("producers do not panic"));
+        let tally = tallies.fold(Tally::new(), Tally::merge);
+        let cost = before?.zip(after).map(|(before, after)| before.until(&after));
+        Ok((Measurement { seconds, cost, ..Measurement::default() }, tally))
+    })
+}
+
+/// Sleeps for `duration`, or until `condition` holds.
+fn wait(duration: Duration, condition: impl Fn() -> bool) {
+    let start_time = Instant::now();
+    while let Some(remaining) = duration.checked_sub(start_time.elapsed())
+        && !condition()
+    {
+        thread::sleep(remaining.min(POLL_INTERVAL));
+    }
+}
