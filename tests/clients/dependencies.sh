@@ -11,13 +11,26 @@ go_client=$cache/go-client
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
 
-# Downloads the jars unless java/pom.xml is unchanged.
-install_jars() {
-    cmp -s "$clients/java/pom.xml" "$jars/pom.xml" && return
-    rm -rf "$jars"
-    mvn -B -q -ntp -f "$clients/java/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
-        -DincludeScope=runtime "-DoutputDirectory=$jars"
-    cp "$clients/java/pom.xml" "$jars/pom.xml"
+# download_jars POM DIRECTORY: downloads the jars unless the pom is unchanged.
+download_jars() {
+    cmp -s "$1" "$2/pom.xml" && return
+    rm -rf "$2"
+    mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+        -DincludeScope=runtime "-DoutputDirectory=$2"
+    cp "$1" "$2/pom.xml"
+}
+
+install_jars() { download_jars "$clients/java/pom.xml" "$jars"; }
+
+# install_pipeline NAME: downloads the jars of pipelines/NAME and compiles its changed sources.
+install_pipeline() {
+    local source directory=$cache/pipelines/$1
+    download_jars "$clients/pipelines/$1/pom.xml" "$directory"
+    for source in "$clients/pipelines/$1"/*.java; do
+        [ -e "$source" ] && ! cmp -s "$source" "$directory/${source##*/}" || continue
+        javac -J-XX:TieredStopAtLevel=1 -proc:none -nowarn -cp "$directory/*" -d "$directory/classes" "$source"
+        cp "$source" "$directory/"
+    done
 }
 
 # Creates the Python environment unless requirements.txt is unchanged.

@@ -5,6 +5,7 @@
 //	go-client HOST:PORT                      run all checks
 //	go-client HOST:PORT write TOPIC CODEC    produce the lines of stdin
 //	go-client HOST:PORT read TOPIC COUNT     print COUNT values of partition 0
+//	go-client HOST:PORT,... copy NAME ID     copy NAME-in to NAME-out in transactions
 package main
 
 import (
@@ -354,6 +355,9 @@ func main() {
 	switch {
 	case len(os.Args) == 5 && os.Args[2] == "write":
 		write(os.Args[3], os.Args[4])
+		return
+	case len(os.Args) == 5 && os.Args[2] == "copy":
+		copyTopic(strings.Split(broker, ","), os.Args[3], os.Args[4])
 		return
 	case len(os.Args) == 5 && os.Args[2] == "read":
 		fmt.Println(strings.Join(values(consume(os.Args[3], 0, must(strconv.Atoi(os.Args[4])))), "\n"))

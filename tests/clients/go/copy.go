@@ -1,0 +1,45 @@
+package main
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// copyTopic is the consume-transform-produce worker of ../pipelines.sh. It aborts every fifth transaction after writing
+// its records.
+func copyTopic(seeds []string, name, instance string) {
+	ctx := context.Background()
+	session := must(kgo.NewGroupTransactSession(
+		kgo.SeedBrokers(seeds...),
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, nil)),
+		kgo.MetadataMinAge(250*time.Millisecond),
+		kgo.TransactionalID(instance),
+		kgo.TransactionTimeout(30*time.Second),
+		kgo.DefaultProduceTopic(name+"-out"),
+		kgo.ConsumerGroup(name),
+		kgo.InstanceID(instance),
+		kgo.Balancers(kgo.RangeBalancer()),
+		kgo.HeartbeatInterval(500*time.Millisecond),
+		kgo.ConsumeTopics(name+"-in"),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+		kgo.FetchMaxWait(500*time.Millisecond),
+		kgo.RequireStableFetchOffsets(),
+	))
+	// Aborts the predecessor's transaction, whose pending offsets would block the consumer.
+	_, _, err := session.Client().ProducerID(ctx)
+	exitOnError(err)
+	for number := 1; ; number++ {
+		var records []*kgo.Record
+		for _, record := range session.PollFetches(ctx).Records() {
+			records = append(records, &kgo.Record{Key: record.Value, Value: record.Value})
+		}
+		exitOnError(session.Begin())
+		err := session.ProduceSync(ctx, records...).FirstErr()
+		// Keeps the transaction open, so that most faults interrupt one.
+		time.Sleep(100 * time.Millisecond)
+		must(session.End(ctx, kgo.TransactionEndTry(err == nil && number%5 != 0)))
+	}
+}

@@ -1,0 +1,92 @@
+"""Child processes and the three-node cluster."""
+
+import os
+import random
+import socket
+import subprocess
+from pathlib import Path
+
+CACHE = Path(os.environ["CLIENTS_CACHE"])
+JAVA = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
+
+# Below the ephemeral range, so that no client takes the port of a killed node.
+_ports = iter(range(20000 + random.randrange(9000), 32000))
+
+
+def free_port():
+    for port in _ports:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) != 0:
+                return port
+    raise RuntimeError("no free port")
+
+
+class Process:
+    """A restartable command that appends its output to `directory`/`name`.log."""
+
+    children = []
+
+    def __init__(self, directory, name, command):
+        self.name, self.command = name, [str(part) for part in command]
+        self.log = directory / f"{name}.log"
+        self.child = None
+
+    def start(self):
+        with self.log.open("a") as log:
+            print("== started", file=log, flush=True)
+            self.child = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        Process.children.append(self.child)
+
+    def kill(self):
+        self.child.kill()
+        self.child.wait()
+        self.child = None
+
+    def has_exited(self):
+        """Whether the process ended without a call of `kill`."""
+        return self.child is not None and self.child.poll() is not None
+
+    def tail(self, lines):
+        return "\n".join(line[:300] for line in self.log.read_text(errors="replace").splitlines()[-lines:])
+
+    @staticmethod
+    def kill_all():
+        for child in Process.children:
+            child.kill()
+            child.wait()
+
+
+def start_cluster(system, directory):
+    """Starts three nodes of `system`, corelog or kafka. Returns them and the bootstrap servers."""
+    clients, peers = ([f"127.0.0.1:{free_port()}" for _ in range(3)] for _ in range(2))
+    nodes = []
+    for node, (client, peer) in enumerate(zip(clients, peers), 1):
+        config = directory / f"node-{node}.properties"
+        config.write_text(f"""\
+process.roles=broker,controller
+node.id={node}
+controller.quorum.bootstrap.servers={",".join(peers)}
+listeners=PLAINTEXT://{client},CONTROLLER://{peer}
+advertised.listeners=PLAINTEXT://{client},CONTROLLER://{peer}
+controller.listener.names=CONTROLLER
+log.dirs={directory}/node-{node}
+broker.session.timeout.ms=9000
+default.replication.factor=3
+min.insync.replicas=2
+offsets.topic.num.partitions=6
+transaction.state.log.num.partitions=6
+group.initial.rebalance.delay.ms=500
+""")
+        if system == "kafka":
+            java = [*JAVA, "-Xmx512m", "-cp", f"{CACHE}/jars/*"]
+            voters = ",".join(f"{voter}@{at}:node{voter}{'A' * 17}" for voter, at in enumerate(peers, 1))
+            options = ["-t", "A" * 22, "-c", config, "--initial-controllers", voters]
+            subprocess.run([*java, "kafka.tools.StorageTool", "format", *options], check=True, capture_output=True)
+            command = [*java, "kafka.Kafka", config]
+        else:
+            command = [os.environ["CORELOG_BIN"], "start", "--config", config, "--cores", "1", "--memory", "256M"]
+            command += ["--metrics", "off", "--log", "info,glommio=error"]
+            command += ["--set", "corelog.journal.file.bytes=8388608"]
+        nodes.append(Process(directory, f"node-{node}", command))
+        nodes[-1].start()
+    return nodes, ",".join(clients)
