@@ -29,8 +29,14 @@ func copyTopic(seeds []string, name, instance string) {
 		kgo.RequireStableFetchOffsets(),
 	))
 	// Aborts the predecessor's transaction, whose pending offsets would block the consumer.
-	_, _, err := session.Client().ProducerID(ctx)
-	exitOnError(err)
+	for attempt := 1; ; attempt++ {
+		_, _, err := session.Client().ProducerID(ctx)
+		if err == nil || attempt == 600 {
+			exitOnError(err)
+			break
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
 	for number := 1; ; number++ {
 		var records []*kgo.Record
 		for _, record := range session.PollFetches(ctx).Records() {

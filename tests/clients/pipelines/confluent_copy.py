@@ -19,10 +19,10 @@ messages = []
 consumer.subscribe([f"{name}-in"], on_revoke=lambda *_: messages.clear())
 
 
-def retry(call, *arguments):
+def retry(call):
     while True:
         try:
-            return call(*arguments)
+            return call()
         except KafkaException as exception:
             if not exception.args[0].retriable():
                 raise
@@ -43,7 +43,9 @@ for number in itertools.count(1):
             producer.produce(f"{name}-out", message.value(), message.value())
         producer.flush()
         offsets = [TopicPartition(f"{name}-in", partition, offset + 1) for partition, offset in last.items()]
-        retry(producer.send_offsets_to_transaction, offsets, consumer.consumer_group_metadata())
+        # librdkafka can keep waiting for a killed group coordinator without looking up its successor. The timeout ends
+        # the worker, which is then restarted.
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 10)
         # Keeps the transaction open, so that most faults interrupt one.
         time.sleep(0.1)
         if number % 5 != 0:
