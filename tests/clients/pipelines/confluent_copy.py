@@ -1,5 +1,6 @@
 """Consume-transform-produce with librdkafka. Aborts every fifth transaction after writing its records and offsets."""
 
+import faulthandler
 import itertools
 import sys
 import time
@@ -29,6 +30,7 @@ def retry(call):
 
 
 for number in itertools.count(1):
+    faulthandler.cancel_dump_traceback_later()
     messages.clear()
     while (message := consumer.poll(0 if messages else 1)) is not None or not messages:
         if message is not None and message.error():
@@ -37,6 +39,8 @@ for number in itertools.count(1):
             messages.append(message)
     first = {message.partition(): message.offset() for message in reversed(messages)}
     last = {message.partition(): message.offset() for message in messages}
+    # Shows the call in which a transaction is stuck.
+    faulthandler.dump_traceback_later(60)
     producer.begin_transaction()
     try:
         for message in messages:
