@@ -94,6 +94,12 @@ impl Appender {
                         ack: partition.durable_at,
                     });
                 }
+                // After a fail-over, a client may send any number of batches to the new leader while an earlier one awaits
+                // its timeout at the old one. It would retry that batch until its delivery timeout.
+                Err(_) if partition.is_replicated && partition.producers.is_earlier_duplicate(producer) => {
+                    let (log_start_offset, ack) = (partition.log_start, partition.durable_at);
+                    return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -413,6 +413,7 @@ impl ProducerCheckpoint {
                 i64,
             )| { AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms } };
         Producer {
+            earlier_sequences: 0,
             epoch: self.epoch,
             batches: self.batches.iter().take(crate::storage::log::producer_state::BATCHES_KEPT).map(batch).collect(),
             last_timestamp_ms: self.last_timestamp_ms,

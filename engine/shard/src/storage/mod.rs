@@ -326,7 +326,7 @@ pub struct Volume {
 /// The result of a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
-    /// Offset of the first record; for a duplicate, that of the original.
+    /// Offset of the first record; for a duplicate, that of the original, or [`Offset::NONE`] if it is unknown.
     pub base_offset: Offset,
     /// The broker's timestamp in milliseconds for `LogAppendTime` topics, otherwise -1.
     pub log_append_time_ms: i64,

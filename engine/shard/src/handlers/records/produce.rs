@@ -806,7 +806,10 @@ impl PartitionResult {
         let leader = self.leader.map(|(leader_id, leader_epoch)| LeaderIdAndEpoch { leader_id, leader_epoch });
         PartitionProduceResponse {
             index: self.index,
-            error_code: self.error,
+            error_code: match (self.error, self.base_offset) {
+                (ErrorCode::NONE, Offset::NONE) => ErrorCode::DUPLICATE_SEQUENCE_NUMBER,
+                (error, _) => error,
+            },
             base_offset: self.base_offset.0,
             log_append_time_ms: self.log_append_time_ms,
             log_start_offset: self.log_start_offset.0,

@@ -96,6 +96,7 @@ pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
             timestamp_ms,
         });
         let producer = Producer {
+            earlier_sequences: 0,
             epoch: entry.producer_epoch,
             batches: batch.into_iter().collect(),
             last_timestamp_ms: timestamp_ms,

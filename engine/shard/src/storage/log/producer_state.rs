@@ -95,6 +95,11 @@ pub fn add_to_sequence(sequence: i32, n: i32) -> i32 {
     ((i64::from(sequence) + i64::from(n)) % (i64::from(i32::MAX) + 1)) as i32
 }
 
+/// Returns the number of increments from sequence `from` to `to`.
+fn sequence_distance(from: i32, to: i32) -> i32 {
+    to.wrapping_sub(from) & i32::MAX
+}
+
 /// A batch that was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendedBatch {
@@ -117,6 +122,8 @@ pub struct Producer {
     pub epoch: ProducerEpoch,
     /// Its last batches, oldest first, all of this epoch; empty after an epoch change without data.
     pub batches: VecDeque<AppendedBatch>,
+    /// The number of sequences known to directly precede the first of `batches` in the log. Not persisted.
+    pub earlier_sequences: i32,
     /// When it last wrote, in milliseconds: the largest timestamp of its last batch.
     pub last_timestamp_ms: i64,
     /// Journal commit sequence of its last batch, or 0 for a recovered one.
@@ -132,6 +139,16 @@ impl Producer {
     /// the producer has an open transaction.
     pub fn last_activity(&self) -> Option<(u64, i64)> {
         self.transaction_first_offset.is_none().then_some((self.last_commit, self.last_timestamp_ms))
+    }
+
+    fn forget_oldest_batch(&mut self) {
+        let Some((oldest, next)) = self.batches.pop_front().zip(self.batches.front()) else { return };
+        let count = sequence_distance(oldest.base_sequence, next.base_sequence);
+        self.earlier_sequences = match add_to_sequence(oldest.last_sequence, 1) == next.base_sequence {
+            // Beyond half of the sequence space, an earlier batch cannot be told from a later one.
+            true => self.earlier_sequences.saturating_add(count).min(i32::MAX / 2),
+            false => 0,
+        };
     }
 
     /// Returns whether a marker or a transactional batch has determined this state.
@@ -206,6 +223,17 @@ impl ProducerState {
         }
     }
 
+    /// Returns whether a batch is in the log, but too old for its offset to be known.
+    pub fn is_earlier_duplicate(&self, batch: ProducerBatch) -> bool {
+        let producer = self.producers.get(&batch.producer_id).filter(|known| known.epoch == batch.producer_epoch);
+        producer.and_then(|known| Some((known.batches.front()?, known.earlier_sequences))).is_some_and(
+            |(oldest, count)| {
+                let is_earlier = |sequence| (1..=count).contains(&sequence_distance(sequence, oldest.base_sequence));
+                is_earlier(batch.base_sequence) && is_earlier(batch.last_sequence)
+            },
+        )
+    }
+
     /// Validates a marker's epochs before it is appended.
     ///
     /// # Errors
@@ -240,6 +268,7 @@ impl ProducerState {
         let producer = self.producers.entry(producer_id).or_insert_with(|| Producer {
             epoch: batch.producer_epoch,
             batches: VecDeque::new(),
+            earlier_sequences: 0,
             last_timestamp_ms: timestamp_ms,
             last_commit: sequence,
             coordinator_epoch: NO_COORDINATOR_EPOCH,
@@ -251,12 +280,13 @@ impl ProducerState {
         if producer.epoch != batch.producer_epoch {
             producer.epoch = batch.producer_epoch;
             producer.batches.clear();
+            producer.earlier_sequences = 0;
         }
         (producer.last_timestamp_ms, producer.last_commit) = (timestamp_ms, sequence);
         let ProducerBatch { base_sequence, last_sequence, .. } = batch;
         if base_sequence != NO_SEQUENCE {
             if producer.batches.len() == BATCHES_KEPT {
-                producer.batches.pop_front();
+                producer.forget_oldest_batch();
             }
             let appended = AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms };
             producer.batches.push_back(appended);
@@ -389,6 +419,19 @@ mod tests {
         assert!(matches!(state.check(batch(0, 10, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
         assert!(matches!(state.check(batch(0, 80, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
         assert_eq!(state.check(batch(0, 70, 10)), Ok(SequenceCheck::New));
+    }
+
+    #[test]
+    fn recognizes_earlier_batches_only_from_the_first_that_was_written() {
+        let mut state = ProducerState::default();
+        for i in 3..11 {
+            append(&mut state, batch(0, i * 10, 10), i64::from(i) * 10);
+        }
+        let earlier: alloc::vec::Vec<_> =
+            (0..13).filter(|i| state.is_earlier_duplicate(batch(0, i * 10, 10))).collect();
+        assert_eq!(earlier, [3, 4, 5]);
+        assert!(!state.is_earlier_duplicate(batch(0, 55, 10)), "it overlaps a later batch");
+        assert!(!state.is_earlier_duplicate(batch(1, 30, 10)), "it has another epoch");
     }
 
     #[test]

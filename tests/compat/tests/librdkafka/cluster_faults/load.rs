@@ -135,9 +135,7 @@ pub(super) fn class_path() -> String {
 
 pub(super) fn java_producer(class_path: &str, bootstrap: &str, history: &History) -> Load {
     let arguments = ["VerifiableProducer", "--acks=-1", "--throughput=200", "--repeating-keys=64"];
-    // With more requests in flight, this client sends later batches to the new leader while one awaits its timeout at a
-    // paused leader. By the time of the retry, that batch is older than the five that brokers recognize as duplicates.
-    let settings = "enable.idempotence=true\nmax.in.flight.requests.per.connection=1\nretries=2147483647\nlinger.ms=20";
+    let settings = "enable.idempotence=true\nretries=2147483647\nlinger.ms=20";
     java(class_path, bootstrap, history, &arguments, settings)
 }
 
