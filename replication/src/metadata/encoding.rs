@@ -90,6 +90,7 @@ const ELECT_LEADERS: u8 = 18;
 const REASSIGN: u8 = 19;
 const RESET_REPLICA: u8 = 20;
 const DEFAULT_MIN_ISR: u8 = 21;
+const REPLICAS_LOST: u8 = 22;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -294,6 +295,11 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
                 put_list(out, &change.remove, put_broker);
             });
         }
+        MetadataRecord::ReplicasLost { broker_id, partitions } => {
+            out.extend_from_slice(&[REPLICAS_LOST, VERSION]);
+            put_broker(out, broker_id);
+            put_list(out, partitions, put_topic_partition);
+        }
         MetadataRecord::ElectLeaders { is_unclean, partitions } => {
             out.extend_from_slice(&[ELECT_LEADERS, VERSION, u8::from(*is_unclean)]);
             put_list(out, partitions, put_topic_partition);
@@ -446,7 +452,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=DEFAULT_MIN_ISR).contains(&kind) {
+    if !(TOPIC..=REPLICAS_LOST).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -497,6 +503,10 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         ALTER_ISR => MetadataRecord::AlterIsr {
             leader: fields.broker_id()?,
             changes: fields.list(ISR_CHANGE_BYTES_MIN, Reader::isr_change)?,
+        },
+        REPLICAS_LOST => MetadataRecord::ReplicasLost {
+            broker_id: fields.broker_id()?,
+            partitions: fields.list(TOPIC_PARTITION_BYTES, Reader::topic_partition)?,
         },
         ELECT_LEADERS => MetadataRecord::ElectLeaders {
             is_unclean: fields.flag()?,

@@ -130,6 +130,13 @@ pub enum MetadataRecord {
         /// Decides whether the broker's replicas stay eligible to lead. A new directory id implies data loss.
         previous: PreviousShutdown,
     },
+    /// Treats some replicas of a restarting broker as [`PreviousShutdown::DataLoss`] treats all. Precedes its registration.
+    ReplicasLost {
+        /// The broker.
+        broker_id: BrokerId,
+        /// The partitions. Those of which it is no replica are skipped.
+        partitions: Vec<(TopicId, PartitionIndex)>,
+    },
     /// Fences brokers: removes them from all ISRs and elects new leaders.
     FenceBrokers {
         /// The brokers. Those with a stale epoch are skipped.

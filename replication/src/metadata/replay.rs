@@ -191,6 +191,7 @@ impl MetadataImage {
                 };
                 self.register_broker(broker, *previous, undo)
             }
+            MetadataRecord::ReplicasLost { broker_id, partitions } => self.lose_replicas(*broker_id, partitions, undo),
             MetadataRecord::FenceBrokers { brokers } => self.set_fenced(brokers, true, undo),
             MetadataRecord::UnfenceBroker { broker_id, epoch } => self.set_fenced(&[(*broker_id, *epoch)], false, undo),
             MetadataRecord::UnregisterBroker { broker_id } => self.unregister_broker(*broker_id, undo),

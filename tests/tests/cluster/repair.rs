@@ -66,3 +66,21 @@ fn node_that_lost_shard_data_starts_and_fetches_it_again() {
     }
     assert!(ClusterClient::new(&cluster.bootstrap()).read("t", 0, expected.len()) == expected);
 }
+
+#[test]
+fn loss_of_one_replica_leaves_the_other_replicas_of_its_node_eligible() {
+    let (mut cluster, mut client, _, _) = cold_cluster();
+    client.create_topic("intact", 1, 2);
+    let partition = client.wait_in_sync("intact", 2).remove(0);
+    let (damaged, follower) = (partition.replicas[0], partition.replicas[1]);
+    assert!(cluster.node_mut(follower).stop().success());
+    let mut client = ClusterClient::new(&cluster.node(damaged).bootstrap());
+    client.wait_for_partitions("intact", |it| it.isr == [damaged]);
+    let expected = values("only on one node", 100);
+    client.produce("intact", 0, &expected);
+    cluster.node_mut(damaged).kill();
+    fs::remove_dir_all(cluster.node(damaged).data_dir().join("topics/t-0")).unwrap();
+    cluster.restart(damaged);
+    cluster.node(damaged).stderr_when(|log| log.contains("repairing from other replicas"));
+    assert!(ClusterClient::new(&cluster.node(damaged).bootstrap()).read("intact", 0, expected.len()) == expected);
+}

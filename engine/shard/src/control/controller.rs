@@ -118,8 +118,8 @@ impl Controller {
             return;
         }
         self.run_tasks(cx);
-        for record in self.sessions.registrations(cx) {
-            self.propose(cx, &[record]);
+        for records in self.sessions.registrations(cx) {
+            self.propose(cx, &records);
         }
         self.update_nodes(cx);
         self.update_membership(cx);

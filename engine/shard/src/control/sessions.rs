@@ -183,18 +183,18 @@ impl Sessions {
     }
 
     /// Returns the valid broker registrations in heartbeats that the image does not contain.
-    pub(super) fn registrations(&self, cx: &Context<'_>) -> Vec<MetadataRecord> {
+    pub(super) fn registrations(&self, cx: &Context<'_>) -> Vec<Vec<MetadataRecord>> {
         let image = cx.log.image();
         let pending = |node: &NodeImage| {
             let heartbeat = self.live(cx, node.id)?;
             let registered = image.brokers().get(&node.id).filter(|it| it.directory_id == node.directory_id);
             let is_new = registered.is_none_or(|it| it.incarnation.0 < heartbeat.incarnation);
-            let record = encoding::decode(heartbeat.registration.as_ref().filter(|_| is_new)?).ok()?.pop()?;
-            let MetadataRecord::RegisterBroker { broker_id, directory_id, incarnation, .. } = &record else {
+            let records = encoding::decode(heartbeat.registration.as_ref().filter(|_| is_new)?).ok()?;
+            let MetadataRecord::RegisterBroker { broker_id, directory_id, incarnation, .. } = records.last()? else {
                 return None;
             };
             ((*broker_id, *directory_id, incarnation.0) == (node.id, node.directory_id, heartbeat.incarnation))
-                .then_some(record)
+                .then_some(records)
         };
         image.nodes().values().filter_map(pending).collect()
     }

@@ -15,7 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_replication::controller;
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
-use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, PreviousShutdown, encoding};
+use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, MetadataRecord, PreviousShutdown, encoding};
 use corelog_replication::quorum::Membership;
 
 impl Recovery<'_> {
@@ -73,7 +73,10 @@ impl Recovery<'_> {
             self.drive_metadata(metadata)?;
         } else if is_broker {
             let record = broker.registration(self.previous_shutdown(metadata, config));
-            registration = Some(encoding::encode(&[record]).map_err(|e| cannot_register(&e))?);
+            let lost = self.repair.lost_replicas().filter(|partitions| !partitions.is_empty());
+            let lost = lost.map(|partitions| MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
+            let records: Vec<_> = lost.into_iter().chain([record]).collect();
+            registration = Some(encoding::encode(&records).map_err(|e| cannot_register(&e))?);
         }
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
         metadata::SNAPSHOT
@@ -86,7 +89,7 @@ impl Recovery<'_> {
     fn previous_shutdown(&self, metadata: &MetadataLog, config: &BrokerConfig) -> PreviousShutdown {
         match metadata.local().last_registration(metadata.image()) {
             None => PreviousShutdown::DataLoss,
-            Some(_) if self.report.needs_repair => PreviousShutdown::DataLoss,
+            Some(_) if self.repair.lost_replicas().is_none() => PreviousShutdown::DataLoss,
             // A later run that stopped cleanly without registering does not make up for a crash.
             Some(last) if self.report.was_clean && last.incarnation.0 + 1 == self.incarnation => {
                 PreviousShutdown::Clean

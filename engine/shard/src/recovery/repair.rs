@@ -1,7 +1,8 @@
 //! Accepting data loss at startup, by the operator's choice or because other replicas have the data.
 //!
 //! In a cluster, a loss is recorded in the [`repair_marker`] before anything is discarded. The controller then empties
-//! this broker's replicas, and they fetch their logs again. Lost metadata is never accepted automatically.
+//! the affected replicas, and they fetch their logs again. If it is unknown which are affected, also after a restart
+//! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
 use super::layout::Layout;
 use super::shard_files::{RecoveredShard, ShardFiles};
@@ -18,7 +19,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use corelog_replication::ids::BrokerId;
+use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
@@ -37,11 +38,18 @@ pub(super) struct RepairPolicy {
     is_cluster: bool,
     /// The partitions that exist only on this node. `None` until the metadata is recovered, and when standalone.
     sole_replicas: Option<BTreeSet<(TopicId, i32)>>,
+    /// The replicas known to have lost data.
+    lost: BTreeSet<(TopicId, i32)>,
+    /// Whether any replica may have lost data.
+    is_loss_unbounded: bool,
 }
+
+/// The most replicas that a registration lists as lost.
+const LOST_REPLICAS_MAX: usize = 10_000;
 
 impl RepairPolicy {
     pub(super) fn new(config: &BrokerConfig) -> Self {
-        Self { is_cluster: config.cluster.is_some(), sole_replicas: None }
+        Self { is_cluster: config.cluster.is_some(), ..Self::default() }
     }
 
     pub(super) fn set_image(&mut self, image: &MetadataImage, node: BrokerId) {
@@ -50,6 +58,12 @@ impl RepairPolicy {
             partitions.map(|p| (topic.id(), p.index.0))
         });
         self.sole_replicas = self.is_cluster.then(|| sole.collect());
+    }
+
+    /// Returns the replicas that lost data, or `None` if any may have.
+    pub(super) fn lost_replicas(&self) -> Option<Vec<(TopicId, PartitionIndex)>> {
+        let is_known = !self.is_loss_unbounded && self.lost.len() <= LOST_REPLICAS_MAX;
+        is_known.then(|| self.lost.iter().map(|(topic, index)| (*topic, PartitionIndex(*index))).collect())
     }
 
     /// Returns whether every partition in `scope` has other replicas.
@@ -67,31 +81,41 @@ impl Recovery<'_> {
     pub(super) fn read_repair_marker(&mut self) -> Result<(), StartError> {
         if self.repair.is_cluster && repair_marker::exists(self.disk).map_err(start_error)? {
             // The process that created it may have died before syncing it.
-            self.record_loss()?;
+            self.record_loss(None)?;
         }
         Ok(())
     }
 
     /// Fails with `message`, or logs it if the operator accepts data loss.
     pub(super) fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
-        if !self.options.accept_loss {
-            return Err(data_loss(message));
-        }
-        self.report.warn(message);
-        self.record_loss()
+        self.require_consent(message)?;
+        self.record_loss(None)
     }
 
     /// Like [`Self::accept_loss`], but needs no consent if every partition in `scope` has other replicas.
     pub(super) fn accept_replica_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
-        if !self.repair.is_replicated(scope) {
-            return self.accept_loss(message);
+        match self.repair.is_replicated(scope) {
+            true => self.report.warn(format!("{message}; repairing from other replicas")),
+            false => self.require_consent(message)?,
         }
-        self.report.warn(format!("{message}; repairing from other replicas"));
-        self.record_loss()
+        self.record_loss(Some(scope))
+    }
+
+    fn require_consent(&mut self, message: String) -> Result<(), StartError> {
+        if !self.options.accept_loss {
+            return Err(data_loss(message));
+        }
+        self.report.warn(message);
+        Ok(())
     }
 
     /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
-    fn record_loss(&mut self) -> Result<(), StartError> {
+    fn record_loss(&mut self, scope: Option<Scope<'_>>) -> Result<(), StartError> {
+        match scope {
+            Some(Scope::Partitions(partitions)) => self.repair.lost.extend(partitions),
+            Some(Scope::Log(log)) => self.repair.lost.extend([(log.topic_id, log.index)]),
+            Some(Scope::Shard(_)) | None => self.repair.is_loss_unbounded = true,
+        }
         self.report.was_clean = false;
         if self.repair.is_cluster && !self.report.needs_repair {
             repair_marker::write(self.disk, &mut self.ids).map_err(start_error)?;

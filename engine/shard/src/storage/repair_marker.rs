@@ -1,6 +1,6 @@
 //! The marker of a data directory that has lost partition data.
 //!
-//! Recovery writes it before discarding anything. While it exists, each start registers the broker as having lost data,
+//! Recovery writes it before discarding anything. While it exists, each later start registers the broker as having lost data,
 //! so that its replicas leave the ISRs and are fetched again. A crash before that registration cannot hide the loss.
 
 use crate::ids::Ids;

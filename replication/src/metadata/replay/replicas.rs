@@ -10,7 +10,9 @@ use super::{ApplyError, UndoLog};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionIndex, TopicId};
 use crate::limits;
 use crate::metadata::partition::{Loss, Transition, check_replicas};
-use crate::metadata::{BrokerImage, MetadataImage, PartitionAssignment, PreviousShutdown, TopicImage};
+use crate::metadata::{
+    BrokerImage, CORDONED_LOG_DIRS, MetadataImage, PartitionAssignment, PreviousShutdown, TopicImage,
+};
 
 /// The topic config that selects when records are acknowledged, and its value for acknowledging after a sync.
 const DURABILITY: (&str, &str) = ("corelog.durability", "fsync");
@@ -43,12 +45,30 @@ impl MetadataImage {
         self.update_partitions(undo, |partition| partition.replicas.contains(&id), restart)
     }
 
+    pub(super) fn lose_replicas(
+        &mut self,
+        broker: BrokerId,
+        partitions: &[(TopicId, PartitionIndex)],
+        undo: &mut UndoLog,
+    ) -> Result<(), ApplyError> {
+        for &(id, index) in partitions {
+            if self.partition(id, index).is_some_and(|partition| partition.replicas.contains(&broker)) {
+                self.update_partition(id, index, undo, |transition| transition.restart(broker, Loss::Unbounded))?;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn unregister_broker(&mut self, id: BrokerId, undo: &mut UndoLog) -> Result<(), ApplyError> {
         let broker = self.brokers.remove(&id).ok_or(ApplyError::UnknownBroker(id))?;
         if self.topics.values().any(|topic| topic.partitions.iter().any(|partition| partition.replicas.contains(&id))) {
             undo.unregistered.entry(id).or_insert(self.unregistered.insert(id, broker.directory_id));
         }
         undo.brokers.entry(id).or_insert(Some(broker));
+        // A node that joins under this id later must not inherit the cordon of a drain.
+        let cordon = (id, CORDONED_LOG_DIRS.into());
+        let previous = self.per_broker_configs.remove(&cordon);
+        undo.per_broker_configs.entry(cordon).or_insert(previous);
         self.update_partitions(undo, |partition| partition.isr.contains(&id), |_, _| {})
     }
 

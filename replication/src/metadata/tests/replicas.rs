@@ -129,6 +129,21 @@ fn crash_at_a_weaker_durability_forfeits_unless_it_is_the_last_candidate() {
 }
 
 #[test]
+fn only_the_listed_replicas_are_lost() {
+    let mut cluster = cluster(&[1, 2], 1);
+    let topic_id = cluster.image.topics().next().unwrap().id();
+    let lost = |index| MetadataRecord::ReplicasLost {
+        broker_id: BrokerId(2),
+        partitions: [(topic_id, PartitionIndex(index))].into(),
+    };
+    cluster.apply(&[lost(99)]);
+    cluster.expect(1, 0, &[1, 2], &[]);
+    cluster.apply(&[lost(0)]);
+    cluster.expect(1, 0, &[1], &[]);
+    assert_eq!(cluster.assigned_at(2), cluster.image.offset().0);
+}
+
+#[test]
 fn data_loss_resets_the_replica_or_takes_the_partition_offline() {
     let mut cluster = cluster(&[1, 2, 3], 1);
     let new_disk = BrokerImage { directory_id: DirectoryId([9; 16]), incarnation: Incarnation(0), ..cluster.broker(1) };

@@ -225,7 +225,7 @@ pub(super) fn id_list(ids: &[i32]) -> String {
 }
 
 pub(super) fn no_such_node(id: i32) -> Failure {
-    Failure::new(format!("node {id} is not in the cluster; see `corelog cluster status`"))
+    Failure::new(format!("node {id} is not in the cluster, or is not a broker; see `corelog cluster status`"))
 }
 
 fn broker(id: i32) -> Resource {
