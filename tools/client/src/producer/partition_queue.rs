@@ -123,6 +123,8 @@ pub(super) struct PartitionQueue {
     pub(super) waiting: VecDeque<Batch>,
     /// Number of in-flight batches.
     pub(super) in_flight: usize,
+    /// The broker that the last batch was sent to.
+    pub(super) sent_to: i32,
     pub(super) is_queued: bool,
     pub(super) is_backing_off: bool,
     next_sequence: i32,
@@ -143,6 +145,7 @@ impl PartitionQueue {
             open: None,
             waiting: VecDeque::new(),
             in_flight: 0,
+            sent_to: -1,
             is_queued: false,
             is_backing_off: false,
             next_sequence: 0,

@@ -39,8 +39,11 @@ impl Producer {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for _ in 0..queue.len() {
             let index = *queue.front().expect("the loop is bounded by the queue length");
-            if !self.queues[index].can_send(&self.config) {
-                // Since it became ready, its batches expired or it started backing off.
+            // A broker recognizes only a producer's last five batches as duplicates, so later batches must not run
+            // ahead of one that the previous leader still holds.
+            let is_split = self.queues[index].in_flight > 0 && self.queues[index].sent_to != broker;
+            if !self.queues[index].can_send(&self.config) || is_split && self.config.idempotent {
+                // It becomes ready again with its next batch or response, or when its back-off ends.
                 queue.pop_front();
                 self.queues[index].is_queued = false;
                 continue;
@@ -53,6 +56,7 @@ impl Producer {
             }
             queue.pop_front();
             self.queues[index].is_queued = false;
+            self.queues[index].sent_to = broker;
             bytes += batch.bytes().len();
             taken.push((index, batch));
         }
