@@ -52,7 +52,7 @@ impl World {
     fn client_config(&self) -> ClientConfig {
         let is_broker = |node: &NodePlan| node.is_initial && node.config.cluster.as_ref().is_none_or(|it| it.is_broker);
         let brokers = self.plan.nodes.iter().enumerate().filter(|(_, node)| is_broker(node));
-        let mut config = ClientConfig::new(brokers.map(|(node, _)| Address::new(&host(node), PORT)).collect());
+        let mut config = ClientConfig::new(brokers.map(|(node, _)| Address::new(host(node), PORT)).collect());
         config.request_timeout = self.plan.request_timeout;
         config.producer.delivery_timeout = 4 * self.plan.request_timeout;
         config
