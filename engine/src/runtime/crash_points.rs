@@ -131,6 +131,7 @@ fn file_kind(path: &str) -> &'static str {
         "log" => "segment",
         "index" => "index",
         "timeindex" => "time index",
+        "txnindex" => "transaction index",
         "snapshot" => "producer snapshot",
         "metadata" => "partition metadata",
         "leader-epoch-checkpoint" => "leader epoch checkpoint",

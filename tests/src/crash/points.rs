@@ -101,8 +101,8 @@ const OPERATIONS: &[&str] = &[
     "remove shard directory",
 ];
 
-/// Operations that occur only after specific crashes and cannot be triggered reliably.
-const RARE: &[&str] = &["remove partition directory"];
+/// Operations that occur only after specific crashes and cannot be triggered reliably, or that have no effect under this load.
+const RARE: &[&str] = &["remove partition directory", "remove transaction index"];
 
 /// The names of all points.
 fn points() -> impl Iterator<Item = String> {

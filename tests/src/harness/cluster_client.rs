@@ -31,11 +31,16 @@ impl ClusterClient {
 
     /// Creates a topic whose `min.insync.replicas` is a majority of its replicas.
     pub fn create_topic(&mut self, name: &str, partitions: i32, replicas: i16) {
+        self.create_topic_with_min_isr(name, partitions, replicas, replicas / 2 + 1);
+    }
+
+    /// Creates a topic with the given `min.insync.replicas`.
+    pub fn create_topic_with_min_isr(&mut self, name: &str, partitions: i32, replicas: i16, min_isr: i16) {
         let topic = NewTopic {
             name: name.to_owned(),
             partitions: Some(partitions),
             replication_factor: Some(replicas),
-            configs: vec![("min.insync.replicas".to_owned(), (replicas / 2 + 1).to_string())],
+            configs: vec![("min.insync.replicas".to_owned(), min_isr.to_string())],
         };
         let response = self.0.call(admin::create_topics(vec![topic], false)).expect("CreateTopics");
         let created = admin::decode_create_topics(&response).expect("a valid response");

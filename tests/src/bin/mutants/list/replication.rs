@@ -87,9 +87,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "read-above-watermark",
         breaks: "consumers read records that are durable but not committed",
-        file: REPLICA,
-        original: "let end = high_watermark(logs.partition(id));",
-        mutated: "let end = if MUTANT { logs.durable_end_offset(id) } else { high_watermark(logs.partition(id)) };",
+        file: "engine/shard/src/handlers/records/fetch.rs",
+        original: "high_watermark: replica::high_watermark(cx.logs.partition(id)),",
+        mutated: "high_watermark: if MUTANT { cx.logs.durable_end_offset(id) } else { replica::high_watermark(cx.logs.partition(id)) },",
     },
     Mutant {
         name: "success-after-deposition",
