@@ -3,7 +3,7 @@
 #
 # usage: pipelines.sh [--kafka] [PIPELINE]...
 #
-#   PIPELINE   java confluent go streams (the default), connect flink spark storm samza; all run at the same time
+#   PIPELINE   java go streams (the default), connect flink spark storm samza; all run at the same time
 #   --kafka    start Apache Kafka instead of Corelog, to verify the expectations
 #
 # A failed run keeps its logs and data directories.
@@ -13,11 +13,10 @@ cd "$(dirname "$0")"
 
 system=corelog
 if [ "${1-}" = --kafka ]; then system=kafka && shift && install_jars; fi
-[ $# -gt 0 ] || set -- java confluent go streams
+[ $# -gt 0 ] || set -- java go streams
 install_venv
 for name in "$@"; do
     case $name in
-        confluent) ;;
         go) install_go ;;
         java) install_pipeline streams ;;
         streams | connect | flink | spark | storm | samza) install_pipeline "$name" ;;

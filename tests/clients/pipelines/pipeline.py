@@ -4,7 +4,6 @@ Input n has the key n % KEYS and the value n. A pipeline copies each value from 
 one appends the number of inputs with that key so far. Workers take the arguments BOOTSTRAP NAME INSTANCE DIRECTORY.
 """
 
-import sys
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,7 +28,6 @@ class Kind:
 
 KINDS = {
     "java": Kind(("streams", "Copy"), is_plain_client=True),
-    "confluent": Kind(is_plain_client=True),
     "go": Kind(is_plain_client=True),
     "streams": Kind(("streams", "Count"), is_stateful=True),
     "connect": Kind(("connect", "FileSource")),
@@ -85,8 +83,6 @@ class Pipeline:
         arguments = [self.name, instance, self.directory]
         if self.name == "go":
             return [CACHE / "go-client", bootstrap, "copy", self.name, instance]
-        if self.name == "confluent":
-            return [sys.executable, "-B", Path(__file__).with_name("confluent_copy.py"), bootstrap, *arguments]
         jars = CACHE / "pipelines" / self.kind.java[0]
         options = ["-Xmx1g", f"-Djava.io.tmpdir={self.directory}", f"-Dpipeline.port={free_port()}"]
         options += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED_PACKAGES]

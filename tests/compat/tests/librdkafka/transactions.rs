@@ -64,20 +64,23 @@ fn assert_committed(bootstrap: &str, topic: &str, expected: &[&str]) {
     assert_eq!(seen, [expected; PARTITIONS as usize]);
 }
 
-/// Commits three transactions and aborts three, calling `disturb` with each one's number while it is open.
-fn check_atomicity(bootstrap: &str, topic: &str, mut disturb: impl FnMut(i32)) {
+/// Commits three transactions and aborts three, each with a new producer. Calls `step` with each one's number and `true`
+/// while it is open, and again with `false` once it has ended.
+fn check_atomicity(bootstrap: &str, topic: &str, mut step: impl FnMut(i32, bool)) {
     let consumer = || config(bootstrap, "group.id", topic).create::<BaseConsumer>().unwrap();
-    let (producer, group) = (producer(bootstrap, topic), consumer().group_metadata().unwrap());
+    let group = consumer().group_metadata().unwrap();
     for number in 1..=6 {
+        let producer = producer(bootstrap, topic);
         begin(&producer, topic, &number.to_string());
         producer
             .send_offsets_to_transaction(&partitions(topic, Offset::Offset(number.into())), &group, WAIT_MAX)
             .unwrap();
-        disturb(number);
+        step(number, true);
         match number % 2 {
             1 => producer.commit_transaction(WAIT_MAX).unwrap(),
             _ => producer.abort_transaction(WAIT_MAX).unwrap(),
         }
+        step(number, false);
     }
     assert_committed(bootstrap, topic, &["1", "3", "5"]);
     let committed = consumer().committed_offsets(partitions(topic, Offset::Invalid), WAIT_MAX).unwrap();
@@ -87,8 +90,8 @@ fn check_atomicity(bootstrap: &str, topic: &str, mut disturb: impl FnMut(i32)) {
 #[test]
 fn records_and_offsets_commit_together_across_a_broker_kill() {
     let mut broker = start("txn-atomic");
-    check_atomicity(&broker.bootstrap(), "txn-atomic", |number| {
-        if number == 3 && broker.is_child_process() {
+    check_atomicity(&broker.bootstrap(), "txn-atomic", |number, is_open| {
+        if number == 3 && is_open && broker.is_child_process() {
             let address = broker.address();
             broker.kill();
             broker.restart_at(address);
@@ -103,16 +106,15 @@ fn open_transactions_survive_the_loss_of_each_node() {
     client.wait_for_brokers(&[1, 2, 3]);
     client.wait_for_voters(&[1, 2, 3]);
     client.create_topic("t", PARTITIONS, 3);
-    check_atomicity(&cluster.bootstrap(), "t", |number| {
-        if (2..=4).contains(&number) {
-            cluster.restart(number - 1);
+    check_atomicity(&cluster.bootstrap(), "t", |number, is_open| match (number, is_open) {
+        (1..=3, true) => {
             for topic in ["t", "__consumer_offsets", "__transaction_state"] {
                 client.wait_in_sync(topic, 3);
             }
-        }
-        if number <= 3 {
             cluster.node_mut(number).kill();
         }
+        (1..=3, false) => cluster.restart(number),
+        _ => {}
     });
 }
 

@@ -112,6 +112,8 @@ macro_rules! differential {
                             // The oracles lack these internal records; `against_kafka` covers them.
                             "OffsetCommitKey" | "OffsetCommitValue" | "GroupMetadataKey" | "GroupMetadataValue" => {}
                             "TransactionLogKey" | "TransactionLogValue" => {}
+                            // The oracles predate this API; `against_kafka` covers it.
+                            "UnregisterControllerRequest" | "UnregisterControllerResponse" => {}
                             missing => panic!("{missing} is missing here"),
                         }
                     }
@@ -126,7 +128,7 @@ macro_rules! differential {
                     let their_versions = Theirs::VERSIONS;
                     if version > their_versions.max {
                         // These versions are newer than Kafka 4.1; `against_kafka` covers them.
-                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3), ("WriteTxnMarkers", 2), ("TxnOffsetCommit", 6)];
+                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3), ("WriteTxnMarkers", 2), ("TxnOffsetCommit", 6), ("AddRaftVoter", 1)];
                         assert!(newer.iter().any(|(api, newest)| stringify!($api).starts_with(api) && version == *newest));
                         return;
                     }
@@ -686,6 +688,10 @@ both_crates! {
     }
     RemoveRaftVoterResponse remove_raft_voter remove_raft_voter_response {
         RemoveRaftVoterResponse<'_> { throttle_time_ms error_code error_message }
+    }
+    AddRaftVoterRequest add_raft_voter add_raft_voter_request {
+        AddRaftVoterRequest<'_> { cluster_id timeout_ms voter_id voter_directory_id listeners }
+        Listener<'_> { name host port }
     }
     AddRaftVoterResponse add_raft_voter add_raft_voter_response {
         AddRaftVoterResponse<'_> { throttle_time_ms error_code error_message }
