@@ -8,6 +8,7 @@ cache=$(cd "$cache" && pwd)
 jars=$cache/jars
 venv=$cache/venv
 go_client=$cache/go-client
+go_toolchain=go1.26.8
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
 
@@ -42,8 +43,26 @@ install_venv() {
     cp "$clients/requirements.txt" "$venv/requirements.txt"
 }
 
+# Sets `go` to a Go command that is recent enough for go/go.mod. Debian 12's Go 1.19 cannot switch toolchains by itself,
+# so it downloads the official toolchain as a module, which it verifies against the checksum database.
+find_go() {
+    local needed installed version root=$cache/go-toolchain
+    needed=go$(sed -n 's/^go //p' "$clients/go/go.mod")
+    installed=$(cd / && go env GOVERSION)
+    go=go
+    printf '%s\n' "$needed" "$installed" | sort --version-sort --check=quiet && return
+    version=v0.0.1-$go_toolchain.$(cd / && go env GOHOSTOS)-$(cd / && go env GOHOSTARCH)
+    go=$root/golang.org/toolchain@$version/bin/go
+    [ -x "$go" ] && return
+    (cd / && GOMODCACHE=$root GOFLAGS=-modcacherw go mod download "golang.org/toolchain@$version")
+    # Module archives have no file modes.
+    chmod -R +x "${go%/bin/go}"/{pkg/tool,bin}
+}
+
 install_go() {
-    (cd "$clients/go" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly go build -o "$go_client" .)
+    local go
+    find_go
+    (cd "$clients/go" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -o "$go_client" .)
 }
 
 # Copies the JavaScript client, and installs its packages unless the lock file is unchanged.

@@ -26,7 +26,6 @@ func copyTopic(seeds []string, name, instance string) {
 		kgo.ConsumeTopics(name+"-in"),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.FetchMaxWait(500*time.Millisecond),
-		kgo.RequireStableFetchOffsets(),
 	))
 	// Aborts the predecessor's transaction, whose pending offsets would block the consumer.
 	for attempt := 1; ; attempt++ {
