@@ -8,6 +8,7 @@ use corelog_shard::config::{BrokerConfig, ConfigError, MEMORY_BYTES_MIN};
 use procfs::{Current, Meminfo};
 pub use properties::PropertyError;
 use properties::{Property, properties};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The key that `--memory` sets.
@@ -77,6 +78,16 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
     }
     config.validate().map_err(LoadError::Validation)?;
     Ok(config)
+}
+
+/// Reads a Java properties file, such as Kafka's client properties. The last value of a key wins.
+///
+/// # Errors
+/// Fails if the file is unreadable or malformed.
+pub fn read_properties(path: &Path) -> Result<BTreeMap<String, String>, LoadError> {
+    let bytes = std::fs::read(path).map_err(|error| LoadError::Unreadable(path.to_owned(), error))?;
+    let pairs: Result<_, _> = properties(&decode(bytes)).map(|it| it.map(|it| (it.key, it.value))).collect();
+    pairs.map_err(|error| LoadError::Syntax(path.to_owned(), error))
 }
 
 /// Returns the machine's host name.

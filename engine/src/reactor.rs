@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event, LogLevel};
 use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::{ListenerId, Now, ShardId, ShardTopology};
+use corelog_shard::types::{ListenerId, Now, Principal, ShardId, ShardTopology};
 
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
@@ -553,9 +553,12 @@ impl<D: StateMachine> Reactor<D> {
         }
         while let Some(event) = self.connections.poll_event() {
             match event {
-                ConnectionEvent::Opened(connection, client_addr, listener) => {
-                    self.deliver(Event::ConnectionOpened { connection, client_addr, listener })
-                }
+                ConnectionEvent::Opened(connection, client_addr, listener) => self.deliver(Event::ConnectionOpened {
+                    connection,
+                    client_addr,
+                    listener,
+                    principal: Principal::Anonymous,
+                }),
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
                 ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),
                 ConnectionEvent::Closed(connection) => self.deliver(Event::ConnectionClosed { connection }),

@@ -6,6 +6,8 @@ use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::connection::ConnectionError;
 use corelog_client::driver::{Driver, Unreachable};
+use corelog_client::security::Security;
+use corelog_engine::config::read_properties;
 use corelog_wire::error_code::ErrorCode;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -30,6 +32,22 @@ pub(crate) struct Connect {
     /// Request and delivery timeout, in seconds or with a unit such as 500ms [default: 30 per request, 120 per record]
     #[arg(long, value_name = "SECONDS", value_parser = seconds, global = true)]
     timeout: Option<Duration>,
+    /// Kafka client properties for TLS and SASL: security.protocol, ssl.* and sasl.*
+    #[arg(long, value_name = "FILE", env = "CORELOG_COMMAND_CONFIG", value_parser = CommandConfig::load, global = true)]
+    command_config: Option<CommandConfig>,
+}
+
+/// The contents of `--command-config`.
+#[derive(Clone, Debug)]
+struct CommandConfig {
+    security: Security,
+}
+
+impl CommandConfig {
+    fn load(path: &str) -> Result<Self, String> {
+        let properties = read_properties(path.as_ref()).map_err(|error| error.to_string())?;
+        Ok(Self { security: Security::from_properties(&properties).map_err(|error| error.to_string())? })
+    }
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
@@ -49,6 +67,9 @@ impl Connect {
     pub(crate) fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new(self.bootstrap.clone());
         config.request_timeout = self.timeout();
+        if let Some(file) = &self.command_config {
+            config.security = file.security.clone();
+        }
         // By default keep the Java client's delivery timeout, which outlasts a broker restart.
         if let Some(timeout) = self.timeout {
             config.producer.delivery_timeout = timeout;

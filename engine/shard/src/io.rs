@@ -4,7 +4,7 @@
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
 use crate::config::{ConnectionBounds, Endpoint};
-use crate::types::{ConnectionId, ListenerId, ShardId};
+use crate::types::{ConnectionId, ListenerId, Principal, ShardId};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -140,6 +140,8 @@ pub enum Event<M> {
         client_addr: SocketAddr,
         /// The listener that accepted the connection.
         listener: ListenerId,
+        /// The identity in the client's TLS certificate, or else anonymous.
+        principal: Principal,
     },
     /// The connection was closed by the client, by an error or by [`Action::Close`]. This is its last event.
     ConnectionClosed {

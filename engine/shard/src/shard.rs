@@ -160,8 +160,12 @@ impl Shard {
             Event::Frame { connection, frame } => server.handle_frame(&mut env, connection, frame),
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
             Event::ReplyFailed { connection, file } => server.handle_reply_failed(&mut env, connection, file),
-            Event::ConnectionOpened { connection, client_addr, listener } => {
-                server.handle_connection_opened(&mut env, connection, Session::anonymous(client_addr, listener));
+            Event::ConnectionOpened { connection, client_addr, listener, principal } => {
+                server.handle_connection_opened(
+                    &mut env,
+                    connection,
+                    Session { address: client_addr, listener, principal },
+                );
             }
             Event::ConnectionClosed { connection } => {
                 env.services.handle_connection_closed(connection);

@@ -12,7 +12,7 @@ use corelog_shard::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pi
 use corelog_shard::recovery::{StartOptions, recover, start};
 use corelog_shard::shard::{Event, Shard};
 use corelog_shard::storage::{LogStore, Volume};
-use corelog_shard::types::{ConnectionId, Instant, ListenerId, Now};
+use corelog_shard::types::{ConnectionId, Instant, ListenerId, Now, Principal};
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
@@ -73,6 +73,7 @@ impl Broker {
             connection,
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
+            principal: Principal::Anonymous,
         }]);
         connection
     }

@@ -14,7 +14,7 @@ use corelog_shard::io::{Action, Disk, FileRange, LogLevel, OpId, Piece, Step};
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Event, Shard, StartError};
 use corelog_shard::storage::LogStore;
-use corelog_shard::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, ShardId};
+use corelog_shard::types::{ConnectionId, ListenerId, METADATA_SHARD, Now, Principal, ShardId};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::frame::encode_request;
@@ -314,6 +314,7 @@ impl<D: NodeDisk> Node<D> {
             connection,
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
+            principal: Principal::Anonymous,
         });
         connection
     }

@@ -20,6 +20,7 @@ use crate::consumer::{Consumer, ConsumerConfig, Position, ReadError, ReadEvent};
 use crate::group_member::{GroupConfig, GroupEvent, GroupMember};
 use crate::metadata::Metadata;
 use crate::producer::{Delivery, EnqueueError, Producer, ProducerConfig};
+use crate::security::Security;
 
 /// Client configuration.
 #[derive(Clone, Debug)]
@@ -36,6 +37,8 @@ pub struct ClientConfig {
     pub producer: ProducerConfig,
     /// Consumer settings.
     pub consumer: ConsumerConfig,
+    /// Encryption and authentication.
+    pub security: Security,
 }
 
 impl ClientConfig {
@@ -48,6 +51,7 @@ impl ClientConfig {
             may_create_topics: false,
             producer: ProducerConfig::default(),
             consumer: ConsumerConfig::default(),
+            security: Security::default(),
         }
     }
 }
@@ -68,7 +72,8 @@ impl Client {
     /// # Panics
     /// If `bootstrap` is empty or the producer settings are inconsistent.
     pub fn new(config: ClientConfig) -> Self {
-        let ClientConfig { client_id, bootstrap, request_timeout, may_create_topics, producer, consumer } = config;
+        let ClientConfig { client_id, bootstrap, request_timeout, may_create_topics, producer, consumer, security: _ } =
+            config;
         Self {
             cluster: Cluster::new(&client_id, bootstrap, request_timeout, may_create_topics),
             producer: Producer::new(producer),

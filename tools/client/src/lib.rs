@@ -23,6 +23,7 @@ pub mod metadata;
 pub mod offsets;
 pub mod partitioner;
 pub mod producer;
+pub mod security;
 pub mod transactions;
 
 /// The protocol crate, for callers that encode their own requests.

@@ -3,12 +3,14 @@
 mod cluster;
 mod keys;
 mod listeners;
+mod per_listener;
 mod transactions;
 mod values;
 
 pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
-pub use listeners::{Listeners, NamedEndpoint};
+pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
+pub(super) use per_listener::ListenerKey;
 pub use transactions::TransactionsConfig;
 
 use super::dynamic::{Dynamic, Values};
@@ -207,6 +209,8 @@ pub struct BrokerConfig {
     journal_files_max: Option<usize>,
     /// Static values, set at startup.
     explicit: Values,
+    /// Static values of keys with a listener prefix, by lower-case name.
+    per_listener: BTreeMap<String, Value>,
     pub(super) dynamic: Dynamic,
     unused: BTreeSet<String>,
 }
@@ -261,6 +265,7 @@ impl Default for BrokerConfig {
             socket_request_bytes_max: 0,
             journal_files_max: None,
             explicit: BTreeMap::new(),
+            per_listener: BTreeMap::new(),
             dynamic: Dynamic::default(),
             unused: BTreeSet::new(),
         };
@@ -279,6 +284,13 @@ impl BrokerConfig {
     /// Fails if the key is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         let name = name.trim();
+        if let Some(key) = ListenerKey::parse(name) {
+            self.per_listener.insert(key.name.clone(), key.value(text)?);
+            if !key.is_honoured() {
+                self.unused.insert(key.name);
+            }
+            return Ok(());
+        }
         let Some(row) = row(name) else {
             if !undocumented::is_accepted(name) {
                 return Err(unknown(name));

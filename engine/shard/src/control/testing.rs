@@ -25,7 +25,7 @@ use crate::node::Machine;
 use crate::recovery::{StartOptions, run_chain, start_node};
 use crate::server::testing::MemoryDisk;
 use crate::shard::{Event, StartError};
-use crate::types::{ConnectId, ConnectionId, Instant, ListenerId, Micros, Now, ShardId};
+use crate::types::{ConnectId, ConnectionId, Instant, ListenerId, Micros, Now, Principal, ShardId};
 
 const SHARD: u16 = 0;
 const CONTROL: u16 = 1;
@@ -174,8 +174,15 @@ impl TestCluster {
         };
         let frame = Bytes::from(encode_request(&header, request).unwrap().concat()).slice(4..);
         let (connection, client_addr) = (self.new_connection(SHARD), SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
-        self.events
-            .push_back(((host, SHARD), Event::ConnectionOpened { connection, client_addr, listener: ListenerId(0) }));
+        self.events.push_back((
+            (host, SHARD),
+            Event::ConnectionOpened {
+                connection,
+                client_addr,
+                listener: ListenerId(0),
+                principal: Principal::Anonymous,
+            },
+        ));
         self.events.push_back(((host, SHARD), Event::Frame { connection, frame }));
         self.wait(|cluster| cluster.responses.contains_key(&connection));
         self.events.push_back(((host, SHARD), Event::ConnectionClosed { connection }));

@@ -28,7 +28,7 @@ use crate::io::{
     Steps,
 };
 use crate::shard::Event;
-use crate::types::{Instant, ListenerId, Micros, Session};
+use crate::types::{Instant, ListenerId, Micros, Principal, Session};
 
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
@@ -474,6 +474,7 @@ impl TestBroker {
             connection,
             client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
             listener: ListenerId(0),
+            principal: Principal::Anonymous,
         });
         connection
     }

@@ -11,7 +11,7 @@ use corelog_client::cluster;
 use corelog_client::connection::ConnectionError;
 use corelog_client::producer::ProducerConfig;
 use corelog_shard::shard::Event;
-use corelog_shard::types::{ConnectionId, ListenerId};
+use corelog_shard::types::{ConnectionId, ListenerId, Principal};
 use corelog_wire::api_key::ApiKey;
 
 use super::super::network::{Link, State};
@@ -300,7 +300,12 @@ impl World {
         self.deliver(
             node,
             core,
-            Event::ConnectionOpened { connection: broker_connection, client_addr, listener: ListenerId(0) },
+            Event::ConnectionOpened {
+                connection: broker_connection,
+                client_addr,
+                listener: ListenerId(0),
+                principal: Principal::Anonymous,
+            },
         );
         self.schedule_in(us, SimEvent::Opened { link });
     }

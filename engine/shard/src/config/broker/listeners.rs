@@ -13,6 +13,43 @@ use core::net::IpAddr;
 const LISTENERS_MAX: usize = 1 << u8::BITS;
 const PROTOCOLS: &[&str] = &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
 
+/// The security protocol of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecurityProtocol {
+    /// Neither encryption nor authentication.
+    Plaintext,
+    /// TLS, optionally with client certificates.
+    Ssl,
+    /// SASL without encryption.
+    SaslPlaintext,
+    /// SASL over TLS.
+    SaslSsl,
+}
+
+impl SecurityProtocol {
+    fn parse(name: &str) -> Option<Self> {
+        [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl].into_iter().find(|it| it.name() == name)
+    }
+
+    /// Returns Kafka's name, such as `SASL_SSL`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        PROTOCOLS[self as usize]
+    }
+
+    /// Whether connections are encrypted.
+    #[must_use]
+    pub fn is_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    /// Whether clients authenticate with SASL.
+    #[must_use]
+    pub fn is_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+}
+
 /// An element of `listeners` or `advertised.listeners`: `NAME://HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedEndpoint {
@@ -28,7 +65,7 @@ pub struct Listeners {
     pub(super) configured: Vec<NamedEndpoint>,
     pub(super) advertised: Vec<NamedEndpoint>,
     pub(super) controller_names: Vec<String>,
-    pub(super) protocols: BTreeMap<String, String>,
+    pub(super) protocols: BTreeMap<String, SecurityProtocol>,
 }
 
 impl Listeners {
@@ -44,6 +81,21 @@ impl Listeners {
     #[must_use]
     pub fn get(&self, id: ListenerId) -> &NamedEndpoint {
         self.iter().nth(usize::from(id.0)).expect("the listener is configured")
+    }
+
+    /// Returns the security protocol of a client listener.
+    ///
+    /// # Panics
+    /// If there is no such listener, or the configuration has not been validated.
+    #[must_use]
+    pub fn protocol(&self, id: ListenerId) -> SecurityProtocol {
+        self.protocol_of(&self.get(id).name).expect("the configuration is valid")
+    }
+
+    /// Returns the security protocol of a listener name, if one is defined.
+    #[must_use]
+    pub fn protocol_of(&self, name: &str) -> Option<SecurityProtocol> {
+        self.protocols.get(name).copied().or_else(|| SecurityProtocol::parse(name))
     }
 
     /// Returns the entry of `advertised.listeners` for a listener name.
@@ -73,12 +125,14 @@ impl Listeners {
     /// Fails if a client listener does not use PLAINTEXT.
     pub fn check_protocols(&self) -> Result<(), ConfigError> {
         for NamedEndpoint { name, .. } in self.iter() {
-            let message = match self.protocols.get(name).unwrap_or(name).as_str() {
-                "PLAINTEXT" => continue,
-                protocol if PROTOCOLS.contains(&protocol) => {
-                    format!("listener {name} uses {protocol}, but only PLAINTEXT is supported")
+            let message = match self.protocol_of(name) {
+                Some(protocol) if protocol.is_tls() => {
+                    format!("listener {name} uses {}, but only PLAINTEXT is supported", protocol.name())
                 }
-                _ => format!(
+                // Unauthenticated clients must not be served on a SASL listener.
+                Some(protocol) if protocol.is_sasl() => format!("listener {name} uses SASL, which is not supported"),
+                Some(_) => continue,
+                None => format!(
                     "no security protocol defined for listener {name}; add {name}:PLAINTEXT to \
                      listener.security.protocol.map"
                 ),
@@ -105,9 +159,9 @@ impl Listeners {
 
     /// Rejects a controller listener that is configured for encryption or SASL, which peer connections do not provide.
     pub(super) fn check_controller_protocol(&self, name: &str) -> Result<(), ConfigError> {
-        match self.protocols.get(name).filter(|protocol| *protocol != "PLAINTEXT") {
+        match self.protocols.get(name).filter(|protocol| **protocol != SecurityProtocol::Plaintext) {
             Some(protocol) => {
-                let message = format!("listener {name} uses {protocol}, but only PLAINTEXT is supported");
+                let message = format!("listener {name} uses {}, but only PLAINTEXT is supported", protocol.name());
                 Err(ConfigError::new("listeners", message))
             }
             None => Ok(()),
@@ -184,14 +238,14 @@ pub(super) fn parse_endpoints(value: &Value) -> Result<Vec<NamedEndpoint>, Confi
 }
 
 /// Parses `listener.security.protocol.map`. The last entry for a name wins.
-pub(super) fn parse_protocols(text: &str) -> Result<BTreeMap<String, String>, ConfigErrorKind> {
+pub(super) fn parse_protocols(text: &str) -> Result<BTreeMap<String, SecurityProtocol>, ConfigErrorKind> {
     let parse = |pair: &str| {
         let (name, protocol) =
             pair.split_once(':').ok_or_else(|| ConfigErrorKind::Malformed(pair.into(), "NAME:PROTOCOL"))?;
         let [name, protocol] = [name, protocol].map(|part| part.trim().to_ascii_uppercase());
-        match PROTOCOLS.contains(&protocol.as_str()) {
-            true => Ok((name, protocol)),
-            false => Err(ConfigErrorKind::NotOneOf(protocol.as_str().into(), PROTOCOLS)),
+        match SecurityProtocol::parse(&protocol) {
+            Some(protocol) => Ok((name, protocol)),
+            None => Err(ConfigErrorKind::NotOneOf(protocol.as_str().into(), PROTOCOLS)),
         }
     };
     text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(parse).collect()
