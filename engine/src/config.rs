@@ -1,14 +1,21 @@
-//! Loads the broker configuration from `server.properties`, command-line overrides and the machine's memory size.
+//! Loads the broker configuration from `server.properties`, the environment, command-line overrides and the machine's
+//! memory size.
 //!
-//! Overrides take precedence over the file. The keys are defined in [`corelog_shard::config`].
+//! Overrides take precedence over the environment, and the environment over the file. The keys are defined in
+//! [`corelog_shard::config`]. Values never appear in warnings, because an unknown key may hold a secret.
 
+mod environment;
 mod properties;
+mod providers;
 
-use corelog_shard::config::{BrokerConfig, ConfigError, MEMORY_BYTES_MIN};
+use corelog_shard::config::{BrokerConfig, ConfigError, ConfigErrorKind, Hint, MEMORY_BYTES_MIN, tolerates_unknown};
+pub use environment::{Environment, process_environment};
 use procfs::{Current, Meminfo};
 pub use properties::PropertyError;
 use properties::{Property, properties};
-use std::collections::BTreeMap;
+use providers::Providers;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The key that `--memory` sets.
@@ -26,6 +33,9 @@ const DEFAULT_MEMORY_MIN: u64 = 256 << 20;
 /// Memory needed on top of the budget, for process and kernel overhead, in bytes.
 pub const MEMORY_OVERHEAD: u64 = 128 << 20;
 
+/// Upper bound on the size of a configuration or secret file.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// An error from [`load`].
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
@@ -38,6 +48,9 @@ pub enum LoadError {
     /// The property that starts on this line (1-based) is invalid.
     #[error("{path}, line {1}: {2}", path = .0.display())]
     Line(PathBuf, usize, #[source] ConfigError),
+    /// The environment variable with this name is invalid.
+    #[error("environment variable {0}: {1}")]
+    Variable(String, #[source] ConfigError),
     /// A command-line override is invalid.
     #[error("--set {0}")]
     Setting(#[source] ConfigError),
@@ -46,22 +59,90 @@ pub enum LoadError {
     Validation(#[source] ConfigError),
 }
 
-/// Loads `file`, skipping the keys in `replaced`, and applies `settings` on top.
+/// A key and value from the file or the environment.
+struct Setting {
+    origin: Origin,
+    key: String,
+    value: String,
+}
+
+enum Origin {
+    Line(PathBuf, usize),
+    Variable(String),
+}
+
+impl Setting {
+    fn reject(&self, error: ConfigError) -> LoadError {
+        match &self.origin {
+            Origin::Line(path, line) => LoadError::Line(path.clone(), *line, error),
+            Origin::Variable(name) => LoadError::Variable(name.clone(), error),
+        }
+    }
+
+    /// Names an unknown setting. A line that does not look like one may be part of a multi-line secret.
+    fn describe(&self, hint: Hint) -> String {
+        let is_name = self.key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+            && (self.key.contains('.') || self.key.bytes().all(|byte| byte.is_ascii_lowercase()))
+            && !self.value.is_empty();
+        let name = match &self.origin {
+            Origin::Variable(name) => name.clone(),
+            Origin::Line(..) if is_name => self.key.clone(),
+            Origin::Line(_, line) => return format!("line {line}"),
+        };
+        match hint.to_string().strip_prefix("; ") {
+            Some(hint) => format!("{name} ({hint})"),
+            None => name,
+        }
+    }
+}
+
+/// Like [`load_with_environment`], without variables and without the list of unknown settings.
+///
+/// # Errors
+/// See [`load_with_environment`].
+pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str]) -> Result<BrokerConfig, LoadError> {
+    load_with_environment(file, &Environment::new(), settings, replaced).map(|(config, _)| config)
+}
+
+/// Loads `file` and the `KAFKA_*` variables, skipping the keys in `replaced`, and applies `settings` on top. Also returns
+/// the names of the unknown settings that were skipped, with suggestions.
 ///
 /// The memory budget defaults to a quarter of [`machine_memory`], at most 4 GiB, and leaves [`MEMORY_OVERHEAD`] free.
 ///
 /// # Errors
-/// Fails if the file is unreadable, a key is unknown or a value is invalid.
-pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str]) -> Result<BrokerConfig, LoadError> {
+/// Fails if a file is unreadable or a value is invalid, and for an unknown key that is in `settings`, starts with
+/// `corelog.` or concerns security.
+pub fn load_with_environment(
+    file: Option<&Path>,
+    environment: &Environment,
+    settings: &[(String, String)],
+    replaced: &[&str],
+) -> Result<(BrokerConfig, Vec<String>), LoadError> {
     let mut config = BrokerConfig::default();
-    if let Some(path) = file {
-        let bytes = std::fs::read(path).map_err(|error| LoadError::Unreadable(path.to_owned(), error))?;
-        for property in properties(&decode(bytes)) {
-            let Property { line, key, value } = property.map_err(|error| LoadError::Syntax(path.to_owned(), error))?;
-            if !replaced.contains(&&*key) {
-                config.set(&key, &value).map_err(|error| LoadError::Line(path.to_owned(), line, error))?;
-            }
+    let mut unknown = Vec::new();
+    let given = merged_settings(file, environment)?;
+    let providers = Providers::new(&given, environment);
+    for setting in &given {
+        let Setting { key, value, .. } = setting;
+        if replaced.contains(&key.as_str()) {
+            continue;
         }
+        let resolved = providers.resolve(value);
+        match (config.set(key, resolved.as_ref().unwrap_or(value)), resolved) {
+            (Err(ConfigError { kind: ConfigErrorKind::UnknownKey(_, hint), .. }), _)
+                if tolerates_unknown(key, hint) =>
+            {
+                unknown.push(setting.describe(hint));
+            }
+            (_, Err(kind)) => return Err(setting.reject(ConfigError { key: key.clone(), kind })),
+            (outcome, Ok(_)) => outcome.map_err(|error| setting.reject(error))?,
+        }
+    }
+    let advertising = given.iter().find(|setting| setting.key == "advertised.listeners");
+    if let Some(setting) = advertising
+        && let Some(listeners) = implied_listeners(&config, &setting.origin)
+    {
+        config.set("listeners", &listeners).map_err(|error| setting.reject(error))?;
     }
     for (key, value) in settings {
         if key == "listeners" {
@@ -77,7 +158,48 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
     config.validate().map_err(LoadError::Validation)?;
-    Ok(config)
+    Ok((config, unknown))
+}
+
+/// Returns the last setting of each key in the file and the environment.
+fn merged_settings(file: Option<&Path>, environment: &Environment) -> Result<Vec<Setting>, LoadError> {
+    let mut settings = Vec::new();
+    if let Some(path) = file {
+        for property in properties(&read_text(path)?) {
+            let Property { line, key, value } = property.map_err(|error| LoadError::Syntax(path.to_owned(), error))?;
+            settings.push(Setting { origin: Origin::Line(path.to_owned(), line), key, value });
+        }
+    }
+    settings.extend(environment::settings(environment)?);
+    let mut seen = BTreeSet::new();
+    settings.reverse();
+    settings.retain(|setting| seen.insert(setting.key.clone()));
+    settings.reverse();
+    Ok(settings)
+}
+
+/// Returns the listeners of a configuration that sets only `advertised.listeners`. The container images bind every
+/// advertised port. A file gets Kafka's default if it advertises an address that the loopback default cannot serve.
+fn implied_listeners(config: &BrokerConfig, origin: &Origin) -> Option<String> {
+    let advertised = config.explicit("advertised.listeners").filter(|_| config.explicit("listeners").is_none())?;
+    let on_all_interfaces =
+        |entry: &str| Some(format!("{}://:{}", entry.split_once("://")?.0, entry.rsplit_once(':')?.1));
+    match origin {
+        Origin::Variable(_) => Some(advertised.split(',').filter_map(on_all_interfaces).collect::<Vec<_>>().join(",")),
+        Origin::Line(..) => {
+            (!config.listeners.advertised("PLAINTEXT")?.is_loopback()).then(|| "PLAINTEXT://:9092".to_owned())
+        }
+    }
+}
+
+fn read_text(path: &Path) -> Result<String, LoadError> {
+    let mut bytes = Vec::new();
+    let error = match std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 <= FILE_BYTES_MAX => return Ok(decode(bytes)),
+        Ok(_) => std::io::ErrorKind::FileTooLarge.into(),
+        Err(error) => error,
+    };
+    Err(LoadError::Unreadable(path.to_owned(), error))
 }
 
 /// Reads a Java properties file, such as Kafka's client properties. The last value of a key wins.
@@ -139,9 +261,9 @@ mod tests {
 
     #[test]
     fn errors_name_their_source() {
-        let file = file("node.id=5\n\nnum.partition=3\n");
+        let file = file("node.id=5\n\ncorelog.durabilty=write\n");
         let error = load(Some(file.path()), &[], &[]).unwrap_err().to_string();
-        let wanted = ", line 3: num.partition: unknown broker config name; did you mean num.partitions?";
+        let wanted = ", line 3: corelog.durabilty: unknown broker config name; did you mean corelog.durability?";
         assert_eq!(error, format!("{}{wanted}", file.path().display()));
         let error = load(Some(Path::new("/no/such/file")), &[], &[]).unwrap_err().to_string();
         assert!(error.starts_with("cannot read the configuration /no/such/file: No such file"), "{error}");
@@ -177,6 +299,105 @@ mod tests {
         );
         assert_eq!(config.data_dir, "/tmp/kraft-combined-logs");
         assert!(config.unused().any(|key| key == "num.io.threads"));
+    }
+
+    /// Loads a file and space-separated `NAME=VALUE` variables.
+    fn loaded(text: &str, variables: &str) -> Result<(BrokerConfig, Vec<String>), String> {
+        let pairs = variables.split_whitespace().filter_map(|pair| pair.split_once('='));
+        let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        load_with_environment(Some(file(text).path()), &environment, &[], &[]).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn unknown_keys_are_listed_without_values() {
+        let text = "port=9092\nnum.partition=3\nvendor.ssl.password=hunter2\nMIIEvQIBADANBg==\nsasl.mechanism=PLAIN";
+        let (_, unknown) = loaded(text, "KAFKA_CLIENT_PASSWORDS=hunter2 KAFKA_HEAP_OPTS=-Xmx1G PATH=/bin").unwrap();
+        let expected = [
+            "port (did you mean listeners?)",
+            "num.partition (did you mean num.partitions?)",
+            "vendor.ssl.password",
+            "line 4",
+            "sasl.mechanism",
+            "KAFKA_CLIENT_PASSWORDS",
+        ];
+        assert_eq!(unknown, expected);
+    }
+
+    #[test]
+    fn unknown_security_keys_are_rejected() {
+        for (text, variables) in [
+            ("ssl.client.authentication=hunter2", ""),
+            ("authoriser.class.name=hunter2", ""),
+            ("", "KAFKA_TLS_CLIENT_AUTH=hunter2"),
+            ("", "KAFKA_CORELOG_PEER_SECRETS=hunter2"),
+        ] {
+            let error = loaded(text, variables).unwrap_err();
+            assert!(error.contains("unknown broker config name") && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn environment_overrides_file() {
+        let partitions =
+            |variables| loaded("num.partitions=x\nnum.partitions=2", variables).map(|it| it.0.num_partitions);
+        assert_eq!(partitions(""), Ok(2));
+        assert_eq!(partitions("KAFKA_NUM_PARTITIONS=3 KAFKA_CFG_NUM_PARTITIONS="), Ok(3));
+        assert_eq!(partitions("KAFKA_NUM_PARTITIONS=3 KAFKA_CFG_NUM_PARTITIONS=4"), Ok(4));
+        let error = partitions("KAFKA_NUM_PARTITIONS=0").unwrap_err();
+        assert!(error.starts_with("environment variable KAFKA_NUM_PARTITIONS: num.partitions: value must"), "{error}");
+    }
+
+    #[test]
+    fn variable_names_are_translated() {
+        let password = file("hunter2\n");
+        let environment = [
+            ("KAFKA_CFG_LISTENER_NAME_SASL_SSL_PLAIN_SASL_JAAS_CONFIG", "a"),
+            ("KAFKA_LISTENER_NAME_MY__NET_SCRAM___SHA___256_SASL_JAAS_CONFIG", "b"),
+            ("KAFKA_SSL_KEYSTORE_FILENAME", "broker.jks"),
+            ("KAFKA_SSL_KEY_CREDENTIALS", password.path().to_str().unwrap()),
+        ];
+        let settings = environment::settings(&environment.map(|(name, value)| (name.into(), value.into())).into());
+        let pairs: Vec<_> = settings.unwrap().iter().map(|it| format!("{}={}", it.key, it.value.trim())).collect();
+        let expected = [
+            "listener.name.my_net.scram-sha-256.sasl.jaas.config=b",
+            "ssl.keystore.location=/etc/kafka/secrets/broker.jks",
+            "ssl.key.password=hunter2",
+            "listener.name.sasl_ssl.plain.sasl.jaas.config=a",
+        ];
+        assert_eq!(pairs, expected);
+    }
+
+    #[test]
+    fn advertised_listeners_imply_listeners() {
+        for (text, variables, expected) in [
+            ("", "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://kafka:29092", ":29092"),
+            ("listeners=PLAINTEXT://a:1", "KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://kafka:29092", "a:1"),
+            ("advertised.listeners=PLAINTEXT://:19092", "", ":9092"),
+            ("advertised.listeners=PLAINTEXT://localhost:9092", "", "127.0.0.1:9092"),
+        ] {
+            let (config, _) = loaded(text, variables).unwrap();
+            assert_eq!(config.listeners.iter().next().unwrap().endpoint.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn config_providers_are_resolved() {
+        let values = file("rack=old\nrack=b");
+        let (path, name) = (values.path(), values.path().file_name().unwrap().display());
+        let class = "class=org.apache.kafka.common.config.provider";
+        let rack = |value: &str| {
+            let text = format!(
+                "broker.rack={value}\nvendor.key=${{vault:x}}\nconfig.providers=env, file,dir,vault\n\
+                 config.providers.env.{class}.EnvVarConfigProvider\nconfig.providers.file.{class}.FileConfigProvider\n\
+                 config.providers.dir.{class}.DirectoryConfigProvider\nconfig.providers.vault.class=com.example.Vault"
+            );
+            loaded(&text, "ZONE=${env:ZONE}").map(|(config, _)| config.replication.rack.unwrap())
+        };
+        let several = format!("${{env:ZONE}}-${{file:{}:rack}}-${{other:x}}-${{", path.display());
+        assert_eq!(rack(&several).unwrap(), "${env:ZONE}-b-${other:x}-${");
+        assert_eq!(rack(&format!("${{dir:{}:{name}}}", path.parent().unwrap().display())).unwrap(), "rack=old\nrack=b");
+        assert!(rack("${env:UNSET}").unwrap_err().contains("line 1: broker.rack: cannot resolve ${env:UNSET}"));
+        assert!(rack("${vault:x}").unwrap_err().contains("com.example.Vault is not supported"));
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub use resource::{
     group_list_default, is_ignored_for_groups,
 };
 pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TopicBounds, TopicConfig};
+pub use undocumented::tolerates_unknown;
 
 #[cfg(test)]
 mod tests;

@@ -131,10 +131,10 @@ fn accepts_kafka_server_properties() {
     assert_eq!(warnings.len(), 1, "{stderr}");
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 
-    file.write_all(b"num.partition=3\n").expect("write");
-    let failure = options.try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
-    assert!(
-        failure.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
-        "{failure:?}"
-    );
+    file.write_all(b"num.partition=3\nport=9092\nvendor.password=hunter2\n").expect("write");
+    let broker = options.environment("KAFKA_CLIENT_PASSWORDS", "hunter2").start();
+    let expected = "ignoring unknown settings: num.partition (did you mean num.partitions?), port (did you mean \
+                    listeners?), vendor.password, KAFKA_CLIENT_PASSWORDS";
+    let stderr = broker.stderr_when(|stderr| stderr.contains(expected));
+    assert!(stderr.matches(expected).count() == 1 && !stderr.contains("hunter2"), "{stderr}");
 }

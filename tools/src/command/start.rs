@@ -23,8 +23,8 @@ const SECRET_FILE_BYTES_MAX: u64 = 4096;
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Accepts Kafka broker settings and corelog.* settings. Precedence, highest first: dedicated options, --set,\n\
-     --config, defaults. Once the broker accepts clients, it prints a line that starts with\n\
-     `ready HOST:PORT` to standard output.\n\n\
+     KAFKA_* environment variables, --config, defaults. Once the broker accepts clients, it prints a line that\n\
+     starts with `ready HOST:PORT` to standard output.\n\n\
      Examples:\n  \
        corelog start\n  \
        corelog start --listen 0.0.0.0:9092 --advertise broker.example:9092 --data-dir /var/lib/corelog\n  \
@@ -289,7 +289,7 @@ impl Start {
         }
     }
 
-    /// Merges the properties file, `--set` and the dedicated options.
+    /// Merges the properties file, the environment, `--set` and the dedicated options.
     fn configuration(&self) -> Result<BrokerConfig, Failure> {
         let mut settings = self.set.clone();
         let mut option = |key: &str, value: String| settings.push((key.to_owned(), value));
@@ -300,7 +300,7 @@ impl Start {
             option(MEMORY_KEY, memory.to_string());
         }
         self.cluster.settings().for_each(|(key, value)| option(key, value));
-        // These keys are ignored in the file. The security protocol of its listeners is still validated.
+        // These keys are ignored in the file and the environment. The security protocol of their listeners is still validated.
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
         if self.data_dir.is_some() {
             replaced.extend(["log.dir", "log.dirs"]);
@@ -312,8 +312,12 @@ impl Start {
         if self.listen.is_some() {
             replaced.push("inter.broker.listener.name");
         }
-        let loaded = config::load(self.config.as_deref(), &settings, &replaced);
-        let mut config = loaded.map_err(|error| Failure::new(error.to_string()))?;
+        let environment = config::process_environment();
+        let loaded = config::load_with_environment(self.config.as_deref(), &environment, &settings, &replaced);
+        let (mut config, unknown) = loaded.map_err(|error| Failure::new(error.to_string()))?;
+        if !unknown.is_empty() {
+            tracing::warn!("ignoring unknown settings: {}", unknown.join(", "));
+        }
         if let Some(address) = &self.advertise {
             advertise(&mut config, address)?;
         }

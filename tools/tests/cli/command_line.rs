@@ -126,9 +126,9 @@ fn rejects_too_little_memory_per_core() {
 fn config_error_includes_line_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("server.properties");
-    std::fs::write(&path, "# ours\nnum.partitions=3\nlog.retention.hors=1\n").unwrap();
+    std::fs::write(&path, "# ours\nnum.partitions=3\ncorelog.durabilty=write\n").unwrap();
     let expected_text = format!(
-        "{}, line 3: log.retention.hors: unknown broker config name; did you mean log.retention.hours?",
+        "{}, line 3: corelog.durabilty: unknown broker config name; did you mean corelog.durability?",
         path.display()
     );
     assert_fails(&["start", "--config", path.to_str().unwrap()], 1, &expected_text);

@@ -542,6 +542,9 @@ fn with_broker_key(error: ConfigError) -> ConfigError {
 }
 
 fn unknown(name: &str) -> ConfigError {
+    if let Some(key) = undocumented::replacement(name) {
+        return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", Hint::Similar(key)));
+    }
     if let Some(topic) = find(TOPIC_KEYS, name) {
         let hint = topic.synonyms.first().map_or(Hint::TopicKey, |synonym| Hint::Synonym(synonym.name));
         return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", hint));

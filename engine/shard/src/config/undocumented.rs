@@ -1,7 +1,7 @@
 //! Internal and obsolete Kafka broker keys. They are accepted so that existing files load, but are not validated or
 //! described.
 
-use super::broker;
+use super::{Hint, broker};
 
 /// Returns `true` for an internal or obsolete key.
 pub(super) fn is_accepted(name: &str) -> bool {
@@ -13,8 +13,50 @@ pub(super) fn is_broker_key(name: &str) -> bool {
     is_accepted(name) || broker::row(name).is_some()
 }
 
+/// Returns `true` if an unknown key in a file or the environment may be skipped with a warning. `hint` comes from its
+/// error.
+///
+/// Broker keys are an open set, except for Corelog's own and those whose omission could weaken security.
+#[must_use]
+pub fn tolerates_unknown(name: &str, hint: Hint) -> bool {
+    let resembles_strict_key = matches!(hint, Hint::Similar(known) if is_strict(known));
+    CLIENT_KEYS.contains(&name) || !is_strict(name) && !resembles_strict_key
+}
+
+fn is_strict(name: &str) -> bool {
+    let is_per_listener = name.starts_with("listener.name.");
+    let mut suffixes = name.match_indices('.').filter(|_| is_per_listener).map(|(at, _)| &name[at + 1..]).chain([name]);
+    suffixes.any(|suffix| STRICT_PREFIXES.iter().any(|prefix| suffix.starts_with(prefix)))
+}
+
+/// Returns the broker key to use in place of a removed key or a client's key.
+pub(super) fn replacement(name: &str) -> Option<&'static str> {
+    match name {
+        "port" | "host.name" => Some("listeners"),
+        "advertised.port" | "advertised.host.name" => Some("advertised.listeners"),
+        "max.request.size" => Some("message.max.bytes"),
+        _ => None,
+    }
+}
+
+const STRICT_PREFIXES: &[&str] = &[
+    "allow.everyone.",
+    "authorizer.",
+    "corelog.",
+    "delegation.token.",
+    "principal.",
+    "sasl.",
+    "security.",
+    "ssl.",
+    "super.user",
+    "tls.",
+];
+
+/// Security keys of clients, which are common in broker files and mean nothing there.
+const CLIENT_KEYS: &[&str] = &["sasl.mechanism", "security.protocol"];
+
 /// Prefixes of per-listener, plugin and ZooKeeper keys.
-const UNUSED_PREFIXES: &[&str] = &["listener.name.", "rlmm.config.", "rsm.config.", "zookeeper."];
+const UNUSED_PREFIXES: &[&str] = &["config.providers.", "listener.name.", "rlmm.config.", "rsm.config.", "zookeeper."];
 
 /// Single keys, sorted.
 pub(super) const UNUSED: &[&str] = &[
