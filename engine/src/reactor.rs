@@ -724,6 +724,7 @@ pub(crate) fn log(level: LogLevel, message: &str) {
         LogLevel::Error => tracing::error!("{message}"),
         LogLevel::Warn => tracing::warn!("{message}"),
         LogLevel::Info => tracing::info!("{message}"),
+        LogLevel::Audit => tracing::info!(target: "audit", "{message}"),
         LogLevel::Debug => tracing::debug!("{message}"),
     }
 }

@@ -6,6 +6,7 @@
 //! Errors are mapped to Kafka error codes by the `From` impls of [`Rejection`]. Messages keep the key terms and
 //! capitalisation of Kafka's, because scripts match on them.
 
+mod acls;
 mod alter_client_quotas;
 mod alter_configs;
 mod assignment;
@@ -22,6 +23,7 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
+pub use self::acls::{AlteredAcls, create_acls, delete_acls, invalid_code as invalid_acl_code};
 pub use self::alter_client_quotas::{
     AlteredQuotas, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE,
     QuotaFilter, QuotaMatch, REQUEST_PERCENTAGE, alter_client_quotas, quota_entity, quota_entity_parts,

@@ -69,6 +69,12 @@ pub const CONFIG_RESOURCES_MAX: usize = 10_000;
 /// Maximum size of one resource's configs or one entity's quotas. The name counts once per key, as in a snapshot.
 pub const RESOURCE_CONFIG_BYTES_MAX: usize = 16 << 10;
 
+/// Maximum total size of the ACLs, each counted as 128 bytes plus its strings: about 200,000 typical ones.
+pub const ACL_BYTES_MAX: usize = 32 << 20;
+
+/// Maximum ACLs that the filters of one DeleteAcls request examine together.
+pub const ACLS_SCANNED_PER_REQUEST_MAX: usize = 10_000_000;
+
 /// Bytes of an encoded partition besides its replicas: index, leader, two epochs, count.
 const PARTITION_BYTES: usize = 4 * 5;
 

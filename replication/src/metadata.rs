@@ -2,6 +2,7 @@
 //!
 //! Replay is deterministic: the same log produces the same image and the same errors on every node.
 
+pub mod acl;
 pub mod broker;
 pub mod delta;
 pub mod encoding;
@@ -15,6 +16,7 @@ pub mod snapshot;
 pub mod topic;
 pub mod topic_name;
 
+pub use acl::{Acls, Cidr};
 pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use image::{CORDONED_LOG_DIRS, MIN_INSYNC_REPLICAS, MetadataImage};

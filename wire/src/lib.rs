@@ -15,6 +15,7 @@ extern crate alloc;
 #[macro_use]
 mod schema;
 
+pub mod acl;
 pub mod api;
 pub mod api_key;
 pub mod array;

@@ -20,8 +20,9 @@ mod topic;
 mod undocumented;
 
 pub use broker::{
-    BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint, JournalConfig, Listeners,
-    NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads, TransactionsConfig,
+    AuthorizerConfig, BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint,
+    JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads,
+    TransactionsConfig,
 };
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_ignored};

@@ -3,6 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::FrameBuffer;
 
 use crate::config::BrokerConfig;
@@ -13,8 +16,10 @@ use crate::partition::replica::ReplicaContext;
 use crate::partition::replica_manager::Replicas;
 use crate::partition::transactions::TransactionWrites;
 use crate::quota::Quotas;
+use crate::security::authorizer::Operations;
+use crate::security::{AuditEvent, AuditLog, Authorizer, Resource};
 use crate::storage::LogStore;
-use crate::types::{Now, ShardTopology};
+use crate::types::{Now, Session, ShardTopology};
 
 /// Shard state borrowed for the duration of one event.
 pub(crate) struct Context<'a> {
@@ -26,6 +31,9 @@ pub(crate) struct Context<'a> {
     pub(crate) transaction_writes: &'a mut TransactionWrites,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
+    /// `None` if ACLs are not enforced.
+    pub(crate) authorizer: Option<&'a Authorizer>,
+    pub(crate) audit: &'a AuditLog,
     pub(crate) config: &'a BrokerConfig,
     /// Reusable buffer for encoding responses.
     pub(crate) response_memory: &'a mut FrameBuffer,
@@ -44,6 +52,48 @@ impl Context<'_> {
     pub(crate) fn call_routing(&mut self) -> (&mut Calls, ReplicaContext<'_>) {
         let Self { now, topology, logs, calls, metadata, config, actions, .. } = self;
         (calls, ReplicaContext::new(*now, *topology, logs, metadata, config, actions))
+    }
+
+    /// Checks an operation, and records a denial in the audit log. Handlers use `RequestContext::authorize`.
+    ///
+    /// # Errors
+    /// The authorization error of the resource's type.
+    #[inline]
+    pub(crate) fn authorize(
+        &self,
+        session: &Session,
+        api: ApiKey,
+        operation: AclOperation,
+        resource: Resource<'_>,
+    ) -> Result<(), ErrorCode> {
+        if self.is_allowed(session, operation, resource) {
+            return Ok(());
+        }
+        self.audit(session, AuditEvent::Denied { api, operation, resource });
+        Err(resource.error())
+    }
+
+    /// Checks an operation without recording a denial.
+    #[inline]
+    pub(crate) fn is_allowed(&self, session: &Session, operation: AclOperation, resource: Resource<'_>) -> bool {
+        self.allowed(session, resource).contains(operation)
+    }
+
+    /// Returns the authorized operations field of a response (KIP-430). For the cluster it requires Describe.
+    pub(crate) fn authorized_operations(&self, session: &Session, resource: Resource<'_>) -> i32 {
+        let allowed = self.allowed(session, resource);
+        let is_hidden = resource == Resource::Cluster && !allowed.contains(AclOperation::Describe);
+        if is_hidden { 0 } else { allowed.bit_field(resource.parts().0) }
+    }
+
+    #[inline]
+    fn allowed(&self, session: &Session, resource: Resource<'_>) -> Operations {
+        self.authorizer.map_or(Operations::ALL, |it| it.allowed(self.metadata.image().acls(), session, resource))
+    }
+
+    /// Records an event in the audit log.
+    pub(crate) fn audit(&self, session: &Session, event: AuditEvent<'_>) {
+        self.audit.record(self.now.monotonic, self.config, session, event);
     }
 
     /// Emits a line to the broker's log.

@@ -11,7 +11,9 @@
 //! 3. `handlers/GROUP/NAME.rs`: write `handle`, its tests and, if the request can wait, its delayed operation.
 //! 4. This file: declare the module and add it to `handlers!`, `EXPECTED_VERSIONS` and, if needed, `delayed_operations!`.
 //! 5. `tests/compat/tests/protocol_oracles/messages.rs`: list the message fields for the differential test.
+//! 6. `tests/tests/broker/authorization/cases.rs`: add a request, its ACLs, and its errors without them.
 
+pub(crate) mod access;
 pub(crate) mod delayed;
 pub(crate) mod messages;
 mod request;
@@ -68,6 +70,7 @@ pub(crate) mod records {
 }
 
 pub(crate) mod security {
+    pub(crate) mod acl_changes;
     pub(crate) mod create_acls;
     pub(crate) mod delete_acls;
     pub(crate) mod describe_acls;
@@ -104,6 +107,7 @@ pub(crate) mod transactions {
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_wire::acl::{AclOperation, ResourceType};
 use corelog_wire::api;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
@@ -112,6 +116,7 @@ use crate::context::Context;
 use crate::coordinator::requests::GroupListing;
 use crate::limits;
 use crate::types::{Instant, Micros, ShardId};
+use access::{Access, access};
 use delayed::{
     DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
     delayed_operations,
@@ -161,7 +166,8 @@ pub(crate) enum Routing {
 /// An entry of the handler table. All per-API policy that the server applies belongs here.
 #[derive(Debug)]
 pub(crate) struct ApiSpec {
-    pub(crate) handler: Handler,
+    handler: Handler,
+    access: Access,
     pub(crate) routing: Routing,
     /// The request waits while unsent responses exceed the hard memory limit.
     pub(crate) has_large_response: bool,
@@ -174,9 +180,10 @@ pub(crate) struct ApiSpec {
 }
 
 impl ApiSpec {
-    const fn new(handler: Handler) -> Self {
+    const fn new(handler: Handler, access: Access) -> Self {
         Self {
             handler,
+            access,
             routing: Routing::Origin,
             has_large_response: false,
             is_pipelined: false,
@@ -191,13 +198,17 @@ impl ApiSpec {
     }
 }
 
-/// Generates [`ApiSpec::of`] from entries of the form `Key => module, non-default fields;`.
+/// Generates [`ApiSpec::of`] from entries of the form `Key => module [access], non-default fields;`.
+///
+/// The access column is mandatory: see [`Access`]. With `cluster`, the module must also define `deny`.
 macro_rules! handlers {
-    ($($key:ident => $($module:ident)::+ $(, $field:ident: $value:expr)*;)*) => {
+    ($($key:ident => $($module:ident)::+ [$($access:tt)+] $(, $field:ident: $value:expr)*;)*) => {
         impl ApiSpec {
             pub(crate) fn of(api: ApiKey) -> &'static Self {
                 match api {
-                    $(ApiKey::$key => const { &Self { $($field: $value,)* ..Self::new($($module)::+::handle) } },)*
+                    $(ApiKey::$key => const {
+                        &Self { $($field: $value,)* ..Self::new($($module)::+::handle, access!($($module)::+; $($access)+)) }
+                    },)*
                 }
             }
         }
@@ -205,61 +216,72 @@ macro_rules! handlers {
 }
 
 handlers! {
-    AddRaftVoter => cluster::quorum_changes::add_raft_voter, routing: Routing::MetadataShard;
-    AlterReplicaLogDirs => cluster::alter_replica_log_dirs;
-    ApiVersions => cluster::api_versions;
-    DescribeCluster => cluster::describe_cluster;
-    DescribeLogDirs => cluster::describe_log_dirs;
-    DescribeQuorum => cluster::describe_quorum, routing: Routing::MetadataShard;
-    RemoveRaftVoter => cluster::quorum_changes::remove_raft_voter, routing: Routing::MetadataShard;
-    UnregisterBroker => cluster::unregister_broker, routing: Routing::MetadataShard;
-    UnregisterController => cluster::quorum_changes::unregister_controller, routing: Routing::MetadataShard;
-    UpdateFeatures => cluster::update_features;
-    AlterClientQuotas => configs::alter_client_quotas, routing: Routing::MetadataShard;
-    AlterConfigs => configs::alter_configs, routing: Routing::MetadataShard;
-    DescribeClientQuotas => configs::describe_client_quotas, has_large_response: true;
-    DescribeConfigs => configs::describe_configs, has_large_response: true;
-    IncrementalAlterConfigs => configs::incremental_alter_configs, routing: Routing::MetadataShard;
-    ListConfigResources => configs::list_config_resources, has_large_response: true;
-    DeleteGroups => groups::delete_groups;
-    DescribeGroups => groups::describe_groups, has_large_response: true;
-    FindCoordinator => groups::find_coordinator;
-    Heartbeat => groups::heartbeat;
-    JoinGroup => groups::join_group, awaits_rebalance: true;
-    LeaveGroup => groups::leave_group;
-    ListGroups => groups::list_groups, has_large_response: true;
-    OffsetCommit => groups::offset_commit, is_pipelined: true;
-    OffsetDelete => groups::offset_delete;
-    OffsetFetch => groups::offset_fetch, has_large_response: true;
-    SyncGroup => groups::sync_group, awaits_rebalance: true;
-    TxnOffsetCommit => groups::txn_offset_commit;
-    DeleteRecords => records::delete_records;
-    DescribeProducers => records::describe_producers, has_large_response: true;
-    Fetch => records::fetch;
-    InitProducerId => records::init_producer_id;
-    ListOffsets => records::list_offsets;
-    OffsetForLeaderEpoch => records::offset_for_leader_epoch;
-    Produce => records::produce, is_pipelined: true, appends_records: true;
-    CreateAcls => security::create_acls;
-    DeleteAcls => security::delete_acls;
-    DescribeAcls => security::describe_acls;
-    DescribeUserScramCredentials => security::describe_user_scram_credentials, has_large_response: true;
-    GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions;
-    PushTelemetry => telemetry::push_telemetry;
-    AlterPartitionReassignments => topics::alter_partition_reassignments, routing: Routing::MetadataShard;
-    CreatePartitions => topics::create_partitions, routing: Routing::MetadataShard;
-    CreateTopics => topics::create_topics, routing: Routing::MetadataShard;
-    DeleteTopics => topics::delete_topics, routing: Routing::MetadataShard;
-    DescribeTopicPartitions => topics::describe_topic_partitions;
-    ElectLeaders => topics::elect_leaders, routing: Routing::MetadataShard;
-    ListPartitionReassignments => topics::list_partition_reassignments, has_large_response: true;
-    Metadata => topics::metadata, has_large_response: true;
-    AddOffsetsToTxn => transactions::add_offsets_to_txn;
-    AddPartitionsToTxn => transactions::add_partitions_to_txn;
-    DescribeTransactions => transactions::describe_transactions, has_large_response: true;
-    EndTxn => transactions::end_txn;
-    ListTransactions => transactions::list_transactions, has_large_response: true;
-    WriteTxnMarkers => transactions::write_txn_markers;
+    AddRaftVoter => cluster::quorum_changes::add_raft_voter [cluster Alter], routing: Routing::MetadataShard;
+    AlterReplicaLogDirs => cluster::alter_replica_log_dirs [cluster Alter];
+    ApiVersions => cluster::api_versions [public];
+    DescribeCluster => cluster::describe_cluster [public];
+    DescribeLogDirs => cluster::describe_log_dirs [cluster Describe];
+    DescribeQuorum => cluster::describe_quorum [cluster Describe], routing: Routing::MetadataShard;
+    RemoveRaftVoter => cluster::quorum_changes::remove_raft_voter [cluster Alter], routing: Routing::MetadataShard;
+    UnregisterBroker => cluster::unregister_broker [cluster Alter], routing: Routing::MetadataShard;
+    UnregisterController => cluster::quorum_changes::unregister_controller [cluster Alter],
+        routing: Routing::MetadataShard;
+    UpdateFeatures => cluster::update_features [cluster Alter];
+    AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard;
+    AlterConfigs => configs::alter_configs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
+        routing: Routing::MetadataShard;
+    DescribeClientQuotas => configs::describe_client_quotas [cluster DescribeConfigs], has_large_response: true;
+    DescribeConfigs => configs::describe_configs
+        [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true;
+    IncrementalAlterConfigs => configs::incremental_alter_configs
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster], routing: Routing::MetadataShard;
+    ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
+    DeleteGroups => groups::delete_groups [Delete Group];
+    DescribeGroups => groups::describe_groups [Describe Group], has_large_response: true;
+    FindCoordinator => groups::find_coordinator [Describe Group, Describe TransactionalId, ClusterAction Cluster];
+    Heartbeat => groups::heartbeat [Read Group];
+    JoinGroup => groups::join_group [Read Group], awaits_rebalance: true;
+    LeaveGroup => groups::leave_group [Read Group];
+    ListGroups => groups::list_groups [Describe Cluster, Describe Group], has_large_response: true;
+    OffsetCommit => groups::offset_commit [Read Group, Read Topic], is_pipelined: true;
+    OffsetDelete => groups::offset_delete [Delete Group, Read Topic];
+    OffsetFetch => groups::offset_fetch [Describe Group, Describe Topic], has_large_response: true;
+    SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
+    TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
+    DeleteRecords => records::delete_records [Delete Topic];
+    DescribeProducers => records::describe_producers [Read Topic], has_large_response: true;
+    Fetch => records::fetch [Read Topic];
+    InitProducerId => records::init_producer_id [Write TransactionalId, IdempotentWrite Cluster, Write Topic];
+    ListOffsets => records::list_offsets [Describe Topic];
+    OffsetForLeaderEpoch => records::offset_for_leader_epoch [ClusterAction Cluster, Describe Topic];
+    Produce => records::produce [Write Topic, Write TransactionalId, ClusterAction Cluster],
+        is_pipelined: true, appends_records: true;
+    CreateAcls => security::create_acls [cluster Alter], routing: Routing::MetadataShard;
+    DeleteAcls => security::delete_acls [cluster Alter], routing: Routing::MetadataShard;
+    DescribeAcls => security::describe_acls [cluster Describe], has_large_response: true;
+    DescribeUserScramCredentials => security::describe_user_scram_credentials [cluster Describe],
+        has_large_response: true;
+    GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions [public];
+    PushTelemetry => telemetry::push_telemetry [public];
+    AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
+        routing: Routing::MetadataShard;
+    CreatePartitions => topics::create_partitions [Alter Topic], routing: Routing::MetadataShard;
+    CreateTopics => topics::create_topics [Create Cluster, Create Topic, DescribeConfigs Topic],
+        routing: Routing::MetadataShard;
+    DeleteTopics => topics::delete_topics [Delete Cluster, Delete Topic, Describe Topic],
+        routing: Routing::MetadataShard;
+    DescribeTopicPartitions => topics::describe_topic_partitions [Describe Topic];
+    ElectLeaders => topics::elect_leaders [cluster Alter], routing: Routing::MetadataShard;
+    ListPartitionReassignments => topics::list_partition_reassignments [cluster Describe], has_large_response: true;
+    Metadata => topics::metadata [Describe Topic, Create Cluster, Create Topic], has_large_response: true;
+    AddOffsetsToTxn => transactions::add_offsets_to_txn [Write TransactionalId, Read Group];
+    AddPartitionsToTxn => transactions::add_partitions_to_txn
+        [Write TransactionalId, Write Topic, ClusterAction Cluster];
+    DescribeTransactions => transactions::describe_transactions [Describe TransactionalId, Describe Topic],
+        has_large_response: true;
+    EndTxn => transactions::end_txn [Write TransactionalId];
+    ListTransactions => transactions::list_transactions [Describe TransactionalId], has_large_response: true;
+    WriteTxnMarkers => transactions::write_txn_markers [Alter Cluster, ClusterAction Cluster];
 }
 
 delayed_operations! {
@@ -297,6 +319,7 @@ delayed_operations! {
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
+    AclChanges(security::acl_changes::DelayedAclChanges): [Decided];
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];

@@ -329,6 +329,8 @@ pub enum LogLevel {
     Warn,
     /// A notable event in normal operation.
     Info,
+    /// An entry of the audit log, which has its own log target.
+    Audit,
     /// Diagnostic detail.
     Debug,
 }

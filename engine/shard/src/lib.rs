@@ -23,6 +23,7 @@ mod partition;
 mod pattern;
 mod quota;
 pub mod recovery;
+mod security;
 mod server;
 pub mod shard;
 pub mod storage;

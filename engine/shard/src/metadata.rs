@@ -167,18 +167,26 @@ pub struct Metadata {
     requests: Option<Requests>,
     /// The response to the latest [`Operation::DescribeQuorum`].
     pub(crate) quorum_status: QuorumStatus,
+    /// While set, collects the accepted proposals for the audit log.
+    pub(crate) proposed: Option<Vec<Vec<MetadataRecord>>>,
 }
 
 impl Metadata {
     /// Creates the view of the shard that owns the log.
     pub(crate) fn owner(local: LocalNode, log: MetadataLog) -> Self {
-        Self { local, source: Source::Log(Box::new(log)), requests: None, quorum_status: QuorumStatus::default() }
+        Self {
+            local,
+            source: Source::Log(Box::new(log)),
+            requests: None,
+            quorum_status: QuorumStatus::default(),
+            proposed: None,
+        }
     }
 
     /// Creates the view of any other shard. With `may_request`, it sends proposals to the control plane.
     pub(crate) fn follower(local: LocalNode, image: MetadataImage, may_request: bool) -> Self {
         let (source, requests) = (Source::Follower(Box::new(image)), may_request.then(Requests::default));
-        Self { local, source, requests, quorum_status: QuorumStatus::default() }
+        Self { local, source, requests, quorum_status: QuorumStatus::default(), proposed: None }
     }
 
     /// Returns the image of all applied entries.
@@ -232,10 +240,14 @@ impl Metadata {
     /// # Panics
     /// On any shard but the metadata shard.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
-        match self.log_mut() {
+        let id = match self.log_mut() {
             Some(log) => log.propose(records),
             None => self.request(Operation::Propose(encoding::encode(records).map_err(ProposeError::Unencodable)?)),
+        }?;
+        if let Some(proposed) = &mut self.proposed {
+            proposed.push(records.to_vec());
         }
+        Ok(id)
     }
 
     /// Returns whether this is the metadata shard of a cluster node, so that [`Self::request`] may be called.

@@ -1,4 +1,4 @@
-//! Client quotas (KIP-13, KIP-124, KIP-599): usage tracking and throttle times.
+//! Client quotas (KIP-13, KIP-55, KIP-124, KIP-599): usage tracking and throttle times.
 //!
 //! Each shard measures its own connections. To enforce limits node-wide, shards broadcast new usage every
 //! [`EXCHANGE_INTERVAL`] and count reported usage as their own. A client can overshoot for one such interval; the excess is
@@ -21,7 +21,7 @@ use corelog_replication::metadata::{MetadataImage, QuotaEntity, QuotaLimit};
 
 use crate::config::BrokerConfig;
 use crate::limits;
-use crate::types::{Instant, Micros};
+use crate::types::{Instant, Micros, Principal};
 use rate::{Rate, TokenBucket, Windows};
 pub(crate) use rules::Kind;
 use rules::{Level, Rules};
@@ -53,12 +53,9 @@ impl Client {
 /// Usage since the last report, indexed by quota type.
 pub(crate) type Usage = [f64; RATES];
 
-/// Usage that one shard reports to the others, against per-client and per-user quotas.
+/// Usage that one shard reports to the others, by the key of each slot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UsageReport {
-    clients: Vec<(String, Usage)>,
-    user: Usage,
-}
+pub(crate) struct UsageReport(Vec<(String, Usage)>);
 
 /// Quota state of one shard.
 #[derive(Debug)]
@@ -74,16 +71,17 @@ pub(crate) struct Quotas {
     /// Total length of the keys of `names`.
     names_bytes: usize,
     by_last_used: BTreeSet<(u64, u32)>,
-    user: Meters,
+    /// Reusable buffer for a key of `names`.
+    key: String,
     is_single_shard: bool,
     /// Time of the next usage report; `None` if there is no new usage.
     exchange_at: Option<Instant>,
-    unreported_user: Usage,
     unreported: BTreeSet<u32>,
     /// Clients of the requests dispatched since request time was last charged.
     dispatched: Vec<Client>,
 }
 
+/// A pair of user and client id. With one of them empty, it holds the usage that all such pairs have in common.
 #[derive(Debug)]
 struct Slot {
     generation: u32,
@@ -91,7 +89,8 @@ struct Slot {
     last_used_ms: u64,
     /// Version of the rules from which `limits` was resolved.
     version: u64,
-    limits: [Option<(Level, f64)>; 4],
+    /// By quota type: the slot that holds the usage, and the limit.
+    limits: [Option<(Client, f64)>; 4],
     meters: Meters,
     unreported: Usage,
 }
@@ -115,10 +114,9 @@ impl Quotas {
             names: BTreeMap::new(),
             names_bytes: 0,
             by_last_used: BTreeSet::new(),
-            user: Meters::default(),
+            key: String::new(),
             is_single_shard: shards == 1,
             exchange_at: None,
-            unreported_user: [0.0; RATES],
             unreported: BTreeSet::new(),
             dispatched: Vec::new(),
         };
@@ -132,27 +130,68 @@ impl Quotas {
         self.version += 1;
     }
 
-    /// Looks up or starts tracking a client id. Returns [`Client::UNTRACKED`] if no quota is configured.
-    pub(crate) fn client(&mut self, name: Option<&str>, now_ms: u64) -> Client {
+    /// Looks up or starts tracking a user's client id. Returns [`Client::UNTRACKED`] if no quota is configured.
+    #[inline]
+    pub(crate) fn client(&mut self, principal: &Principal, client_id: Option<&str>, now_ms: u64) -> Client {
         if !self.rules.has_any() {
             return Client::UNTRACKED;
         }
-        let name = name.unwrap_or_default();
-        let index = match self.names.get(name) {
+        let (user, client_id) = (principal.name(), client_id.unwrap_or_default());
+        let (client, is_renewed) = self.find(user, client_id, now_ms);
+        let slot = &self.clients[client.index as usize];
+        let is_evicted = |(owner, _): &(Client, f64)| self.clients[owner.index as usize].generation != owner.generation;
+        if is_renewed || slot.version != self.version || slot.limits.iter().flatten().any(is_evicted) {
+            let limits = Kind::ALL.map(|kind| {
+                let (level, limit) = self.rules.client_limit(kind, user, client_id)?;
+                let owner = match level {
+                    Level::UserClient => client,
+                    Level::User => self.find(user, "", now_ms).0,
+                    Level::Client => self.find("", client_id, now_ms).0,
+                };
+                if owner != client {
+                    // It must outlast the pairs that refer to it, or a flood of client ids would reset a user's usage.
+                    self.set_last_used(owner, now_ms + 1);
+                }
+                Some((owner, limit))
+            });
+            let version = self.version;
+            if let Some(slot) = self.slot(client) {
+                (slot.version, slot.limits) = (version, limits);
+            }
+        }
+        client
+    }
+
+    fn find(&mut self, user: &str, client_id: &str, now_ms: u64) -> (Client, bool) {
+        let mut key = core::mem::take(&mut self.key);
+        key.clear();
+        // The first character encodes the length of the user name, so that no two pairs have the same key.
+        key.push(char::from_u32(user.len() as u32).unwrap_or(char::MAX));
+        key.extend([user, client_id]);
+        let found = self.find_key(&key, now_ms);
+        self.key = key;
+        found
+    }
+
+    /// Returns the slot with this key, and whether its time of last use has advanced.
+    fn find_key(&mut self, key: &str, now_ms: u64) -> (Client, bool) {
+        let index = match self.names.get(key) {
             Some(index) => *index,
-            None => self.track(name, now_ms),
+            None => self.track(key, now_ms),
         };
         let slot = &mut self.clients[index as usize];
-        if now_ms.saturating_sub(slot.last_used_ms) >= LAST_USED_MS {
-            self.by_last_used.remove(&(slot.last_used_ms, index));
-            slot.last_used_ms = now_ms;
-            self.by_last_used.insert((now_ms, index));
+        let is_renewed = now_ms.saturating_sub(slot.last_used_ms) >= LAST_USED_MS;
+        let client = Client { index, generation: slot.generation };
+        if is_renewed {
+            self.set_last_used(client, now_ms);
         }
-        if slot.version != self.version {
-            slot.version = self.version;
-            slot.limits = Kind::ALL.map(|kind| self.rules.client_limit(kind, &slot.name));
-        }
-        Client { index, generation: slot.generation }
+        (client, is_renewed)
+    }
+
+    fn set_last_used(&mut self, client: Client, ms: u64) {
+        let before = core::mem::replace(&mut self.clients[client.index as usize].last_used_ms, ms);
+        self.by_last_used.remove(&(before, client.index));
+        self.by_last_used.insert((ms, client.index));
     }
 
     fn track(&mut self, name: &str, now_ms: u64) -> u32 {
@@ -213,42 +252,28 @@ impl Quotas {
         self.clients.get_mut(client.index as usize).filter(|slot| slot.generation == client.generation)
     }
 
-    fn limit(&mut self, client: Client, kind: Kind) -> Option<(Level, f64)> {
-        self.slot(client)?.limits[kind as usize]
+    /// Returns the index of the slot that holds the client's usage, and its limit.
+    fn limit(&mut self, client: Client, kind: Kind) -> Option<(usize, f64)> {
+        let (owner, limit) = self.slot(client)?.limits[kind as usize]?;
+        self.slot(owner).map(|_| (owner.index as usize, limit))
     }
 
     /// Records usage. A negative `amount` is a refund.
     pub(crate) fn record(&mut self, client: Client, kind: Kind, amount: f64, now: Instant) {
-        let Some((level, _)) = self.limit(client, kind) else { return };
-        let (windows, is_single_shard) = (self.windows, self.is_single_shard);
-        let now_ms = now.as_millis();
-        match level {
-            Level::User => {
-                self.user.rates[kind as usize].record(windows, amount, now_ms);
-                self.unreported_user[kind as usize] += amount;
-            }
-            Level::Client => {
-                let slot = self.slot(client).expect("client with a limit is tracked");
-                slot.meters.rates[kind as usize].record(windows, amount, now_ms);
-                slot.unreported[kind as usize] += amount;
-                if !is_single_shard {
-                    self.unreported.insert(client.index);
-                }
-            }
-        }
-        if !is_single_shard {
+        let Some((index, _)) = self.limit(client, kind) else { return };
+        let slot = &mut self.clients[index];
+        slot.meters.rates[kind as usize].record(self.windows, amount, now.as_millis());
+        if !self.is_single_shard {
+            slot.unreported[kind as usize] += amount;
+            self.unreported.insert(index as u32);
             self.exchange_at.get_or_insert(now + EXCHANGE_INTERVAL);
         }
     }
 
     /// Returns the rate and limit that apply to `client`, if any.
     fn rate(&mut self, client: Client, kind: Kind) -> Option<(&mut Rate, f64)> {
-        let (level, limit) = self.limit(client, kind)?;
-        let meters = match level {
-            Level::User => &mut self.user,
-            Level::Client => &mut self.clients[client.index as usize].meters,
-        };
-        Some((&mut meters.rates[kind as usize], limit))
+        let (index, limit) = self.limit(client, kind)?;
+        Some((&mut self.clients[index].meters.rates[kind as usize], limit))
     }
 
     /// Returns the client's current throttle time; 0 if it is within its quota.
@@ -294,12 +319,8 @@ impl Quotas {
         strict: bool,
         now: Instant,
     ) -> MutationDecision {
-        let Some((level, limit)) = self.limit(client, Kind::Mutation) else { return MutationDecision::default() };
-        let windows = self.mutation_windows;
-        let bucket = match level {
-            Level::User => &mut self.user.mutations,
-            Level::Client => &mut self.clients[client.index as usize].meters.mutations,
-        };
+        let Some((index, limit)) = self.limit(client, Kind::Mutation) else { return MutationDecision::default() };
+        let (windows, bucket) = (self.mutation_windows, &mut self.clients[index].meters.mutations);
         let (granted, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
         let throttle_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX).min(i32::MAX as u32);
         MutationDecision { rejected: !granted, throttle_ms }
@@ -335,29 +356,22 @@ impl Quotas {
     /// Takes the usage report for the other shards, if it is due.
     pub(crate) fn poll_report(&mut self, now: Instant) -> Option<UsageReport> {
         self.exchange_at.take_if(|at| *at <= now)?;
-        let user = core::mem::take(&mut self.unreported_user);
         let mut clients = Vec::with_capacity(self.unreported.len());
         for index in core::mem::take(&mut self.unreported) {
             let slot = &mut self.clients[index as usize];
             clients.push((slot.name.clone(), core::mem::take(&mut slot.unreported)));
         }
-        Some(UsageReport { clients, user })
+        Some(UsageReport(clients))
     }
 
     /// Records the usage reported by another shard.
     pub(crate) fn handle_report(&mut self, report: &UsageReport, now: Instant) {
         let now_ms = now.as_millis();
-        let windows = self.windows;
-        let count = |meters: &mut Meters, usage: &Usage| {
-            for (rate, amount) in meters.rates.iter_mut().zip(usage).filter(|(_, amount)| **amount != 0.0) {
-                rate.record(windows, *amount, now_ms);
-            }
-        };
-        count(&mut self.user, &report.user);
-        for (name, usage) in &report.clients {
-            let client = self.client(Some(name), now_ms);
-            if let Some(slot) = self.clients.get_mut(client.index as usize) {
-                count(&mut slot.meters, usage);
+        for (key, usage) in &report.0 {
+            let index = self.find_key(key, now_ms).0.index as usize;
+            let rates = self.clients[index].meters.rates.iter_mut();
+            for (rate, amount) in rates.zip(usage).filter(|(_, amount)| **amount != 0.0) {
+                rate.record(self.windows, *amount, now_ms);
             }
         }
     }

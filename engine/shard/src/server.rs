@@ -42,8 +42,9 @@ use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
 use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
+use crate::security::AuditEvent;
 use crate::storage::{Fetched, LogEvents, PartitionId};
-use crate::types::{ConnectionId, Instant, METADATA_SHARD, RequestId, Session, ShardId};
+use crate::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
 use connection::Connection;
 use connections::Connections;
 use metadata_writes::MetadataWriteQueue;
@@ -74,6 +75,9 @@ pub(crate) struct KafkaServer {
 
 impl KafkaServer {
     pub(crate) fn handle_connection_opened(&mut self, env: &mut Env<'_>, id: ConnectionId, session: Session) {
+        if session.principal != Principal::Anonymous {
+            env.cx.audit(&session, AuditEvent::Login { mechanism: "SSL" });
+        }
         self.connections.insert(&env.cx, id, session);
         if self.is_stopping {
             self.close(env, id);
@@ -343,10 +347,13 @@ impl KafkaServer {
             self.seen_sessions.push(request_cx.session().clone());
             let api = ApiSpec::of(request_cx.to.api);
             self.record_usage(&mut env.cx, api, &mut request_cx);
+            if let Some(denied) = api.check_access(&env.cx, &request_cx) {
+                return denied;
+            }
             if api.routing == Routing::MetadataShard && !env.cx.topology.is_metadata_shard() {
                 return Ok(HandlerResult::Forward(METADATA_SHARD));
             }
-            (api.handler)(env.services, &mut env.cx, &request_cx)
+            api.invoke(env.services, &mut env.cx, &request_cx)
         });
         self.apply_result(env, request.id, Some(request), result.unwrap_or_else(HandlerResult::Close));
     }
@@ -359,7 +366,7 @@ impl KafkaServer {
         if is_time_only && !cx.quotas.measures_time() {
             return;
         }
-        let client = cx.quotas.client(request_cx.client_id, now.as_millis());
+        let client = cx.quotas.client(&request_cx.session().principal, request_cx.client_id, now.as_millis());
         cx.quotas.dispatched(client);
         if is_time_only {
             return;

@@ -22,6 +22,7 @@ use crate::partition::replica::{self, ReplicaContext};
 use crate::partition::replica_manager::Replicas;
 use crate::partition::transactions::TransactionWrites;
 use crate::quota::Quotas;
+use crate::security::{AuditLog, Authorizer};
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
 use crate::storage::{LogStore, Volume};
@@ -65,6 +66,8 @@ pub struct Shard {
     services: Services,
     sync: ShardSync,
     quotas: Quotas,
+    authorizer: Option<Authorizer>,
+    audit: AuditLog,
     /// Reusable buffer for encoding responses.
     response_memory: FrameBuffer,
     shutdown: Shutdown,
@@ -96,6 +99,8 @@ impl Shard {
         let (now, actions) = (Now { monotonic: Instant::ZERO, wall_ms: 0 }, &mut Vec::new());
         let replicas = Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
         Self {
+            authorizer: Authorizer::new(&config.authorizer),
+            audit: AuditLog::default(),
             topology,
             config,
             node,
@@ -246,6 +251,7 @@ impl Shard {
                 self.services.outbox.send(to, Body::QuotaUsage(used.clone()), actions);
             }
         }
+        self.audit.poll(now.monotonic, actions);
         self.has_more |= self.logs.reset_recompression_budget();
         self.logs.reset_lookup_budget();
         if core::mem::take(&mut self.connection_limits_changed) && self.topology.is_metadata_shard() {
@@ -276,6 +282,7 @@ impl Shard {
         let parts = [
             self.server.next_deadline(),
             self.quotas.next_deadline(),
+            self.audit.next_deadline(),
             self.logs.next_deadline(),
             self.calls.next_deadline(),
             self.replicas.next_deadline(&self.logs),
@@ -311,6 +318,8 @@ impl Shard {
         let cx = Context {
             now,
             topology: self.topology,
+            authorizer: self.authorizer.as_ref(),
+            audit: &self.audit,
             logs,
             replicas,
             calls,

@@ -219,12 +219,20 @@ pub enum Principal {
     User(Arc<str>),
 }
 
+impl Principal {
+    /// Returns the user name, without the `User:` prefix.
+    #[inline]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Anonymous => "ANONYMOUS",
+            Self::User(name) => name,
+        }
+    }
+}
+
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Anonymous => f.write_str("User:ANONYMOUS"),
-            Self::User(name) => write!(f, "User:{name}"),
-        }
+        write!(f, "User:{}", self.name())
     }
 }
 

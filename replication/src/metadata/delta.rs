@@ -70,6 +70,8 @@ pub enum MetadataChange {
     BrokerRegistered(BrokerImage),
     /// A broker's registration was removed.
     BrokerUnregistered(BrokerId),
+    /// ACLs were added or removed.
+    AclsChanged,
     /// The cluster members changed.
     NodesChanged,
     /// All producer ids below this one are allocated.

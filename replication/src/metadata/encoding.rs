@@ -42,6 +42,10 @@
 //! kind 19, version 1, reassign          16 bytes id, i32 partition, optional (u32 count, i32 replicas)
 //! kind 20, version 1, reset replica     i32 broker, 16 bytes id, i32 partition, u64 assigned at
 //! kind 21, version 1, default min ISR   u32 count
+//! kind 22, version 1, replicas lost     i32 broker, u32 count, each 16 bytes id, i32 partition
+//! kind 23, version 1, ACL               Kafka's i8 codes of resource type, pattern type, operation and permission;
+//!                                       string name, string principal, string host
+//! kind 24, version 1, remove ACL        as kind 23
 //! ```
 //!
 //! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
@@ -49,7 +53,10 @@
 //! new version.
 
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+use corelog_wire::acl::AclBinding;
 
 use super::broker::{NodeImage, PreviousShutdown};
 use super::partition::PartitionAssignment;
@@ -91,6 +98,8 @@ const REASSIGN: u8 = 19;
 const RESET_REPLICA: u8 = 20;
 const DEFAULT_MIN_ISR: u8 = 21;
 const REPLICAS_LOST: u8 = 22;
+const ACL: u8 = 23;
+const REMOVE_ACL: u8 = 24;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -138,6 +147,8 @@ pub enum DecodeError {
     InvalidString,
     #[error("invalid flag {0} in metadata record")]
     InvalidFlag(u8),
+    #[error("invalid code in an ACL record")]
+    InvalidAcl,
     #[error("invalid quorum membership")]
     InvalidMembership,
     #[error("metadata entry is too large")]
@@ -163,6 +174,16 @@ pub fn encode(records: &[MetadataRecord]) -> Result<Vec<u8>, EncodeError> {
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
     }
     Ok(out)
+}
+
+/// Divides records, in order, into batches that each fit into one entry. A record that does not fit is alone.
+#[must_use]
+pub fn split(records: &[MetadataRecord]) -> Vec<&[MetadataRecord]> {
+    match records.len() {
+        0 => Vec::new(),
+        len if len == 1 || encode(records).is_ok() => [records].into(),
+        len => [split(&records[..len / 2]), split(&records[len / 2..])].concat(),
+    }
 }
 
 /// Decodes a batch. Never panics, and allocates at most a small multiple of the input size.
@@ -318,6 +339,8 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_topic_partition(out, &(*topic_id, *partition));
             out.extend_from_slice(&assigned_at.to_le_bytes());
         }
+        MetadataRecord::Acl(acl) => put_acl(out, ACL, acl)?,
+        MetadataRecord::RemoveAcl(acl) => put_acl(out, REMOVE_ACL, acl)?,
         MetadataRecord::DefaultMinIsr(count) => {
             out.extend_from_slice(&[DEFAULT_MIN_ISR, VERSION]);
             out.extend_from_slice(&count.to_le_bytes());
@@ -369,6 +392,12 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
         }
     }
     Ok(())
+}
+
+fn put_acl(out: &mut Vec<u8>, kind: u8, acl: &AclBinding) -> Result<(), EncodeError> {
+    out.extend_from_slice(&[kind, VERSION]);
+    out.extend_from_slice(&acl.codes().map(i8::cast_unsigned));
+    [&acl.name, &acl.principal, &acl.host].into_iter().try_for_each(|text| put_string(out, text))
 }
 
 fn put_partitions(out: &mut Vec<u8>, partitions: &[PartitionAssignment]) -> Result<(), EncodeError> {
@@ -452,7 +481,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=REPLICAS_LOST).contains(&kind) {
+    if !(TOPIC..=REMOVE_ACL).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -521,6 +550,8 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             let (broker_id, (topic_id, partition)) = (fields.broker_id()?, fields.topic_partition()?);
             MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at: fields.u64()? }
         }
+        ACL => MetadataRecord::Acl(fields.acl()?),
+        REMOVE_ACL => MetadataRecord::RemoveAcl(fields.acl()?),
         DEFAULT_MIN_ISR => MetadataRecord::DefaultMinIsr(fields.u32()?),
         RAISE_LEADER_EPOCHS => MetadataRecord::RaiseLeaderEpochs { broker_id: fields.broker_id()? },
         FEATURE_LEVEL => {
@@ -629,6 +660,12 @@ impl<'a> Reader<'a> {
             2 => Ok(Some(QuotaName::Named(self.string()?))),
             flag => Err(DecodeError::InvalidFlag(flag)),
         }
+    }
+
+    fn acl(&mut self) -> Result<Arc<AclBinding>, DecodeError> {
+        let codes = self.array()?.map(u8::cast_signed);
+        let acl = AclBinding::from_codes(codes, [&self.string()?, &self.string()?, &self.string()?]);
+        acl.map(Arc::new).ok_or(DecodeError::InvalidAcl)
     }
 
     fn list<T>(

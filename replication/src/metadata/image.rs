@@ -12,9 +12,10 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::acl::Acls;
 use super::broker::{BrokerImage, NodeImage};
 use super::partition::PartitionAssignment;
-use super::record::BrokerEndpoint;
+use super::record::{BrokerEndpoint, MetadataRecord};
 use super::replay::ApplyError;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
@@ -49,6 +50,7 @@ pub struct MetadataImage {
     pub(super) resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     /// Client quotas. Inner maps are never empty.
     pub(super) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
+    pub(super) acls: Acls,
 }
 
 /// Unvalidated snapshot contents.
@@ -221,6 +223,17 @@ impl MetadataImage {
     #[must_use]
     pub fn quotas(&self) -> &BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>> {
         &self.quotas
+    }
+
+    /// The ACLs.
+    #[must_use]
+    pub fn acls(&self) -> &Acls {
+        &self.acls
+    }
+
+    /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
+    pub(super) fn replayed_records(&self) -> Vec<MetadataRecord> {
+        self.acls.iter().cloned().map(MetadataRecord::Acl).collect()
     }
 
     /// Validates snapshot contents and builds the image.

@@ -3,7 +3,10 @@
 //! Ids, placements and initial epochs are chosen before a record is proposed, which keeps replay deterministic.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+use corelog_wire::acl::AclBinding;
 
 use super::broker::{NodeImage, PreviousShutdown};
 use super::partition::PartitionAssignment;
@@ -230,4 +233,8 @@ pub enum MetadataRecord {
         /// The positive quota value, or `None` to remove it.
         value: Option<QuotaLimit>,
     },
+    /// Adds an ACL, unless it exists.
+    Acl(Arc<AclBinding>),
+    /// Removes an ACL, if it exists.
+    RemoveAcl(Arc<AclBinding>),
 }

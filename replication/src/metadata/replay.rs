@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 use core::borrow::Borrow;
 use core::num::TryFromIntError;
 
+use corelog_wire::acl::AclBinding;
+
 use super::broker::{BrokerImage, NodeImage};
 use super::delta::{MetadataChange, MetadataDelta};
 use super::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_key, check_quota};
@@ -68,6 +70,8 @@ struct UndoLog {
     features: BTreeMap<String, Option<i16>>,
     resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
+    /// Whether each ACL was present.
+    acls: BTreeMap<Arc<AclBinding>, bool>,
     next_producer_id: Option<ProducerId>,
 }
 
@@ -132,9 +136,17 @@ impl MetadataImage {
             quotas: (old_values(&old.quotas, &self.quotas))
                 .map(|(entity, limits)| (entity, limits.unwrap_or_default()))
                 .collect(),
+            acls: (old.acls.iter().chain(self.acls.iter()))
+                .map(|acl| (Arc::clone(acl), old.acls.contains(acl)))
+                .collect(),
             next_producer_id: Some(old.next_producer_id).filter(|old| *old != self.next_producer_id),
         };
         MetadataDelta { offset: self.offset, changes: self.changes_since(undo) }
+    }
+
+    /// Applies records of a snapshot.
+    pub(super) fn restore(&mut self, records: &[MetadataRecord]) -> Result<(), ApplyError> {
+        records.iter().try_for_each(|record| self.apply_record(record, &mut UndoLog::default()))
     }
 
     fn apply_record(&mut self, record: &MetadataRecord, undo: &mut UndoLog) -> Result<(), ApplyError> {
@@ -242,6 +254,12 @@ impl MetadataImage {
                 check_quota(entity, *value)?;
                 let old = set_nested(&mut self.quotas, entity, key, *value);
                 undo.quotas.entry(entity.clone()).or_insert(old);
+                Ok(())
+            }
+            MetadataRecord::Acl(acl) | MetadataRecord::RemoveAcl(acl) => {
+                check_key(&acl.name)?;
+                let was_present = self.acls.set(acl, matches!(record, MetadataRecord::Acl(_)));
+                undo.acls.entry(Arc::clone(acl)).or_insert(was_present);
                 Ok(())
             }
         }
@@ -354,6 +372,9 @@ impl MetadataImage {
         for (entity, old) in undo.quotas {
             set_or_remove(&mut self.quotas, &entity, (!old.is_empty()).then_some(old));
         }
+        for (acl, was_present) in undo.acls {
+            self.acls.set(&acl, was_present);
+        }
         if let Some(old) = undo.next_producer_id {
             self.next_producer_id = old;
         }
@@ -414,6 +435,9 @@ impl MetadataImage {
             if limits != old {
                 changes.push(MetadataChange::ClientQuotaChanged { entity, limits });
             }
+        }
+        if undo.acls.iter().any(|(acl, was_present)| self.acls.contains(acl) != *was_present) {
+            changes.push(MetadataChange::AclsChanged);
         }
         if undo.next_producer_id.is_some() {
             changes.push(MetadataChange::NextProducerIdRaised(self.next_producer_id));

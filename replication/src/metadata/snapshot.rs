@@ -2,7 +2,8 @@
 //!
 //! A snapshot is a 16-byte header (little-endian u32 format version, then zeros) followed by an `rkyv` archive of
 //! `Snapshot`. The types in this module define the on-disk format, so changing them requires a new version.
-//! Format 5 pairs `Snapshot` with `ClusterState`. Formats 3 and 4 are only read: 3 is `Snapshot` alone, and 4 pairs it
+//! Format 5 pairs `Snapshot` with `ClusterState`. Format 6 adds batches of encoded records, such as ACLs, and is written
+//! only if there are any. Formats 3 and 4 are only read: 3 is `Snapshot` alone, and 4 pairs it
 //! with the brokers that have listeners other than `PLAINTEXT`.
 //!
 //! The enclosing file is checksummed. Loading still validates the archive structure and the image invariants, so no
@@ -17,6 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::broker::{BrokerImage, NodeImage};
+use super::encoding;
 use super::image::{MetadataImage, SnapshotParts};
 use super::partition::{BrokerList, PartitionAssignment};
 use super::record::BrokerEndpoint;
@@ -31,7 +33,8 @@ use crate::limits;
 
 const OLDEST_FORMAT: u32 = 3;
 const ENDPOINTS_FORMAT: u32 = 4;
-const FORMAT: u32 = 5;
+const CLUSTER_FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 const HEADER_BYTES: usize = 16;
 
 /// An error loading a metadata snapshot.
@@ -153,10 +156,16 @@ type ReplicaStates = BTreeMap<([u8; 16], i32), StoredReplicaState>;
 /// Serializes the image deterministically.
 #[must_use]
 pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
-    let archive = rkyv::to_bytes::<rkyv::rancor::Error>(&(Snapshot::of(image), ClusterState::of(image)));
+    let (snapshot, cluster, records) = (Snapshot::of(image), ClusterState::of(image), image.replayed_records());
+    let encode = |batch| encoding::encode(batch).expect("each record came from an entry");
+    let batches: Vec<Vec<u8>> = encoding::split(&records).into_iter().map(encode).collect();
+    let (format, archive) = match batches.is_empty() {
+        true => (CLUSTER_FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&(snapshot, cluster))),
+        false => (FORMAT, rkyv::to_bytes(&(snapshot, cluster, batches))),
+    };
     let archive = archive.expect("image is smaller than 2 GiB");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + archive.len());
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
+    bytes.extend_from_slice(&format.to_le_bytes());
     bytes.resize(HEADER_BYTES, 0);
     bytes.extend_from_slice(&archive);
     bytes
@@ -176,6 +185,7 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     // rkyv validates the archive in place, which requires alignment.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
+    let mut batches = Vec::new();
     let parts = match format {
         OLDEST_FORMAT => {
             rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned).map(|it| (it, ClusterState::default()))
@@ -187,10 +197,19 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
                 (it, ClusterState { brokers: brokers.into_iter().map(upgrade).collect(), ..ClusterState::default() })
             })
         }
-        _ => rkyv::from_bytes::<(Snapshot, ClusterState), _>(&aligned),
+        CLUSTER_FORMAT => rkyv::from_bytes::<(Snapshot, ClusterState), _>(&aligned),
+        _ => rkyv::from_bytes::<(Snapshot, ClusterState, Vec<Vec<u8>>), _>(&aligned).map(|(it, cluster, records)| {
+            batches = records;
+            (it, cluster)
+        }),
     };
     let (snapshot, cluster) = parts.map_err(|_| SnapshotError::Corrupt)?;
-    snapshot.into_image(cluster).map_err(SnapshotError::Inconsistent)
+    let mut image = snapshot.into_image(cluster).map_err(SnapshotError::Inconsistent)?;
+    for batch in batches {
+        let records = encoding::decode(&batch).map_err(|_| SnapshotError::Corrupt)?;
+        image.restore(&records).map_err(SnapshotError::Inconsistent)?;
+    }
+    Ok(image)
 }
 
 impl ClusterState {

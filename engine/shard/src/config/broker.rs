@@ -1,5 +1,6 @@
 //! Effective broker configuration: setting keys, derived values and cross-key validation.
 
+mod authorizer;
 mod cluster;
 mod keys;
 mod listeners;
@@ -7,6 +8,7 @@ mod per_listener;
 mod transactions;
 mod values;
 
+pub use authorizer::AuthorizerConfig;
 pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
@@ -28,6 +30,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use authorizer::AUTHORIZER_KEYS;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
 use core::fmt;
 use core::net::IpAddr;
@@ -193,6 +196,8 @@ pub struct BrokerConfig {
     pub telemetry_bytes_max: usize,
     /// Consumer groups and their committed offsets.
     pub groups: GroupsConfig,
+    /// ACL enforcement.
+    pub authorizer: AuthorizerConfig,
     /// Transactional producers.
     pub transactions: TransactionsConfig,
     /// `corelog.memory.bytes`, divided by purpose.
@@ -250,6 +255,7 @@ impl Default for BrokerConfig {
             mutation_quota_windows: (0, 0),
             telemetry_bytes_max: 0,
             groups: GroupsConfig::default(),
+            authorizer: AuthorizerConfig::default(),
             transactions: TransactionsConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
@@ -270,6 +276,7 @@ impl Default for BrokerConfig {
             unused: BTreeSet::new(),
         };
         set_defaults(BROKER_KEYS, &mut config);
+        set_defaults(AUTHORIZER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
         set_defaults(TRANSACTION_KEYS, &mut config);
         config.derive();
@@ -531,7 +538,7 @@ pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
 
 /// Iterates over all broker keys, including ignored ones.
 pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
-    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(TRANSACTION_KEYS).chain(ignored::keys())
+    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(TRANSACTION_KEYS).chain(AUTHORIZER_KEYS).chain(ignored::keys())
 }
 
 /// Replaces the topic key in `error` with its broker synonym.

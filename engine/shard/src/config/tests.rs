@@ -376,9 +376,7 @@ fn unsupported_listeners_are_rejected() {
     assert!(rejection(&controller).contains("names no listener for clients"));
     assert!(rejection(&[("listeners", "localhost:9092")]).contains("is not NAME://HOST:PORT"));
     assert!(rejection(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")]).contains("clients cannot connect"));
-    assert!(
-        rejection(&[("authorizer.class.name", "org.example.Authorizer")]).contains("authorization is not supported")
-    );
+    assert!(rejection(&[("authorizer.class.name", "org.example.Authorizer")]).contains("StandardAuthorizer"));
     assert!(rejection(&[("log.dirs", "/a,/b")]).contains("several directories"));
 }
 

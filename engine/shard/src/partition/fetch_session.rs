@@ -5,9 +5,10 @@
 //! - A request with an unexpected epoch is rejected without changing the session.
 //! - A partition that returned records or an error moves to the end of the fetch order, so that none starves under a
 //!   small `max_bytes`.
+//! - A session belongs to the principal that created it. For any other, it does not exist.
 //! - Sessions and cached partitions are bounded. Clients beyond the limits are served without a session.
 
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{LeaderEpoch, Offset, Principal};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
@@ -68,6 +69,7 @@ pub(crate) enum FetchContext {
     /// A full fetch that creates a session if the cache has capacity.
     Full {
         uses_topic_ids: bool,
+        owner: Principal,
     },
     /// An incremental fetch, whose response contains only changed partitions.
     Incremental {
@@ -79,11 +81,12 @@ pub(crate) enum FetchContext {
 
 /// The session fields of a Fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SessionRequest {
+pub(crate) struct SessionRequest<'a> {
     /// The session id, or [`NO_SESSION`].
     pub(crate) id: i32,
     pub(crate) epoch: i32,
     pub(crate) uses_topic_ids: bool,
+    pub(crate) principal: &'a Principal,
 }
 
 /// The fetch session cache of a shard.
@@ -101,6 +104,7 @@ pub(crate) struct FetchSessions {
 
 #[derive(Debug)]
 struct FetchSession {
+    owner: Principal,
     uses_topic_ids: bool,
     created_ms: u64,
     last_used_ms: u64,
@@ -143,18 +147,21 @@ impl FetchSessions {
     pub(crate) fn begin(
         &mut self,
         now_ms: u64,
-        request: SessionRequest,
+        request: SessionRequest<'_>,
         partitions: &mut FetchPartitions,
         forgotten: impl Iterator<Item = (TopicKey, i32)>,
     ) -> Result<FetchContext, ErrorCode> {
+        let session = self.sessions.get_mut(&request.id).filter(|session| session.owner == *request.principal);
         if request.epoch == INITIAL_EPOCH || request.epoch == FINAL_EPOCH {
-            self.remove(request.id);
+            if session.is_some() {
+                self.remove(request.id);
+            }
             return Ok(match request.epoch {
                 FINAL_EPOCH => FetchContext::Sessionless,
-                _ => FetchContext::Full { uses_topic_ids: request.uses_topic_ids },
+                _ => FetchContext::Full { uses_topic_ids: request.uses_topic_ids, owner: request.principal.clone() },
             });
         }
-        let Some(session) = self.sessions.get_mut(&request.id) else {
+        let Some(session) = session else {
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         };
         if session.epoch != request.epoch {
@@ -196,7 +203,9 @@ impl FetchSessions {
         assert!(partitions.len() == state.len() && state.len() == send.len(), "one entry per partition");
         match *context {
             FetchContext::Sessionless => Ok(NO_SESSION),
-            FetchContext::Full { uses_topic_ids } => Ok(self.create(now_ms, uses_topic_ids, partitions, state)),
+            FetchContext::Full { uses_topic_ids, ref owner } => {
+                Ok(self.create(now_ms, owner, uses_topic_ids, partitions, state))
+            }
             FetchContext::Incremental { id, epoch } => {
                 let session = self.sessions.get_mut(&id).filter(|session| session.epoch == epoch);
                 let session = session.ok_or(ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
@@ -217,6 +226,7 @@ impl FetchSessions {
     fn create(
         &mut self,
         now_ms: u64,
+        owner: &Principal,
         uses_topic_ids: bool,
         partitions: &[FetchPartition],
         state: &[PartitionResponseState],
@@ -232,6 +242,7 @@ impl FetchSessions {
             return NO_SESSION;
         }
         let mut session = FetchSession {
+            owner: owner.clone(),
             uses_topic_ids,
             created_ms: now_ms,
             last_used_ms: now_ms,

@@ -8,9 +8,6 @@ use corelog_replication::controller::{
 };
 use corelog_replication::metadata::{QuotaEntity, QuotaLimit, QuotaName};
 
-/// Principal of every connection, since there is no authentication.
-pub(crate) const USER: &str = "ANONYMOUS";
-
 /// Quota type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -41,7 +38,9 @@ impl Kind {
 /// Scope over which usage is summed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
-    /// All connections with the same client id.
+    /// All connections of the user with the same client id.
+    UserClient,
+    /// All connections with the same client id, of any user.
     Client,
     /// All clients of the user.
     User,
@@ -87,9 +86,9 @@ impl Rules {
         }
     }
 
-    /// Returns the scope and limit of the most specific quota that matches `client`.
-    pub(crate) fn client_limit(&self, kind: Kind, client: &str) -> Option<(Level, f64)> {
-        let principal = || Some(QuotaName::Named(USER.to_string()));
+    /// Returns the scope and limit of the most specific quota that matches a user name and client id.
+    pub(crate) fn client_limit(&self, kind: Kind, user: &str, client: &str) -> Option<(Level, f64)> {
+        let principal = || Some(QuotaName::Named(user.to_string()));
         let default = || Some(QuotaName::Default);
         let get = |user: Option<QuotaName>, client_id: Option<QuotaName>| {
             self.limits.get(&QuotaEntity { user, client_id, ip: None })?[kind as usize]
@@ -100,7 +99,9 @@ impl Rules {
             return user_limit(principal()).or_else(|| user_limit(default()));
         }
         let named = || Some(QuotaName::Named(client.to_string()));
-        let client_limit = |user, client| Some((Level::Client, get(user, client)?));
+        let client_limit = |user: Option<QuotaName>, client| {
+            Some((if user.is_some() { Level::UserClient } else { Level::Client }, get(user, client)?))
+        };
         client_limit(principal(), named())
             .or_else(|| client_limit(principal(), default()))
             .or_else(|| user_limit(principal()))
@@ -116,6 +117,8 @@ impl Rules {
 mod tests {
     use super::*;
 
+    const USER: &str = "alice";
+
     #[test]
     fn precedence_matches_kafka() {
         let name = |name: &str| Some(QuotaName::Named(name.to_string()));
@@ -126,26 +129,26 @@ mod tests {
             (entity(None, default()), Level::Client),
             (entity(None, name("c")), Level::Client),
             (entity(default(), None), Level::User),
-            (entity(default(), default()), Level::Client),
-            (entity(default(), name("c")), Level::Client),
+            (entity(default(), default()), Level::UserClient),
+            (entity(default(), name("c")), Level::UserClient),
             (entity(name(USER), None), Level::User),
-            (entity(name(USER), default()), Level::Client),
-            (entity(name(USER), name("c")), Level::Client),
+            (entity(name(USER), default()), Level::UserClient),
+            (entity(name(USER), name("c")), Level::UserClient),
         ];
         let mut rules = Rules::default();
         assert!(!rules.has_any());
         for (value, (entity, level)) in all.iter().enumerate() {
             let limit = QuotaLimit::new(value as f64 + 1.0);
             rules.set(entity, &[(PRODUCER_BYTE_RATE.to_string(), limit)].into());
-            assert_eq!(rules.client_limit(Kind::Produce, "c"), Some((*level, value as f64 + 1.0)), "{entity:?}");
-            assert_eq!(rules.client_limit(Kind::Fetch, "c"), None);
+            assert_eq!(rules.client_limit(Kind::Produce, USER, "c"), Some((*level, value as f64 + 1.0)), "{entity:?}");
+            assert_eq!(rules.client_limit(Kind::Fetch, USER, "c"), None);
         }
         assert_eq!(
-            rules.client_limit(Kind::Produce, "d"),
-            Some((Level::Client, 7.0)),
+            rules.client_limit(Kind::Produce, USER, "d"),
+            Some((Level::UserClient, 7.0)),
             "the user's default for clients"
         );
-        assert_eq!(rules.client_limit(Kind::Produce, ""), Some((Level::User, 6.0)), "empty client id");
+        assert_eq!(rules.client_limit(Kind::Produce, USER, ""), Some((Level::User, 6.0)), "empty client id");
         assert!(rules.has(Kind::Produce) && !rules.has(Kind::Request));
         for (entity, _) in all.iter().rev() {
             assert!(rules.has(Kind::Produce));
@@ -160,6 +163,6 @@ mod tests {
         let limits = BTreeMap::from([(PRODUCER_BYTE_RATE.to_string(), QuotaLimit::new(1.0))]);
         rules.set(&QuotaEntity { user: Some(QuotaName::Named("other".to_string())), ..Default::default() }, &limits);
         rules.set(&QuotaEntity { ip: Some(QuotaName::Default), ..Default::default() }, &limits);
-        assert_eq!(rules.client_limit(Kind::Produce, "c"), None);
+        assert_eq!(rules.client_limit(Kind::Produce, USER, "c"), None);
     }
 }

@@ -6,6 +6,8 @@ use alloc::format;
 use corelog_replication::controller::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
 use corelog_replication::metadata::QuotaName;
 
+const ANONYMOUS: &Principal = &Principal::Anonymous;
+
 fn quotas(shards: u32) -> Quotas {
     Quotas::new(&MetadataImage::default(), &BrokerConfig::default(), shards)
 }
@@ -22,7 +24,7 @@ fn limit(quotas: &mut Quotas, per_user: bool, key: &str, value: f64) {
 #[test]
 fn nothing_is_tracked_without_quotas() {
     let mut quotas = quotas(2);
-    assert_eq!(quotas.client(Some("a"), 0), Client::UNTRACKED);
+    assert_eq!(quotas.client(ANONYMOUS, Some("a"), 0), Client::UNTRACKED);
     quotas.record(Client::UNTRACKED, Kind::Produce, 1e9, Instant::ZERO);
     assert_eq!(quotas.throttle_ms(Client::UNTRACKED, Kind::Produce, Instant::ZERO), 0);
     assert_eq!((quotas.len(), quotas.next_deadline(), quotas.measures_time()), (0, None, false));
@@ -37,8 +39,8 @@ fn limits_are_node_wide() {
             limit(shard, per_user, PRODUCER_BYTE_RATE, 1_000.0);
         }
         let now = Instant(5_000_000);
-        let a = local.client(Some("a"), now.as_millis());
-        let b = remote.client(Some("a"), now.as_millis());
+        let a = local.client(ANONYMOUS, Some("a"), now.as_millis());
+        let b = remote.client(ANONYMOUS, Some("a"), now.as_millis());
         local.record(a, Kind::Produce, 8_000.0, now);
         remote.record(b, Kind::Produce, 8_000.0, now);
         assert_eq!((local.throttle_ms(a, Kind::Produce, now), remote.throttle_ms(b, Kind::Produce, now)), (0, 0));
@@ -60,35 +62,72 @@ fn limits_are_node_wide() {
 }
 
 #[test]
+fn usage_is_summed_over_the_entity_of_the_quota() {
+    let default = || Some(QuotaName::Default);
+    // Whether alice's client `a` exhausts the quota of her client `b`, and of bob's client `a`.
+    for (user, client_id, expected) in
+        [(default(), None, [true, false]), (None, default(), [false, true]), (default(), default(), [false, false])]
+    {
+        let (entity, now) = (QuotaEntity { user, client_id, ip: None }, Instant::ZERO);
+        let (mut local, mut remote) = (quotas(2), quotas(2));
+        for shard in [&mut local, &mut remote] {
+            shard.set(&entity, &[(PRODUCER_BYTE_RATE.to_string(), QuotaLimit::new(1_000.0))].into());
+        }
+        let client = local.client(&Principal::User("alice".into()), Some("a"), 0);
+        local.record(client, Kind::Produce, 1e6, now);
+        remote.handle_report(&local.poll_report(now + EXCHANGE_INTERVAL).unwrap(), now);
+        for shard in [&mut local, &mut remote] {
+            let throttled = [("alice", "a"), ("alice", "b"), ("bob", "a"), ("alic", "ea")].map(|(user, client_id)| {
+                let client = shard.client(&Principal::User(user.into()), Some(client_id), 0);
+                shard.throttle_ms(client, Kind::Produce, now) > 0
+            });
+            assert_eq!(throttled, [true, expected[0], expected[1], false], "{entity:?}");
+        }
+    }
+}
+
+#[test]
+fn changing_client_ids_do_not_evict_the_usage_of_their_user() {
+    let mut quotas = quotas(1);
+    limit(&mut quotas, true, PRODUCER_BYTE_RATE, 1_000.0);
+    let first = quotas.client(ANONYMOUS, Some("first"), 0);
+    quotas.record(first, Kind::Produce, 1e6, Instant::ZERO);
+    for number in 0..2 * limits::QUOTA_CLIENTS_MAX as u64 {
+        let client = quotas.client(ANONYMOUS, Some(&format!("c{number}")), number / 100);
+        assert!(quotas.throttle_ms(client, Kind::Produce, Instant(number * 10)) > 0, "{number}");
+    }
+}
+
+#[test]
 fn changes_apply_immediately() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, CONSUMER_BYTE_RATE, 1_000.0);
-    let client = quotas.client(Some("a"), 0);
+    let client = quotas.client(ANONYMOUS, Some("a"), 0);
     quotas.record(client, Kind::Fetch, 20_000.0, Instant::ZERO);
     assert_eq!(quotas.throttle_ms(client, Kind::Fetch, Instant::ZERO), 10_000);
     assert_eq!(quotas.fetch_bytes_max(client), Some(10_000));
     limit(&mut quotas, false, CONSUMER_BYTE_RATE, 4_000.0);
-    let client = quotas.client(Some("a"), 0);
+    let client = quotas.client(ANONYMOUS, Some("a"), 0);
     assert_eq!(quotas.throttle_ms(client, Kind::Fetch, Instant::ZERO), 0);
     let entity = QuotaEntity { client_id: Some(QuotaName::Default), ..Default::default() };
     quotas.set(&entity, &BTreeMap::new());
-    assert_eq!(quotas.client(Some("a"), 0), Client::UNTRACKED);
+    assert_eq!(quotas.client(ANONYMOUS, Some("a"), 0), Client::UNTRACKED);
 }
 
 #[test]
 fn tracked_clients_are_bounded() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
-    let first = quotas.client(Some("first"), 0);
+    let first = quotas.client(ANONYMOUS, Some("first"), 0);
     quotas.record(first, Kind::Produce, 1e6, Instant::ZERO);
     for number in 0..limits::QUOTA_CLIENTS_MAX {
-        quotas.client(Some(&format!("c{number}")), 2_000 + number as u64);
+        quotas.client(ANONYMOUS, Some(&format!("c{number}")), 2_000 + number as u64);
     }
     assert_eq!(quotas.len(), limits::QUOTA_CLIENTS_MAX);
     assert_eq!(quotas.throttle_ms(first, Kind::Produce, Instant(2_000_000)), 0, "evicted handle has no quota");
-    let again = quotas.client(Some("first"), 20_000);
+    let again = quotas.client(ANONYMOUS, Some("first"), 20_000);
     assert_ne!(again, first);
-    quotas.client(Some("late"), 20_000 + IDLE_MS);
+    quotas.client(ANONYMOUS, Some("late"), 20_000 + IDLE_MS);
     assert_eq!(quotas.len(), limits::QUOTA_CLIENTS_MAX);
 }
 
@@ -98,9 +137,9 @@ fn client_id_memory_is_bounded() {
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
     let longest = i16::MAX as usize;
     let name = |number: usize| format!("{number:0longest$}");
-    let max_clients = limits::QUOTA_NAMES_BYTES_MAX / longest;
+    let max_clients = limits::QUOTA_NAMES_BYTES_MAX / (longest + "_ANONYMOUS".len());
     for number in 0..2 * max_clients {
-        let client = quotas.client(Some(&name(number)), number as u64);
+        let client = quotas.client(ANONYMOUS, Some(&name(number)), number as u64);
         quotas.record(client, Kind::Produce, 1e6, Instant(number as u64 * 1_000));
         assert!(quotas.throttle_ms(client, Kind::Produce, Instant(number as u64 * 1_000)) > 0);
         assert!(quotas.len() <= max_clients);
@@ -113,7 +152,7 @@ fn request_time_is_split_among_clients() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, REQUEST_PERCENTAGE, 1.0);
     assert!(quotas.measures_time());
-    let (a, b) = (quotas.client(Some("a"), 0), quotas.client(Some("b"), 0));
+    let (a, b) = (quotas.client(ANONYMOUS, Some("a"), 0), quotas.client(ANONYMOUS, Some("b"), 0));
     quotas.dispatched(a);
     quotas.charge_request_time(Micros(90_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 0, "0.9 percent of ten seconds");

@@ -18,6 +18,7 @@ use crate::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups
 use crate::io::{Action, LogLevel};
 use crate::partition::replica::ReplicaContext;
 use crate::partition::replica_manager::Replicas;
+use crate::security::Authorizer;
 use crate::types::Now;
 
 /// Stored as set, even if it exceeds the limit that the broker enforces.
@@ -111,6 +112,7 @@ impl Shard {
                 MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
                     affects_all_replicas = true
                 }
+                MetadataChange::AclsChanged => self.authorizer.iter_mut().for_each(Authorizer::invalidate),
                 // Nothing in a shard depends on these.
                 MetadataChange::NodesChanged
                 | MetadataChange::NextProducerIdRaised(_)

@@ -122,16 +122,6 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
-        "authorizer.class.name",
-        Kind::Text,
-        Some(""),
-        "Authorizer class. Must be empty, because authorization is not supported yet.",
-        |_, value| match value.text() {
-            "" => Ok(()),
-            _ => Err("authorization is not supported; remove this key to run without access control".into()),
-        },
-    ),
-    field(
         "log.dir",
         Kind::List(&[]),
         Some("./corelog-data"),

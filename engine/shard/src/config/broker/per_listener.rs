@@ -26,7 +26,11 @@ impl ListenerKey {
 
     /// Parses a value. An error names the key with its prefix.
     pub(in crate::config) fn value(&self, text: &str) -> Result<Value, ConfigError> {
-        self.row.kind.parse(text).map_err(|kind| ConfigError::new(&self.name, kind))
+        let check = |value| match self.row.name {
+            "principal.builder.class" => super::authorizer::check_principal_builder(&value).map(|()| value),
+            _ => Ok(value),
+        };
+        self.row.kind.parse(text).and_then(check).map_err(|kind| ConfigError::new(&self.name, kind))
     }
 
     /// Whether the prefix has an effect on this key.

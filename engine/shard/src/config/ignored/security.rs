@@ -17,8 +17,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "The secret with which delegation tokens are signed.";
     "early.start.listeners", List(&[]) => None,
         "Listeners that serve before the authorizer is ready.";
-    "principal.builder.class", Class => Some("org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
-        "Class that derives a connection's principal.";
     "sasl.client.callback.handler.class", Class => None,
         "SASL client callback handler class.";
     "sasl.enabled.mechanisms", List(&[]) => Some("GSSAPI"),

@@ -20,6 +20,18 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
+    respond(request_cx, |path, topic, index| check_path(cx, path).and_then(|()| check_replica(cx, topic, index)))
+}
+
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    respond(request_cx, |_, _, _| Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))
+}
+
+/// `check` gets the directory, topic and partition of each entry.
+fn respond(
+    request_cx: &RequestContext<'_>,
+    check: impl Fn(&str, &str, i32) -> Result<(), ErrorCode>,
+) -> Result<HandlerResult, RequestError> {
     let request: AlterReplicaLogDirsRequest<'_> = request_cx.decode()?;
     let topics = || request.dirs.iter().flat_map(|dir| dir.topics.iter().map(move |topic| (dir.path, topic)));
     request_cx.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
@@ -27,8 +39,7 @@ pub(crate) fn handle(
     for (path, topic) in topics() {
         let partitions = found.entry(topic.name).or_default();
         for index in topic.partitions {
-            let outcome = check_path(cx, path).and_then(|()| check_replica(cx, topic.name, index));
-            partitions.insert(index, outcome.err().unwrap_or(ErrorCode::NONE));
+            partitions.insert(index, check(path, topic.name, index).err().unwrap_or(ErrorCode::NONE));
         }
     }
     let rows: Vec<(&str, Vec<_>)> = found

@@ -14,8 +14,9 @@ use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::topics::metadata::{CLUSTER_OPERATIONS, controller_id};
+use crate::handlers::topics::metadata::controller_id;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::security::Resource;
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -46,7 +47,7 @@ pub(crate) fn handle(
         controller_id: controller_id(image, listener),
         brokers: (&brokers).into(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
-            true => CLUSTER_OPERATIONS,
+            true => cx.authorized_operations(request_cx.session(), Resource::Cluster),
             false => AUTHORIZED_OPERATIONS_OMITTED,
         },
         ..DescribeClusterResponse::default()

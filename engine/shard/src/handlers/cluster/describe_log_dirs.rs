@@ -15,6 +15,7 @@ use corelog_wire::api::describe_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::storage::Volume;
@@ -30,6 +31,8 @@ pub(crate) struct DelayedDescribeLogDirs {
     found: PartitionsByTopic,
     pending_shards: Vec<ShardId>,
 }
+
+deny_with!(DescribeLogDirsResponse);
 
 /// Describes the local partitions and gathers the rest from the other shards.
 pub(crate) fn handle(

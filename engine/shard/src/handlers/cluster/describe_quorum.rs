@@ -2,6 +2,7 @@
 //! controller; a standalone node reports itself as the only voter.
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::metadata::{MemberStatus, Operation, QuorumStatus};
@@ -31,6 +32,8 @@ pub(crate) struct DelayedDescribeQuorum {
     to: ReplyTo,
     rejection: Option<Rejection>,
 }
+
+deny_with!(DescribeQuorumResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,

@@ -10,6 +10,7 @@ use corelog_wire::api::unregister_controller::{UnregisterControllerRequest, Unre
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::metadata::Operation;
@@ -28,6 +29,8 @@ pub(crate) struct DelayedQuorumChange {
 pub(crate) mod add_raft_voter {
     use super::*;
 
+    deny_with!(AddRaftVoterResponse, error_message);
+
     /// The node must already be an observer, so its endpoints are known and those in the request are ignored.
     pub(crate) fn handle(
         services: &mut Services,
@@ -36,7 +39,7 @@ pub(crate) mod add_raft_voter {
     ) -> Result<HandlerResult, RequestError> {
         let request: AddRaftVoterRequest<'_> = request_cx.decode()?;
         let operation = Operation::AddVoter { node: request.voter_id, directory_id: request.voter_directory_id.0 };
-        Ok(submit(services, cx, request_cx.to, request.cluster_id, operation, |to, error_code, error_message| {
+        Ok(submit(services, cx, request_cx, request.cluster_id, operation, |to, error_code, error_message| {
             to.respond(&AddRaftVoterResponse { error_code, error_message, ..Default::default() })
         }))
     }
@@ -45,6 +48,8 @@ pub(crate) mod add_raft_voter {
 pub(crate) mod remove_raft_voter {
     use super::*;
 
+    deny_with!(RemoveRaftVoterResponse, error_message);
+
     pub(crate) fn handle(
         services: &mut Services,
         cx: &mut Context<'_>,
@@ -52,7 +57,7 @@ pub(crate) mod remove_raft_voter {
     ) -> Result<HandlerResult, RequestError> {
         let request: RemoveRaftVoterRequest<'_> = request_cx.decode()?;
         let operation = Operation::RemoveVoter { node: request.voter_id, directory_id: request.voter_directory_id.0 };
-        Ok(submit(services, cx, request_cx.to, request.cluster_id, operation, |to, error_code, error_message| {
+        Ok(submit(services, cx, request_cx, request.cluster_id, operation, |to, error_code, error_message| {
             to.respond(&RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
         }))
     }
@@ -61,6 +66,8 @@ pub(crate) mod remove_raft_voter {
 pub(crate) mod unregister_controller {
     use super::*;
 
+    deny_with!(UnregisterControllerResponse, error_message);
+
     pub(crate) fn handle(
         services: &mut Services,
         cx: &mut Context<'_>,
@@ -68,7 +75,7 @@ pub(crate) mod unregister_controller {
     ) -> Result<HandlerResult, RequestError> {
         let request: UnregisterControllerRequest = request_cx.decode()?;
         let operation = Operation::UnregisterController { node: request.controller_id };
-        Ok(submit(services, cx, request_cx.to, None, operation, |to, error_code, error_message| {
+        Ok(submit(services, cx, request_cx, None, operation, |to, error_code, error_message| {
             to.respond(&UnregisterControllerResponse { error_code, error_message, ..Default::default() })
         }))
     }
@@ -77,15 +84,21 @@ pub(crate) mod unregister_controller {
 fn submit(
     services: &mut Services,
     cx: &mut Context<'_>,
-    to: ReplyTo,
+    request_cx: &RequestContext<'_>,
     cluster_id: Option<&str>,
     operation: Operation,
     respond: Respond,
 ) -> HandlerResult {
-    let actual = &services.identity.cluster_id;
+    let (to, actual) = (request_cx.to, &services.identity.cluster_id);
     let requested = if cluster_id.is_some_and(|expected| expected != actual) {
         Err(Rejection { code: ErrorCode::INCONSISTENT_CLUSTER_ID, message: format!("the cluster id is {actual}") })
     } else if cx.metadata.has_controller() {
+        if let Operation::AddVoter { node, .. }
+        | Operation::RemoveVoter { node, .. }
+        | Operation::UnregisterController { node } = operation
+        {
+            request_cx.audit_change(cx, format_args!("action=change_quorum node={node}"));
+        }
         cx.metadata.request(operation).map_err(Rejection::from)
     } else {
         let message = String::from("the quorum of a standalone node cannot change; restart it with --peer-listen");

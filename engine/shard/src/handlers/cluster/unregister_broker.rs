@@ -10,6 +10,7 @@ use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBr
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -20,6 +21,8 @@ pub(crate) struct DelayedUnregisterBroker {
     to: ReplyTo,
     rejection: Option<Rejection>,
 }
+
+deny_with!(UnregisterBrokerResponse, error_message);
 
 pub(crate) fn handle(
     services: &mut Services,

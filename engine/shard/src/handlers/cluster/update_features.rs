@@ -14,8 +14,11 @@ use corelog_wire::api::update_features::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::cluster::api_versions::FEATURES;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+
+deny_with!(UpdateFeaturesResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,

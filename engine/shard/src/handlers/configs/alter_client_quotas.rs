@@ -16,6 +16,7 @@ use corelog_wire::api::alter_client_quotas::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::configs::describe_configs::invalid_request;
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
@@ -41,9 +42,7 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let request: AlterClientQuotasRequest<'_> = request_cx.decode()?;
-    let entries = |entry: EntryData<'_>| 1 + entry.entity.len() + entry.ops.len();
-    request_cx.check_entries(request.entries.iter().map(entries).sum())?;
+    let request = decode_request(request_cx)?;
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(None));
     }
@@ -65,9 +64,7 @@ pub(crate) fn handle(
             let other = pending.waiting.insert(proposal, index);
             assert!(other.is_none(), "each proposal belongs to one entity");
         }
-        let part = |(kind, name): (&str, Option<&str>)| (kind.to_string(), name.map(ToString::to_string));
-        let parts = parts(&entry).into_iter().map(part).collect();
-        pending.entries.push(EntityOutcome { parts, outcome: outcome.map(|_| ()) });
+        pending.entries.push(EntityOutcome::new(&entry, outcome.map(|_| ())));
     }
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
@@ -75,6 +72,18 @@ pub(crate) fn handle(
     let proposals = pending.waiting.keys().copied().collect();
     let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).proposals(proposals).delay(pending))
+}
+
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    let denied = |entry| EntityOutcome::new(&entry, Err(denial(ErrorCode::CLUSTER_AUTHORIZATION_FAILED)));
+    Ok(respond(&request_cx.to, &decode_request(request_cx)?.entries.iter().map(denied).collect::<Vec<_>>()))
+}
+
+fn decode_request<'a>(request_cx: &RequestContext<'a>) -> Result<AlterClientQuotasRequest<'a>, RequestError> {
+    let request: AlterClientQuotasRequest<'_> = request_cx.decode()?;
+    let entries = |entry: EntryData<'_>| 1 + entry.entity.len() + entry.ops.len();
+    request_cx.check_entries(request.entries.iter().map(entries).sum())?;
+    Ok(request)
 }
 
 fn parts<'a>(entry: &EntryData<'a>) -> Vec<(&'a str, Option<&'a str>)> {
@@ -108,6 +117,11 @@ fn alter(
 }
 
 impl EntityOutcome {
+    fn new(entry: &EntryData<'_>, outcome: Result<(), Rejection>) -> Self {
+        let part = |(kind, name): (&str, Option<&str>)| (kind.to_string(), name.map(ToString::to_string));
+        Self { parts: parts(entry).into_iter().map(part).collect(), outcome }
+    }
+
     fn entity(&self) -> Vec<EntityResult<'_>> {
         let parts = self.parts.iter();
         parts.map(|(kind, name)| EntityResult { entity_type: kind, entity_name: name.as_deref() }).collect()
@@ -116,19 +130,23 @@ impl EntityOutcome {
 
 impl DelayedOperation for DelayedAlterClientQuotas {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let entities: Vec<Vec<EntityResult<'_>>> = self.entries.iter().map(EntityOutcome::entity).collect();
-        let entries: Vec<_> = (self.entries.iter().zip(&entities))
-            .map(|(altered, entity)| {
-                let rejected = altered.outcome.as_ref().err();
-                EntryResult {
-                    error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
-                    error_message: rejected.map(|rejection| rejection.message.as_str()),
-                    entity: entity.into(),
-                }
-            })
-            .collect();
-        self.to.respond(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
+        respond(&self.to, &self.entries)
     }
+}
+
+fn respond(to: &ReplyTo, outcomes: &[EntityOutcome]) -> HandlerResult {
+    let entities: Vec<Vec<EntityResult<'_>>> = outcomes.iter().map(EntityOutcome::entity).collect();
+    let entries: Vec<_> = (outcomes.iter().zip(&entities))
+        .map(|(altered, entity)| {
+            let rejected = altered.outcome.as_ref().err();
+            EntryResult {
+                error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
+                error_message: rejected.map(|rejection| rejection.message.as_str()),
+                entity: entity.into(),
+            }
+        })
+        .collect();
+    to.respond(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
 }
 
 impl TryComplete<Decided> for DelayedAlterClientQuotas {

@@ -12,6 +12,7 @@ use corelog_replication::controller::{self, ConfigChange, ConfigRules, InvalidCo
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{CORDONED_LOG_DIRS, ConfigResource, MIN_INSYNC_REPLICAS, MetadataRecord};
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
 };
@@ -22,9 +23,9 @@ use crate::config::{
     group_list_default,
 };
 use crate::context::Context;
-use crate::handlers::configs::describe_configs::{check_broker_id, invalid_request, unknown_resource};
+use crate::handlers::configs::describe_configs::{authorize, check_broker_id, invalid_request, unknown_resource};
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, Services};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services};
 use crate::limits;
 
 /// A config resource and its requested change.
@@ -76,7 +77,7 @@ impl ResourceOutcome {
 /// Validates the changes and, unless `validate_only` is set, proposes the valid ones and waits for them.
 pub(super) fn alter(
     cx: &mut Context<'_>,
-    to: ReplyTo,
+    request_cx: &RequestContext<'_>,
     encode: Encode,
     resources: Vec<Resource<'_>>,
     validate_only: bool,
@@ -85,12 +86,17 @@ pub(super) fn alter(
     for resource in &resources {
         *occurrences.entry((resource.kind, resource.name)).or_insert(0) += 1;
     }
-    let mut pending =
-        DelayedConfigChanges { to, encode, resources: Vec::with_capacity(resources.len()), waiting: BTreeMap::new() };
+    let mut pending = DelayedConfigChanges {
+        to: request_cx.to,
+        encode,
+        resources: Vec::with_capacity(resources.len()),
+        waiting: BTreeMap::new(),
+    };
     let mut staged = StagedChanges::default();
     for (index, resource) in resources.iter().enumerate() {
         let outcome = match occurrences.get(&(resource.kind, resource.name)) {
-            Some(1) => alter_resource(cx, resource, validate_only, &mut staged),
+            Some(1) => authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name)
+                .and_then(|()| alter_resource(cx, resource, validate_only, &mut staged)),
             _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
         };
         if let Ok(Some(proposal)) = outcome {

@@ -10,8 +10,11 @@ use corelog_wire::api::describe_client_quotas::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::configs::describe_configs::invalid_request;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+
+deny_with!(DescribeClientQuotasResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,

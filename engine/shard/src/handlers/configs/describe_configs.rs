@@ -13,6 +13,7 @@ use bytes::Bytes;
 use corelog_replication::controller::Rejection;
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{ConfigResource, topic_name};
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
     BOOLEAN_TYPE, BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLASS_TYPE, CLIENT_METRICS_RESOURCE, DOUBLE_TYPE,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
@@ -29,8 +30,10 @@ use crate::config::{
     describe_topic,
 };
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::limits;
+use crate::security::Resource;
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -51,8 +54,10 @@ pub(crate) fn handle(
         let uses_defaults = is_default_topic_query(cx, &resource);
         let described = match cached_defaults.take_if(|_| uses_defaults) {
             _ if remaining_bytes == 0 => Err(response_too_large()),
-            Some(cached_defaults) => Ok(cached_defaults),
-            None => describe(cx, &resource),
+            cached => {
+                authorize(cx, request_cx, AclOperation::DescribeConfigs, resource.resource_type, resource.resource_name)
+                    .and_then(|()| cached.map_or_else(|| describe(cx, &resource), Ok))
+            }
         };
         let mut response = encode_single(&request, &resource, &described, version);
         if let Ok(bytes) = &response {
@@ -75,6 +80,22 @@ pub(crate) fn handle(
     };
     let results: Vec<DescribeConfigsResult<'_>> = responses.iter().map(|response| result(response)).collect();
     Ok(request_cx.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
+}
+
+/// Authorizes an operation on a config resource. All but topics and groups belong to the cluster.
+pub(super) fn authorize(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    operation: AclOperation,
+    resource_type: i8,
+    name: &str,
+) -> Result<(), Rejection> {
+    let resource = match resource_type {
+        TOPIC_RESOURCE => Resource::Topic(name),
+        GROUP_RESOURCE => Resource::Group(name),
+        _ => Resource::Cluster,
+    };
+    request_cx.authorize(cx, operation, resource).map_err(denial)
 }
 
 /// Returns whether `resource` requests all keys of a topic that has no overrides.

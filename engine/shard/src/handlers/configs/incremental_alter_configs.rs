@@ -27,7 +27,7 @@ pub(crate) fn handle(
         return Ok(request_cx.queue_for_metadata(None));
     }
     let resources = request.resources.iter().map(resource).collect();
-    Ok(config_changes::alter(cx, request_cx.to, respond, resources, request.validate_only))
+    Ok(config_changes::alter(cx, request_cx, respond, resources, request.validate_only))
 }
 
 fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {

@@ -2,6 +2,7 @@
 //! subscriptions that have configs. Version 0 is ListClientMetricsResources (KIP-714).
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -18,6 +19,8 @@ use corelog_wire::error_code::ErrorCode;
 /// Supported resource types.
 const RESOURCE_TYPES: [i8; 5] =
     [TOPIC_RESOURCE, BROKER_RESOURCE, BROKER_LOGGER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE];
+
+deny_with!(ListConfigResourcesResponse);
 
 pub(crate) fn handle(
     _: &mut Services,

@@ -7,11 +7,12 @@ use alloc::vec::Vec;
 use corelog_wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::PerGroup;
+use super::routing::{PerGroup, authorize};
 use crate::context::Context;
 use crate::coordinator::Waiter;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
+use crate::security::audit::Quoted;
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub(crate) fn handle(
     };
     for group in request.groups_names {
         let entry = pending.groups.len();
-        let found = coordinator.locate(cx, group);
+        let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
         let mut is_writing = false;
         pending.groups.push(found, |location| {
             let waiter = Waiter { request: request_cx.request.id, entry };
@@ -46,6 +47,7 @@ pub(crate) fn handle(
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
         });
         if is_writing {
+            request_cx.audit_change(cx, format_args!("action=delete_group group={}", Quoted(group)));
             pending.unwritten.insert(entry);
         }
     }

@@ -11,24 +11,24 @@ use corelog_wire::api::describe_groups::{
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::PerGroup;
+use super::routing::{PerGroup, authorize};
 use crate::context::Context;
 use crate::coordinator::group::classic::{GroupState, GroupSummary, MemberDescription};
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
+use crate::security::Resource;
+use crate::types::Session;
 
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
-/// ACL operation bits for READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS. Without an authorizer, all are
-/// allowed.
-const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 
 /// A request waiting for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeGroups {
     to: ReplyTo,
-    with_operations: bool,
+    /// The client, if it asked for its authorized operations.
+    session: Option<Session>,
     groups: PerGroup<GroupDescription>,
 }
 
@@ -64,11 +64,11 @@ pub(crate) fn handle(
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     let mut pending = DelayedDescribeGroups {
         to: request_cx.to,
-        with_operations: request.include_authorized_operations,
+        session: request.include_authorized_operations.then(|| request_cx.session().clone()),
         groups: PerGroup::new(request_cx.is_subrequest, request.groups.len()),
     };
     for group in request.groups {
-        let found = coordinator.locate(cx, group);
+        let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
         pending.groups.push(found, |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
             Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
@@ -138,7 +138,11 @@ impl GroupDescription {
         }
     }
 
-    fn response<'r>(&'r self, members: &'r Vec<DescribedGroupMember<'r>>, with_operations: bool) -> DescribedGroup<'r> {
+    fn response<'r>(
+        &'r self,
+        members: &'r Vec<DescribedGroupMember<'r>>,
+        operations: Option<i32>,
+    ) -> DescribedGroup<'r> {
         DescribedGroup {
             error_code: self.error,
             error_message: self.message.as_deref(),
@@ -147,10 +151,7 @@ impl GroupDescription {
             protocol_type: &self.protocol_type,
             protocol_data: &self.protocol_name,
             members: members.into(),
-            authorized_operations: match with_operations && self.error.is_none() {
-                true => GROUP_OPERATIONS,
-                false => AUTHORIZED_OPERATIONS_OMITTED,
-            },
+            authorized_operations: operations.filter(|_| self.error.is_none()).unwrap_or(AUTHORIZED_OPERATIONS_OMITTED),
         }
     }
 }
@@ -180,14 +181,15 @@ impl Member {
 }
 
 impl DelayedOperation for DelayedDescribeGroups {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeGroups(local)),
         };
         let members: Vec<Vec<_>> = groups.iter().map(|it| it.members.iter().map(Member::response).collect()).collect();
         let described = groups.iter().zip(&members);
-        let groups: Vec<_> = described.map(|(it, members)| it.response(members, self.with_operations)).collect();
+        let operations = |group| Some(cx.authorized_operations(self.session.as_ref()?, Resource::Group(group)));
+        let groups: Vec<_> = described.map(|(it, members)| it.response(members, operations(&it.group))).collect();
         self.to.respond(&DescribeGroupsResponse { groups: (&groups).into(), ..DescribeGroupsResponse::default() })
     }
 }

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{BrokerEndpoint, MetadataImage};
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY, SHARE_KEY, TRANSACTION_KEY,
 };
@@ -20,6 +21,7 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryCo
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
+use crate::security::Resource;
 use crate::types::METADATA_SHARD;
 
 /// The first version with batched keys (KIP-699).
@@ -35,7 +37,8 @@ const NO_ERROR_MESSAGE: &str = "NONE";
 pub(crate) struct DelayedFindCoordinator {
     to: ReplyTo,
     key_type: i8,
-    keys: Vec<String>,
+    /// Each key with the result of its authorization.
+    keys: Vec<(String, Result<(), ErrorCode>)>,
 }
 
 pub(crate) fn handle(
@@ -45,12 +48,24 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: FindCoordinatorRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.coordinator_keys.len())?;
+    let authorized = |key: &str| {
+        let outcome = match request.key_type {
+            GROUP_KEY => request_cx.authorize(cx, AclOperation::Describe, Resource::Group(key)),
+            TRANSACTION_KEY => request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(key)),
+            SHARE_KEY if request_cx.to.version >= FIRST_WITH_SHARE_KEYS => {
+                request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster)
+            }
+            _ => Ok(()),
+        };
+        (key.to_string(), outcome)
+    };
     let keys = match request_cx.to.version >= FIRST_WITH_KEYS {
-        true => request.coordinator_keys.iter().map(ToString::to_string).collect(),
-        false => [request.key.to_string()].into(),
+        true => request.coordinator_keys.iter().map(authorized).collect(),
+        false => [authorized(request.key)].into(),
     };
     let pending = DelayedFindCoordinator { to: request_cx.to, key_type: request.key_type, keys };
-    let is_missing = |topic: &&str| !pending.keys.is_empty() && cx.metadata.image().topic_by_name(topic).is_none();
+    let is_needed = pending.keys.iter().any(|(_, outcome)| outcome.is_ok());
+    let is_missing = |topic: &&str| is_needed && cx.metadata.image().topic_by_name(topic).is_none();
     let Some(topic) = topic_of(pending.key_type).filter(is_missing) else {
         return Ok(pending.on_complete(services, cx));
     };
@@ -71,14 +86,19 @@ impl DelayedOperation for DelayedFindCoordinator {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let (node, listener) = (BrokerId(services.identity.node_id), self.to.listener_name(cx.config));
-        let find = |key| coordinator(cx.metadata.image(), node, listener, version, self.key_type, key);
+        let find = |entry: usize| match &self.keys[entry] {
+            (key, Ok(())) => coordinator(cx.metadata.image(), node, listener, version, self.key_type, key),
+            (key, Err(error)) => {
+                Coordinator { key, node_id: -1, port: -1, error_code: *error, host: "", error_message: None }
+            }
+        };
         if version >= FIRST_WITH_KEYS {
-            let coordinators: Vec<_> = self.keys.iter().map(|key| find(key)).collect();
+            let coordinators: Vec<_> = (0..self.keys.len()).map(find).collect();
             return self
                 .to
                 .respond(&FindCoordinatorResponse { coordinators: (&coordinators).into(), ..Default::default() });
         }
-        let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&self.keys[0]);
+        let Coordinator { node_id, host, port, error_code, error_message, .. } = find(0);
         let error_message = if error_code.is_none() { Some(NO_ERROR_MESSAGE) } else { error_message };
         self.to.respond(&FindCoordinatorResponse {
             error_code,

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use corelog_wire::error_code::ErrorCode;
 
@@ -9,6 +10,7 @@ use crate::context::Context;
 use crate::coordinator::requests::GroupListing;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::security::Resource;
 use crate::types::ShardId;
 
 /// The only supported group type.
@@ -37,6 +39,9 @@ pub(crate) fn handle(
         || request.types_filter.iter().any(|requested| requested.eq_ignore_ascii_case(GROUP_TYPE));
     let found = coordinator.list(cx).map(|mut groups| {
         groups.retain(|listed| has_type && matches_filter(&request.states_filter, listed.state.name()));
+        if !request_cx.is_allowed(cx, AclOperation::Describe, Resource::Cluster) {
+            groups.retain(|listed| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Group(&listed.group)));
+        }
         groups
     });
     if request_cx.is_subrequest {

@@ -2,6 +2,7 @@
 //!
 //! Partition existence and metadata size are checked per partition. The valid offsets are committed atomically.
 
+use crate::security::Resource;
 use crate::types::{LeaderEpoch, Offset};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -10,6 +11,7 @@ use core::ops::Range;
 
 use corelog_replication::ids::PartitionIndex;
 use corelog_replication::metadata::TopicImage;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse, OffsetCommitResponsePartition,
     OffsetCommitResponseTopic,
@@ -80,6 +82,7 @@ pub(crate) fn handle(
         group: request.group_id,
         by_id: request_cx.to.version >= FIRST_WITH_TOPIC_IDS,
         retention_ms: request.retention_time_ms,
+        transactional_id: None,
         topics: || request.topics.iter().map(|topic| (topic.name, topic.topic_id, topic.partitions.into_iter())),
     };
     commit(services, cx, request_cx, &requested, |coordinator, cx, index, offsets, waiter| {
@@ -90,6 +93,7 @@ pub(crate) fn handle(
 /// The fields that OffsetCommit and TxnOffsetCommit have in common.
 pub(super) struct RequestedOffsets<'a, T> {
     pub(super) group: &'a str,
+    pub(super) transactional_id: Option<&'a str>,
     pub(super) by_id: bool,
     pub(super) retention_ms: i64,
     /// Returns an iterator over the name, id and partitions of each topic.
@@ -123,18 +127,29 @@ where
         topics: Vec::with_capacity(topics().len()),
         partitions: Vec::with_capacity(count),
     };
+    let authorize_id = |id| request_cx.authorize(cx, AclOperation::Write, Resource::TransactionalId(id));
+    let access = (request.transactional_id.map_or(Ok(()), authorize_id))
+        .and_then(|()| request_cx.authorize(cx, AclOperation::Read, Resource::Group(request.group)));
     let found: Vec<_> = topics().map(|(name, id, _)| find_topic(cx, by_id, name, id)).collect();
     let mut any_known = false;
     let mut offsets = Vec::with_capacity(count);
     for ((name, id, partitions), found) in topics().zip(&found) {
         let first = pending.partitions.len();
+        let access = access.and_then(|()| match found {
+            None if by_id => Err(ErrorCode::UNKNOWN_TOPIC_ID),
+            _ => request_cx.authorize(
+                cx,
+                AclOperation::Read,
+                Resource::Topic(found.as_ref().map_or(name, |it| it.name())),
+            ),
+        });
         for partition in partitions {
             let partition_index = partition.partition_index;
             let metadata = partition.committed_metadata.unwrap_or_default();
             let exists = |image: &&Arc<TopicImage>| image.partition(PartitionIndex(partition_index)).is_some();
-            let error_code = match found {
-                None if by_id => ErrorCode::UNKNOWN_TOPIC_ID,
-                Some(image) if exists(&image) => {
+            let error_code = match (access, found) {
+                (Err(error), _) => error,
+                (Ok(()), Some(image)) if exists(&image) => {
                     any_known = true;
                     if is_too_long(metadata, cx.config.groups.offset_metadata_max) {
                         ErrorCode::OFFSET_METADATA_TOO_LARGE
@@ -151,7 +166,7 @@ where
                         ErrorCode::NONE
                     }
                 }
-                None | Some(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                (Ok(()), None | Some(_)) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             };
             pending.partitions.push(OffsetCommitResponsePartition { partition_index, error_code });
         }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use corelog_replication::ids::PartitionIndex;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
@@ -16,6 +17,8 @@ use crate::coordinator::Waiter;
 use crate::coordinator::requests::WriteStatus;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
+use crate::security::Resource;
+use crate::security::audit::Quoted;
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
@@ -47,11 +50,13 @@ pub(crate) fn handle(
     for topic in request.topics {
         let first = pending.partitions.len();
         let image = cx.metadata.image().topic_by_name(topic.name);
+        let denied = request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)).err();
         for partition in topic.partitions {
             let partition_index = partition.partition_index;
             let exists = image.is_some_and(|image| image.partition(PartitionIndex(partition_index)).is_some());
-            let error_code = if exists { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
-            if exists {
+            let error_code =
+                denied.unwrap_or(if exists { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION });
+            if error_code.is_none() {
                 requested.push((topic.name, partition_index));
                 entries.push(pending.partitions.len());
             }
@@ -72,6 +77,7 @@ pub(crate) fn handle(
             if written == WriteStatus::NotNeeded {
                 return Ok(pending.respond(Ok(())));
             }
+            request_cx.audit_change(cx, format_args!("action=delete_offsets group={}", Quoted(request.group_id)));
             let wait = Wait::new(request_cx.body.remaining() * 2)
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))

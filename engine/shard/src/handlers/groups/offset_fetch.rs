@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
@@ -14,7 +15,7 @@ use corelog_wire::api::offset_fetch::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::routing::PerGroup;
+use super::routing::{PerGroup, authorize};
 use crate::context::Context;
 use crate::coordinator::offsets::{OffsetAndMetadata, Offsets};
 use crate::coordinator::requests::LocateError;
@@ -24,6 +25,7 @@ use crate::handlers::{
     Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline,
 };
 use crate::limits;
+use crate::security::Resource;
 
 /// The first version with a top-level error code.
 const FIRST_WITH_ERROR: i16 = 2;
@@ -94,7 +96,7 @@ pub(crate) fn handle(
         let single = (request_cx.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
         for group in single.into_iter().chain(request.groups.iter().map(|group| group.group_id)) {
             let waiter = Waiter { request: request_cx.request.id, entry: remaining };
-            let found = coordinator.locate(cx, group);
+            let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
             remaining += usize::from(found.is_ok_and(|index| coordinator.wait_for_commits(index, waiter)));
         }
         if remaining > 0 {
@@ -134,13 +136,13 @@ fn fetch_offsets(
                 partitions: it.partition_indexes,
             })
         });
-        pending.look_up(&mut coordinator, cx, request.group_id, topics, &mut remaining);
+        pending.look_up(&mut coordinator, cx, request_cx, request.group_id, topics, &mut remaining);
     }
     for group in request.groups {
         let topics = group.topics.map(|topics| {
             topics.iter().map(|it| RequestedTopic { name: it.name, id: it.topic_id, partitions: it.partition_indexes })
         });
-        pending.look_up(&mut coordinator, cx, group.group_id, topics, &mut remaining);
+        pending.look_up(&mut coordinator, cx, request_cx, group.group_id, topics, &mut remaining);
     }
     let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() {
@@ -156,6 +158,7 @@ impl DelayedOffsetFetch {
         &mut self,
         coordinator: &mut Option<&mut Coordinator>,
         cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
         group: &str,
         topics: Option<impl Iterator<Item = RequestedTopic<'a, P>>>,
         remaining: &mut usize,
@@ -164,7 +167,7 @@ impl DelayedOffsetFetch {
     {
         let by_id = self.to.version >= FIRST_WITH_TOPIC_IDS;
         let partition_errors_only = self.to.version < FIRST_WITH_ERROR;
-        let found = match coordinator {
+        let found = authorize(cx, request_cx, group).and_then(|()| match coordinator {
             // During shutdown, return NOT_COORDINATOR, on which Java consumers before 3.9 also rediscover the
             // coordinator.
             Some(coordinator) => coordinator.locate(cx, group).map_err(|reason| match reason {
@@ -174,7 +177,7 @@ impl DelayedOffsetFetch {
                 reason => reason,
             }),
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
-        };
+        });
         self.groups.push(found, |location| {
             let offsets = location.map(|index| coordinator.as_ref().and_then(|it| it.offsets(index, group)));
             let mut result = GroupOffsets { group: group.to_string(), error: ErrorCode::NONE, topics: Vec::new() };
@@ -183,13 +186,17 @@ impl DelayedOffsetFetch {
                 Err(error) => result.topics = topics.into_iter().flatten().map(|it| it.with_error(error)).collect(),
                 Ok(offsets) => match topics {
                     Some(topics) => {
-                        result.topics =
-                            topics.map(|requested| requested.look_up(cx, by_id, offsets, remaining)).collect();
+                        result.topics = topics
+                            .map(|requested| requested.look_up(cx, request_cx, by_id, offsets, remaining))
+                            .collect();
                     }
                     None => match remaining.checked_sub(offsets.map_or(0, Offsets::memory)) {
                         Some(rest) => {
                             *remaining = rest;
                             result.topics = offsets.map(|offsets| all_offsets(cx, by_id, offsets)).unwrap_or_default();
+                            result.topics.retain(|it| {
+                                request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&it.name))
+                            });
                         }
                         None => result.error = ErrorCode::UNKNOWN_SERVER_ERROR,
                     },
@@ -298,7 +305,14 @@ impl TryComplete<Expired> for DelayedStableOffsets {
 
 impl<P: IntoIterator<Item = i32>> RequestedTopic<'_, P> {
     /// Looks up the topic's committed offsets, charging them to the response size budget.
-    fn look_up(self, cx: &Context<'_>, by_id: bool, offsets: Option<&Offsets>, remaining: &mut usize) -> Topic {
+    fn look_up(
+        self,
+        cx: &Context<'_>,
+        request_cx: &RequestContext<'_>,
+        by_id: bool,
+        offsets: Option<&Offsets>,
+        remaining: &mut usize,
+    ) -> Topic {
         let image = cx.metadata.image();
         let topic = match by_id {
             true => image.topic_by_id(self.id),
@@ -308,6 +322,9 @@ impl<P: IntoIterator<Item = i32>> RequestedTopic<'_, P> {
             return self.with_error(ErrorCode::UNKNOWN_TOPIC_ID);
         }
         let name = topic.map_or(self.name, |topic| topic.name());
+        if let Err(error) = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(name)) {
+            return self.with_error(error);
+        }
         let id = topic.map_or(TopicId::ZERO, |topic| topic.id());
         let partition = |index| {
             let committed = offsets.and_then(|offsets| offsets.get(name, index)).filter(|it| it.matches_topic(id));
@@ -341,7 +358,8 @@ fn all_offsets(cx: &Context<'_>, by_id: bool, offsets: &Offsets) -> Vec<Topic> {
 
 impl Topic {
     fn hide_unstable(&mut self, offsets: &Offsets) {
-        for partition in self.partitions.iter_mut().filter(|it| offsets.is_pending(&self.name, it.index)) {
+        let visible = self.partitions.iter_mut().filter(|it| it.error != ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        for partition in visible.filter(|it| offsets.is_pending(&self.name, it.index)) {
             *partition = Partition::none(partition.index, ErrorCode::UNSTABLE_OFFSET_COMMIT);
         }
     }

@@ -5,12 +5,14 @@
 
 use alloc::vec::Vec;
 
+use corelog_wire::acl::ResourceType;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::requests::LocateError;
-use crate::handlers::{HandlerResult, RequestContext};
+use crate::handlers::{ApiSpec, HandlerResult, RequestContext};
+use crate::security::Resource;
 use crate::types::ShardId;
 
 /// Returns the group's `__consumer_offsets` partition if this shard coordinates the group.
@@ -29,13 +31,21 @@ pub(super) fn locate(
     }
 }
 
-/// Like [`locate`], but rejects the empty group id, which can have offsets but no members.
+/// Authorizes the operation that the API declares on groups.
+pub(super) fn authorize(cx: &Context<'_>, request_cx: &RequestContext<'_>, group: &str) -> Result<(), LocateError> {
+    let operation = ApiSpec::of(request_cx.to.api).operation_on(ResourceType::Group);
+    let operation = operation.expect("the API declares an operation on groups");
+    request_cx.authorize(cx, operation, Resource::Group(group)).map_err(LocateError::Rejected)
+}
+
+/// Calls [`authorize`] and [`locate`], but rejects the empty group id, which can have offsets but no members.
 pub(super) fn locate_non_empty(
     coordinator: &mut Coordinator,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
     group: &str,
 ) -> Result<i32, LocateError> {
+    authorize(cx, request_cx, group)?;
     match group {
         "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
         _ => locate(coordinator, cx, request_cx, group),

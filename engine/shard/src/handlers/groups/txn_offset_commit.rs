@@ -24,6 +24,7 @@ pub(crate) fn handle(
     let by_id = request_cx.to.version >= FIRST_WITH_TOPIC_IDS;
     let requested = RequestedOffsets {
         group: request.group_id,
+        transactional_id: Some(request.transactional_id),
         by_id,
         retention_ms: DEFAULT_RETENTION,
         topics: || request.topics.iter().map(|it| (it.name, it.topic_id, it.partitions.into_iter().map(convert))),

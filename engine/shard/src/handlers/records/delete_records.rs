@@ -2,10 +2,13 @@
 //!
 //! Responds once the new offsets are durable on every in-sync replica. Partitions succeed or fail independently.
 
+use crate::security::Resource;
+use crate::security::audit::Quoted;
 use crate::types::Offset;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
     HIGH_WATERMARK, LOW_WATERMARK_UNKNOWN,
@@ -52,9 +55,10 @@ pub(crate) fn handle(
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut watched = Vec::new();
     for topic in request.topics {
+        let access = request_cx.authorize(cx, AclOperation::Delete, Resource::Topic(topic.name));
         for requested in topic.partitions {
             let index = requested.partition_index;
-            let found = locate(cx, topic.name, index);
+            let found = access.and_then(|()| locate(cx, topic.name, index));
             let deletion = match found {
                 Err(error) => Deletion::done(index, Err(error)),
                 // Placeholder, replaced if the sub-response arrives in time.
@@ -63,6 +67,11 @@ pub(crate) fn handle(
                 }
                 Ok(Location::Local(id)) => match delete(cx, id, Offset(requested.offset)) {
                     Ok(offset) => {
+                        let fields = format_args!(
+                            "action=delete_records topic={} partition={index} offset={offset}",
+                            Quoted(topic.name)
+                        );
+                        request_cx.audit_change(cx, fields);
                         watched.push((id, partitions.len()));
                         Deletion::Pending { index, id, offset }
                     }

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
 use corelog_replication::metadata::topic_name;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
@@ -15,6 +16,7 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, 
 use crate::handlers::subrequest::{Location, PerPartition, locate_any_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
+use crate::security::Resource;
 use crate::storage::PartitionId;
 
 /// Sentinel for an absent sequence, epoch or offset.
@@ -45,8 +47,10 @@ pub(crate) fn handle(
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
+        let access = (topic_name::validate(topic.name).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION))
+            .and_then(|_| request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)));
         for index in topic.partition_indexes {
-            let found = locate(cx, topic.name, index);
+            let found = access.and_then(|()| locate(cx, topic.name, index));
             let outcome = match found {
                 Ok(Location::Local(id)) => match remaining.checked_sub(cx.logs.partition(id).producers.len()) {
                     Some(rest) => {
@@ -72,7 +76,6 @@ pub(crate) fn handle(
 }
 
 fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
-    topic_name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match locate_any_replica(cx, topic, assignment) {

@@ -8,6 +8,7 @@
 //! consumers make progress (KIP-74). Records at or above the high watermark are never returned, nor, with
 //! `read_committed`, those at or above the last stable offset.
 
+mod authorization;
 pub(crate) mod sub_fetch;
 
 use alloc::sync::Arc;
@@ -43,6 +44,7 @@ use crate::partition::replica;
 use crate::quota::FetchDecision;
 use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest, SegmentRange};
 use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
+use authorization::Reader;
 use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
@@ -63,6 +65,8 @@ const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 pub(crate) struct DelayedFetch {
     id: RequestId,
     to: ReplyTo,
+    /// Set on the origin shard if there is an authorizer.
+    reader: Option<Reader>,
     context: FetchContext,
     partitions: FetchPartitions,
     /// Parallel to `partitions`.
@@ -139,9 +143,12 @@ impl PartitionState {
         self.records.file_range()
     }
 
-    /// Whether the topic or partition is unknown. Unlike other errors, this does not end a long poll.
+    /// Whether the topic or partition is unknown or denied. Unlike other errors, this does not end a long poll.
     fn is_unknown(&self) -> bool {
-        matches!(self.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
+        matches!(
+            self.error,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID | ErrorCode::TOPIC_AUTHORIZATION_FAILED
+        )
     }
 
     /// Whether the client is told to continue at another offset or on another replica.
@@ -193,7 +200,8 @@ pub(crate) fn handle(
     }
     let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
     let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
-    let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids };
+    let principal = &request_cx.session().principal;
+    let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids, principal };
     let forgotten = forgotten_partitions(request.forgotten_topics_data, uses_topic_ids);
     let context = match services.sessions.begin(now_ms(cx), session, &mut partitions, forgotten) {
         Ok(context) => context,
@@ -205,6 +213,7 @@ pub(crate) fn handle(
     let pending = DelayedFetch {
         id: request_cx.request.id,
         to,
+        reader: Reader::new(cx, request_cx.session()),
         context,
         state: SmallVec::with_capacity(partitions.len()),
         partitions,
@@ -393,7 +402,10 @@ impl DelayedFetch {
                     self.state.push(known);
                     continue;
                 }
-                _ => resolve(cx, self.to.version, self.rack.as_deref(), requested),
+                _ => match self.reader.as_ref().map_or(Ok(()), |reader| reader.authorize(cx, &requested.topic)) {
+                    Ok(()) => resolve(cx, self.to.version, self.rack.as_deref(), requested),
+                    Err(error) => PartitionState::with_error(error),
+                },
             };
             if state.remote_shard.is_some() && (self.inbound.is_some() || !is_first) {
                 // The topic was recreated on another shard. Make the client refresh its metadata.
@@ -628,6 +640,7 @@ impl DelayedOperation for DelayedFetch {
             return self.sub_response(inbound);
         }
         let mut ranges = self.zero_copy();
+        self.enforce_revocations(cx);
         let FetchDecision { is_sent, throttle_ms } =
             cx.quotas.charge_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };

@@ -9,6 +9,7 @@ use corelog_replication::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection}
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::ApplyError;
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::error_code::ErrorCode;
 
@@ -18,6 +19,7 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, W
 use crate::handlers::transactions::operation::{Response, submit};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
+use crate::security::Resource;
 use crate::types::{METADATA_SHARD, ShardId};
 
 const NO_PRODUCER_ID: i64 = -1;
@@ -57,6 +59,9 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: InitProducerIdRequest<'_> = request_cx.decode()?;
     let pending = DelayedInitProducerId { to: request_cx.to, has_failed: false };
+    if let Err(error) = authorize(cx, request_cx, request.transactional_id) {
+        return Ok(pending.error_response(error));
+    }
     let is_inconsistent = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
     Ok(match request.transactional_id {
         _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),
@@ -74,6 +79,20 @@ pub(crate) fn handle(
         // An idempotent producer always gets a new ID.
         None => pending.on_complete(services, cx),
     })
+}
+
+/// An idempotent producer needs Write on some topic, or else the older IdempotentWrite (KIP-679).
+fn authorize(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    transactional_id: Option<&str>,
+) -> Result<(), ErrorCode> {
+    let acls = cx.metadata.image().acls();
+    match transactional_id {
+        Some(id) => request_cx.authorize(cx, AclOperation::Write, Resource::TransactionalId(id)),
+        None if cx.authorizer.is_none_or(|it| it.may_write_any_topic(acls, request_cx.session())) => Ok(()),
+        None => request_cx.authorize(cx, AclOperation::IdempotentWrite, Resource::Cluster),
+    }
 }
 
 impl DelayedInitProducerId {

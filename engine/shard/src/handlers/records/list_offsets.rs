@@ -2,11 +2,13 @@
 //!
 //! With `read_committed`, the latest offset is the last stable offset, and records at or above it are not found.
 
+use crate::security::Resource;
 use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_offsets::{
     EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP, EARLIEST_TIMESTAMP, LATEST_TIERED_TIMESTAMP,
     LATEST_TIMESTAMP, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
@@ -51,6 +53,7 @@ pub(crate) fn handle(
     let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
+        let access = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.name));
         for partition in topic.partitions {
             let mut response = ListOffsetsPartitionResponse {
                 partition_index: partition.partition_index,
@@ -60,7 +63,9 @@ pub(crate) fn handle(
                 leader_epoch: UNKNOWN_EPOCH,
             };
             let mut location = None;
-            if duplicates.contains(&(topic.name, partition.partition_index)) {
+            if let Err(error) = access {
+                response.error_code = error;
+            } else if duplicates.contains(&(topic.name, partition.partition_index)) {
                 response.error_code = ErrorCode::INVALID_REQUEST;
             } else if !is_supported(partition.timestamp, request_cx.to.version) {
                 response.error_code = ErrorCode::UNSUPPORTED_VERSION;

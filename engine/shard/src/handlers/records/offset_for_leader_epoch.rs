@@ -3,10 +3,12 @@
 //! Consumers use it to detect log truncation. A new leader's high watermark may trail the records that they have read, so
 //! the end offset is that of the log, as in Kafka.
 
+use crate::security::Resource;
 use crate::types::LeaderEpoch;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_for_leader_epoch::{
     END_OFFSET_UNDEFINED, EpochEndOffset, LEADER_EPOCH_UNDEFINED, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopicResult,
@@ -34,9 +36,15 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
+    let is_broker = request_cx.is_allowed(cx, AclOperation::ClusterAction, Resource::Cluster);
     for topic in request.topics {
+        let access = if is_broker {
+            Ok(())
+        } else {
+            request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.topic))
+        };
         for requested in topic.partitions {
-            let found = locate(cx, topic.topic, &requested);
+            let found = access.and_then(|()| locate(cx, topic.topic, &requested));
             partitions.push(found.ok(), look_up(cx, found, &requested));
         }
         partitions.end_topic(topic.topic);

@@ -5,6 +5,7 @@
 //! partition, so it may be larger than the journal. Batches are validated in the request frame, without per-record
 //! allocation.
 
+mod authorization;
 mod verification;
 
 use alloc::boxed::Box;
@@ -44,8 +45,6 @@ use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::{Offset, ShardId};
 
-/// The only client ID allowed to write to internal topics, as in Kafka.
-const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_TOPIC_IDS: i16 = 13;
 /// The first version that returns leader endpoints (KIP-951).
@@ -157,7 +156,7 @@ enum Step {
 /// Request fields common to all partitions.
 struct ProduceParams<'a> {
     version: i16,
-    client_id: Option<&'a str>,
+    request_cx: &'a RequestContext<'a>,
     /// Set if the request has a transactional id.
     verdicts: Option<&'a [Verdict]>,
     acks: i16,
@@ -309,7 +308,7 @@ fn check_append<'r>(
         );
         return Err(Box::new(result.with_error_message(ErrorCode::INVALID_REQUIRED_ACKS, message)));
     }
-    if metadata::is_internal(topic.name()) && params.client_id != Some(ADMIN_CLIENT_ID) {
+    if metadata::is_internal(topic.name()) && !authorization::may_write_internal_topics(cx, params.request_cx) {
         let message = format!("Cannot append to internal topic {}", topic.name());
         return Err(Box::new(result.with_error_message(ErrorCode::INVALID_TOPIC_EXCEPTION, message)));
     }
@@ -471,10 +470,11 @@ impl DelayedProduce {
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
-        if let Some(transactional_id) = request.transactional_id.filter(|_| self.verdicts.is_none()) {
+        let access = authorization::authorize_transaction(cx, request_cx, request);
+        if let Some(transactional_id) = request.transactional_id.filter(|_| self.verdicts.is_none() && access.is_ok()) {
             let connection = request_cx.request.id.connection;
             if cx.transaction_writes.is_verifying(connection)
-                || verification::begin(cx, connection, request_cx.to.version, request, transactional_id)
+                || verification::begin(cx, request_cx, request, transactional_id)
             {
                 return HandlerResult::Verifying(SuspendedProduce { pending: self, next_bytes: 0, work });
             }
@@ -482,7 +482,7 @@ impl DelayedProduce {
         }
         let params = ProduceParams {
             version: request_cx.to.version,
-            client_id: request_cx.client_id,
+            request_cx,
             verdicts: self.verdicts.as_deref(),
             acks: request.acks,
         };
@@ -498,7 +498,13 @@ impl DelayedProduce {
                 let name = known.clone().map_or_else(|| TopicName::unknown(&topic), TopicName::Known);
                 self.topics.push(TopicResult { name, partitions: first..end });
             }
+            let access = access.and_then(|()| authorization::authorize_topic(cx, request_cx, known.as_deref(), &topic));
             for partition in topic.partition_data.iter().skip(self.partitions.len() - first) {
+                if let Err(error) = access {
+                    work = None;
+                    self.partitions.push(authorization::denied(cx, known.as_deref(), partition.index, error));
+                    continue;
+                }
                 let len = partition.records.map_or(0, <[u8]>::len);
                 // An oversized batch will be rejected, so it must not wait for capacity.
                 let is_too_long = len as u64 > cx.config.topic_defaults.bounds.message_bytes_max();

@@ -1,32 +1,50 @@
-//! CreateAcls handler (KIP-140). Every entry fails with `SECURITY_DISABLED`, as in Kafka without an authorizer.
+//! CreateAcls handler (KIP-140). See [`super::acl_changes`].
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use alloc::vec;
+use alloc::vec::Vec;
 
-use corelog_wire::api::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
+use corelog_replication::controller;
+use corelog_wire::acl::AclBinding;
+use corelog_wire::api::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-/// Error message of CreateAcls and DeleteAcls.
-pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
+use super::acl_changes::{self, Outcome};
+use crate::context::Context;
+use crate::handlers::access::denial;
+use crate::handlers::topics::partition_changes::error_of;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: CreateAclsRequest<'_> = request_cx.decode()?;
-    request_cx.check_entries(request.creations.len())?;
-    let rejected = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
-    let results = vec![rejected; request.creations.len()];
-    Ok(request_cx.to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() }))
+    let creations = request.creations.iter().map(binding);
+    acl_changes::alter(cx, request_cx, request.creations.len(), respond, |acls| {
+        controller::create_acls(acls, creations)
+    })
+}
+
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    let count = request_cx.decode::<CreateAclsRequest<'_>>()?.creations.len();
+    acl_changes::reject(request_cx, count, respond, denial(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))
+}
+
+fn binding(it: AclCreation<'_>) -> Option<AclBinding> {
+    let codes = [it.resource_type, it.resource_pattern_type, it.operation, it.permission_type];
+    AclBinding::from_codes(codes, [it.resource_name, it.principal, it.host])
+}
+
+fn respond(to: &ReplyTo, outcomes: &[Outcome]) -> HandlerResult {
+    let result = |(error_code, error_message)| AclCreationResult { error_code, error_message };
+    let results: Vec<_> = outcomes.iter().map(error_of).map(result).collect();
+    to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() })
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
+    use alloc::vec;
 
-    use corelog_wire::api::create_acls::AclCreation;
     use corelog_wire::api_key::ApiKey;
 
     use super::*;

@@ -1,35 +1,73 @@
-//! DeleteAcls handler (KIP-140). Every filter fails with `SECURITY_DISABLED`, as in Kafka without an authorizer.
+//! DeleteAcls handler (KIP-140). See [`super::acl_changes`].
 
-use alloc::vec;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 
-use corelog_wire::api::delete_acls::{DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse};
+use corelog_replication::controller;
+use corelog_wire::acl::{AclBinding, AclFilter};
+use corelog_wire::api::delete_acls::{
+    DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
+};
 use corelog_wire::error_code::ErrorCode;
 
+use super::acl_changes::{self, Outcome};
 use crate::context::Context;
-use crate::handlers::security::create_acls::NO_AUTHORIZER;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+use crate::handlers::access::denial;
+use crate::handlers::topics::partition_changes::error_of;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DeleteAclsRequest<'_> = request_cx.decode()?;
-    request_cx.check_entries(request.filters.len())?;
-    let rejected = DeleteAclsFilterResult {
-        error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some(NO_AUTHORIZER),
-        ..Default::default()
-    };
-    let results = vec![rejected; request.filters.len()];
-    Ok(request_cx.to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() }))
+    let filters = request.filters.iter().map(filter);
+    acl_changes::alter(cx, request_cx, request.filters.len(), respond, |acls| controller::delete_acls(acls, filters))
+}
+
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    let count = request_cx.decode::<DeleteAclsRequest<'_>>()?.filters.len();
+    acl_changes::reject(request_cx, count, respond, denial(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))
+}
+
+fn filter(it: DeleteAclsFilter<'_>) -> Option<AclFilter<'_>> {
+    let (name, principal, host) = (it.resource_name_filter, it.principal_filter, it.host_filter);
+    let codes = [it.resource_type_filter, it.pattern_type_filter, it.operation, it.permission_type];
+    AclFilter { name, principal, host, ..AclFilter::default() }.with_codes(codes)
+}
+
+fn matching(acl: &Arc<AclBinding>) -> DeleteAclsMatchingAcl<'_> {
+    let [resource_type, pattern_type, operation, permission_type] = acl.codes();
+    DeleteAclsMatchingAcl {
+        error_code: ErrorCode::NONE,
+        error_message: None,
+        resource_type,
+        resource_name: &acl.name,
+        pattern_type,
+        principal: &acl.principal,
+        host: &acl.host,
+        operation,
+        permission_type,
+    }
+}
+
+fn respond(to: &ReplyTo, outcomes: &[Outcome]) -> HandlerResult {
+    let rows: Vec<Vec<_>> = outcomes.iter().map(|outcome| outcome.iter().flatten().map(matching).collect()).collect();
+    let results: Vec<_> = (outcomes.iter().map(error_of).zip(&rows))
+        .map(|((error_code, error_message), rows)| DeleteAclsFilterResult {
+            error_code,
+            error_message,
+            matching_acls: rows.into(),
+        })
+        .collect();
+    to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() })
 }
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
+    use alloc::vec;
 
-    use corelog_wire::api::delete_acls::DeleteAclsFilter;
     use corelog_wire::api_key::ApiKey;
 
     use super::*;

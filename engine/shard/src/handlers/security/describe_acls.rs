@@ -1,22 +1,57 @@
-//! DescribeAcls handler (KIP-140). Returns `SECURITY_DISABLED`, as Kafka does without an authorizer. MirrorMaker 2 then
-//! skips ACL synchronization.
+//! DescribeAcls handler (KIP-140). Without an authorizer it returns `SECURITY_DISABLED`, as Kafka does; MirrorMaker 2
+//! then skips ACL synchronization.
+
+use alloc::vec::Vec;
+
+use corelog_replication::controller;
+use corelog_wire::acl::{AclBinding, AclFilter};
+use corelog_wire::api::describe_acls::{
+    AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
+};
+use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use corelog_wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-use corelog_wire::error_code::ErrorCode;
+
+deny_with!(DescribeAclsResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    request_cx.decode::<DescribeAclsRequest<'_>>()?;
-    Ok(request_cx.to.respond(&DescribeAclsResponse {
-        error_code: ErrorCode::SECURITY_DISABLED,
-        error_message: Some("No Authorizer is configured on the broker"),
-        ..Default::default()
-    }))
+    let request: DescribeAclsRequest<'_> = request_cx.decode()?;
+    let fail = |error_code, message: &str| {
+        request_cx.to.respond(&DescribeAclsResponse { error_code, error_message: Some(message), ..Default::default() })
+    };
+    if cx.authorizer.is_none() {
+        return Ok(fail(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured on the broker"));
+    }
+    let (name, principal, host) = (request.resource_name_filter, request.principal_filter, request.host_filter);
+    let codes = [request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type];
+    let Some(filter) = (AclFilter { name, principal, host, ..AclFilter::default() }).with_codes(codes) else {
+        let rejection = controller::invalid_acl_code();
+        return Ok(fail(rejection.code, &rejection.message));
+    };
+    let candidates = cx.metadata.image().acls().candidates(&filter).map(|acl| &**acl);
+    let found: Vec<&AclBinding> = candidates.filter(|acl| filter.matches(acl)).collect();
+    let rows: Vec<_> = found.iter().map(|acl| description(acl)).collect();
+    let mut rest = &rows[..];
+    let resources: Vec<_> = (found.chunk_by(|a, b| a.has_same_pattern(b)))
+        .map(|acls| DescribeAclsResource {
+            resource_type: acls[0].resource_type.code(),
+            resource_name: &acls[0].name,
+            pattern_type: acls[0].pattern_type.code(),
+            acls: rest.split_off(..acls.len()).expect("one row per ACL").into(),
+        })
+        .collect();
+    Ok(request_cx.to.respond(&DescribeAclsResponse { resources: (&resources).into(), ..Default::default() }))
+}
+
+fn description(acl: &AclBinding) -> AclDescription<'_> {
+    let [.., operation, permission_type] = acl.codes();
+    AclDescription { principal: &acl.principal, host: &acl.host, operation, permission_type }
 }
 
 #[cfg(test)]

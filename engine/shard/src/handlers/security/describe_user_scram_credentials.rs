@@ -1,6 +1,7 @@
 //! DescribeUserScramCredentials handler (KIP-554). SCRAM is not implemented, so no user has credentials.
 
 use crate::context::Context;
+use crate::handlers::access::CLUSTER_DENIED;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,6 +12,22 @@ use corelog_wire::api::describe_user_scram_credentials::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
 };
 use corelog_wire::error_code::ErrorCode;
+
+/// As in Kafka, each requested user gets a row without a name.
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    let count = request_cx.decode::<DescribeUserScramCredentialsRequest<'_>>()?.users.map_or(0, |users| users.len());
+    request_cx.check_entries(count)?;
+    let (error_code, error_message) = (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, Some(CLUSTER_DENIED));
+    let results =
+        alloc::vec![DescribeUserScramCredentialsResult { error_code, error_message, ..Default::default() }; count];
+    let results = (&results).into();
+    Ok(request_cx.to.respond(&DescribeUserScramCredentialsResponse {
+        error_code,
+        error_message,
+        results,
+        ..Default::default()
+    }))
+}
 
 pub(crate) fn handle(
     _: &mut Services,

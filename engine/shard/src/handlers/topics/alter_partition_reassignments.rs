@@ -12,8 +12,11 @@ use corelog_wire::api::alter_partition_reassignments::{
 
 use super::partition_changes::{self, Outcomes, error_of};
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+
+deny_with!(AlterPartitionReassignmentsResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,

@@ -9,17 +9,20 @@ use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, NewPartitions, Rejection};
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
 };
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::security::Resource;
 use corelog_replication::metadata::MetadataRecord;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
@@ -55,7 +58,8 @@ pub(crate) fn handle(
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
-    let topics: Vec<NewPartitions<'_>> = request.topics.iter().map(to_new_partitions).collect();
+    let (topics, denied): (Vec<NewPartitions<'_>>, Vec<_>) = (request.topics.iter().map(to_new_partitions))
+        .partition(|topic| request_cx.authorize(cx, AclOperation::Alter, Resource::Topic(topic.name)).is_ok());
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
     let mut pending = DelayedCreatePartitions {
         to: request_cx.to,
@@ -89,6 +93,8 @@ pub(crate) fn handle(
         }
         pending.topics.push(Topic { name: result.name, outcome: outcome.map(|_| ()) });
     }
+    let outcome = Err(denial(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+    pending.topics.extend(denied.iter().map(|topic| Topic { name: topic.name.to_string(), outcome: outcome.clone() }));
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }

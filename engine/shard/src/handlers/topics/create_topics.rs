@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, CreatedTopic, InvalidConfig, NewAssignment, NewTopic, Rejection};
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
@@ -19,11 +20,13 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::config::{BrokerConfig, Synonym, TOPIC_KEYS};
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::random_topic_id;
+use crate::security::Resource;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 6;
@@ -46,6 +49,8 @@ struct Topic {
     outcome: Result<CreatedTopic, Rejection>,
     /// The configs that the request sets.
     configs: BTreeMap<String, String>,
+    /// Whether the client may see the configs, partition count and replication factor (KIP-525).
+    is_described: bool,
 }
 
 pub(crate) fn handle(
@@ -63,7 +68,10 @@ pub(crate) fn handle(
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
-    let topics: Vec<NewTopic<'_>> = request.topics.iter().map(new_topic).collect();
+    let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
+    let (topics, denied): (Vec<NewTopic<'_>>, Vec<_>) = request.topics.iter().map(new_topic).partition(|topic| {
+        may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
+    });
     let config = cx.config;
     let results = controller::create_topics(
         cx.metadata.image(),
@@ -105,8 +113,15 @@ pub(crate) fn handle(
             }
         }
         let configs = by_name.get(result.name.as_str()).map(|topic| requested_configs(topic)).unwrap_or_default();
-        pending.topics.push(Topic { name: result.name, outcome: result.outcome, configs });
+        let is_described = request_cx.is_allowed(cx, AclOperation::DescribeConfigs, Resource::Topic(&result.name));
+        pending.topics.push(Topic { name: result.name, outcome: result.outcome, configs, is_described });
     }
+    pending.topics.extend(denied.iter().map(|topic| Topic {
+        name: topic.name.to_string(),
+        outcome: Err(denial(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
+        configs: BTreeMap::new(),
+        is_described: false,
+    }));
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -198,6 +213,11 @@ impl Topic {
     fn response<'r>(&'r self, version: i16, configs: &'r [CreatableTopicConfigs<'r>]) -> CreatableTopicResult<'r> {
         let result = CreatableTopicResult { name: &self.name, ..CreatableTopicResult::default() };
         match &self.outcome {
+            Ok(created) if !self.is_described => CreatableTopicResult {
+                topic_id: created.topic_id,
+                topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+                ..result
+            },
             Ok(created) => CreatableTopicResult {
                 // As in Kafka, `validate_only` also returns an ID, which is never used.
                 topic_id: created.topic_id,

@@ -9,15 +9,18 @@ use alloc::vec::Vec;
 
 use corelog_replication::controller::{self, DeletionResult, Rejection, TopicToDelete};
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::security::Resource;
 
 /// First version that supports `TOPIC_DELETION_DISABLED`.
 const FIRST_WITH_DISABLED: i16 = 3;
@@ -41,7 +44,7 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DeleteTopicsRequest<'_> = request_cx.decode()?;
-    let topics: Vec<TopicToDelete<'_>> = if request_cx.to.version >= FIRST_WITH_TOPIC_IDS {
+    let mut topics: Vec<TopicToDelete<'_>> = if request_cx.to.version >= FIRST_WITH_TOPIC_IDS {
         request.topics.iter().map(|topic| TopicToDelete { name: topic.name, topic_id: topic.topic_id }).collect()
     } else {
         request.topic_names.iter().map(|name| TopicToDelete { name: Some(name), topic_id: TopicId::ZERO }).collect()
@@ -53,6 +56,10 @@ pub(crate) fn handle(
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
+    }
+    let mut denied = Vec::new();
+    if !request_cx.is_allowed(cx, AclOperation::Delete, Resource::Cluster) {
+        topics.retain(|topic| denied_result(cx, request_cx, topic).map(|result| denied.push(result)).is_none());
     }
     let topics = controller::delete_topics(cx.metadata.image(), &topics);
     let mut pending = DelayedDeleteTopics { to: request_cx.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
@@ -79,6 +86,7 @@ pub(crate) fn handle(
             }
         }
     }
+    pending.topics.append(&mut denied);
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -86,6 +94,29 @@ pub(crate) fn handle(
         .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))
+}
+
+/// Returns the result for a topic that the client may not delete. Only with Describe does it learn whether a name exists,
+/// or which name an id has.
+fn denied_result(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    topic: &TopicToDelete<'_>,
+) -> Option<DeletionResult> {
+    let image = cx.metadata.image();
+    let authorize = |operation, name| request_cx.authorize(cx, operation, Resource::Topic(name)).err();
+    let (code, name) = match topic.name {
+        Some(name) => {
+            let delete = || image.topic_by_name(name).and_then(|_| authorize(AclOperation::Delete, name));
+            (authorize(AclOperation::Describe, name).or_else(delete)?, Some(name))
+        }
+        None => {
+            let name = image.topic_by_id(topic.topic_id)?.name();
+            let is_visible = request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(name));
+            (authorize(AclOperation::Delete, name)?, is_visible.then_some(name))
+        }
+    };
+    Some(DeletionResult { name: name.map(ToString::to_string), topic_id: topic.topic_id, outcome: Err(denial(code)) })
 }
 
 /// Fails every entry, without validation, because `delete.topic.enable` is false.

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{PartitionAssignment, TopicImage};
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
@@ -17,9 +18,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::topics::metadata::{
-    NodeIds, PartitionInfo, TOPIC_OPERATIONS, is_internal, node_ids, online_brokers, unknown_topic_error,
+    NodeIds, PartitionInfo, is_internal, node_ids, online_brokers, unknown_topic_error,
 };
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::security::Resource;
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -46,12 +48,18 @@ pub(crate) fn handle(
     };
     let online = online_brokers(image, request_cx.to.listener_name(cx.config));
     if request.topics.is_empty() {
-        page.fill(&online, image.topics().skip_while(|topic| topic.name() < first).map(TopicLookup::Topic));
+        let topics = image.topics().skip_while(|topic| topic.name() < first);
+        let visible =
+            topics.filter(|topic| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(topic.name())));
+        page.fill(&online, visible.map(TopicLookup::Topic));
     } else {
         let find = |name| image.topic_by_name(name).map_or(TopicLookup::Unknown(name), TopicLookup::Topic);
-        page.fill(&online, named.into_iter().map(find));
+        let (allowed, denied): (Vec<_>, Vec<_>) = (named.into_iter())
+            .partition(|name| request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(name)).is_ok());
+        page.fill(&online, allowed.into_iter().map(find));
+        page.topics.extend(denied.into_iter().map(|name| (TopicLookup::Denied(name), Vec::new())));
     }
-    Ok(page.respond(&request_cx.to))
+    Ok(page.respond(&request_cx.to, |name| cx.authorized_operations(request_cx.session(), Resource::Topic(name))))
 }
 
 /// Reports an invalid cursor on every requested topic, because the response has no top-level error code.
@@ -69,13 +77,14 @@ fn invalid_cursor(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) ->
 enum TopicLookup<'a> {
     Topic(&'a Arc<TopicImage>),
     Unknown(&'a str),
+    Denied(&'a str),
 }
 
 impl<'a> TopicLookup<'a> {
     fn name(&self) -> &'a str {
         match self {
             Self::Topic(topic) => topic.name(),
-            Self::Unknown(name) => name,
+            Self::Unknown(name) | Self::Denied(name) => name,
         }
     }
 }
@@ -133,11 +142,15 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn respond(&self, to: &ReplyTo) -> HandlerResult {
+    fn respond(&self, to: &ReplyTo, operations: impl Fn(&str) -> i32) -> HandlerResult {
         let partitions: Vec<Vec<_>> =
             self.topics.iter().map(|(_, rows)| rows.iter().map(partition).collect()).collect();
-        let topics: Vec<_> =
-            self.topics.iter().zip(&partitions).map(|((found, _), partitions)| topic(found, partitions)).collect();
+        let topics: Vec<_> = self
+            .topics
+            .iter()
+            .zip(&partitions)
+            .map(|((found, _), partitions)| topic(found, partitions, operations(found.name())))
+            .collect();
         to.respond(&DescribeTopicPartitionsResponse {
             topics: (&topics).into(),
             next_cursor: self.next,
@@ -149,6 +162,7 @@ impl<'a> Page<'a> {
 fn topic<'r>(
     found: &TopicLookup<'r>,
     partitions: &'r [DescribeTopicPartitionsResponsePartition<'r>],
+    topic_authorized_operations: i32,
 ) -> DescribeTopicPartitionsResponseTopic<'r> {
     let name = found.name();
     let response = DescribeTopicPartitionsResponseTopic {
@@ -156,11 +170,16 @@ fn topic<'r>(
         is_internal: is_internal(name),
         partitions: partitions.into(),
         // Unlike Metadata, this API always includes them.
-        topic_authorized_operations: TOPIC_OPERATIONS,
+        topic_authorized_operations,
         ..DescribeTopicPartitionsResponseTopic::default()
     };
     match found {
         TopicLookup::Topic(topic) => DescribeTopicPartitionsResponseTopic { topic_id: topic.id(), ..response },
+        TopicLookup::Denied(name) => DescribeTopicPartitionsResponseTopic {
+            error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            name: Some(name),
+            ..DescribeTopicPartitionsResponseTopic::default()
+        },
         TopicLookup::Unknown(name) => {
             DescribeTopicPartitionsResponseTopic { error_code: unknown_topic_error(name), ..response }
         }

@@ -15,6 +15,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::partition_changes::{self, Outcomes, error_of};
 use crate::context::Context;
+use crate::handlers::access::denial;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -28,9 +29,7 @@ pub(crate) fn handle(
     request_cx.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
     if !matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION) {
         let message = format!("Unknown election type {}", request.election_type);
-        let row = |index| (index, Err(Rejection { code: ErrorCode::INVALID_REQUEST, message: message.clone() }));
-        let outcomes = topics().map(|it| (it.topic.to_string(), it.partitions.iter().map(row).collect())).collect();
-        return Ok(encode(&request_cx.to, ErrorCode::INVALID_REQUEST, &outcomes));
+        return reject(request_cx, &Rejection { code: ErrorCode::INVALID_REQUEST, message });
     }
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {
@@ -50,6 +49,21 @@ pub(crate) fn handle(
     }
     let to_records = |partitions| vec![MetadataRecord::ElectLeaders { is_unclean, partitions }];
     Ok(partition_changes::propose(cx, request_cx, deadline, validated, to_records, (respond, is_unclean)))
+}
+
+pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+    reject(request_cx, &denial(ErrorCode::CLUSTER_AUTHORIZATION_FAILED))
+}
+
+/// Fails the request and each of its partitions.
+fn reject(request_cx: &RequestContext<'_>, rejection: &Rejection) -> Result<HandlerResult, RequestError> {
+    let topics = request_cx.decode::<ElectLeadersRequest<'_>>()?.topic_partitions.unwrap_or_default();
+    request_cx.check_entries(topics.iter().map(|topic| 1 + topic.partitions.len()).sum())?;
+    let row = |index| (index, Err(rejection.clone()));
+    let outcomes = topics.iter().map(|it| (it.topic.to_string(), it.partitions.iter().map(row).collect())).collect();
+    // Version 0 has no top-level error code.
+    let code = if request_cx.to.version == 0 { ErrorCode::NONE } else { rejection.code };
+    Ok(encode(&request_cx.to, code, &outcomes))
 }
 
 fn is_not_needed(rejection: &Rejection) -> bool {

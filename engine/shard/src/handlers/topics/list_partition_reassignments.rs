@@ -11,7 +11,10 @@ use corelog_wire::api::list_partition_reassignments::{
 
 use super::metadata::{NodeIds, node_ids};
 use crate::context::Context;
+use crate::handlers::access::deny_with;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
+
+deny_with!(ListPartitionReassignmentsResponse, error_message);
 
 pub(crate) fn handle(
     _: &mut Services,

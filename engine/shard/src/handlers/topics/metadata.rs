@@ -15,6 +15,7 @@ use corelog_replication::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTI
 use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
 use corelog_replication::placement::Placement;
 use corelog_replication::quorum::ProposalId;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::{
     AUTHORIZED_OPERATIONS_OMITTED, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
     MetadataResponsePartition, MetadataResponseTopic,
@@ -33,18 +34,13 @@ use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::random_topic_id;
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
-use crate::types::METADATA_SHARD;
+use crate::security::Resource;
+use crate::types::{METADATA_SHARD, Session};
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
 const FIRST_WITH_TOPIC_IDS: i16 = 12;
 /// First version that supports `LISTENER_NOT_FOUND`.
 const FIRST_WITH_LISTENER_ERROR: i16 = 6;
-/// Authorized topic operations without an authorizer, one bit per `AclOperation` code: read, write, create, delete,
-/// alter, describe, describe configs, alter configs.
-pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-/// Authorized cluster operations: create, alter, describe, cluster action, describe configs, alter configs, idempotent
-/// write.
-pub(crate) const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
 /// Topics owned by coordinators.
 const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state"];
 /// The internal topics whose coordinators are implemented.
@@ -67,9 +63,10 @@ pub(crate) fn controller_id(image: &MetadataImage, listener: &str) -> i32 {
 #[derive(Debug)]
 pub(crate) struct DelayedMetadata {
     to: ReplyTo,
+    session: Session,
     selection: TopicSelection,
-    /// Creation errors by topic name.
-    creation_errors: BTreeMap<String, ErrorCode>,
+    /// Authorization and creation errors by topic name.
+    errors: BTreeMap<String, ErrorCode>,
     with_topic_operations: bool,
     with_cluster_operations: bool,
     waiting: usize,
@@ -106,15 +103,18 @@ pub(crate) fn handle(
     };
     let mut pending = DelayedMetadata {
         to: request_cx.to,
+        session: request_cx.session().clone(),
         selection,
-        creation_errors: BTreeMap::new(),
+        errors: BTreeMap::new(),
         with_topic_operations: request.include_topic_authorized_operations,
         with_cluster_operations: request.include_cluster_authorized_operations,
         waiting: 0,
     };
     let mut proposals = Vec::new();
     let deadline = request_cx.auto_creation_deadline(cx);
-    if request.allow_auto_topic_creation && cx.config.auto_create_topics && pending.needs_auto_creation(cx) {
+    let may_create = request.allow_auto_topic_creation && cx.config.auto_create_topics;
+    pending.authorize_names(cx, request_cx, may_create);
+    if may_create && pending.needs_auto_creation(cx) {
         if !cx.topology.is_metadata_shard() {
             return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
@@ -234,11 +234,28 @@ pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
 }
 
 impl DelayedMetadata {
+    /// Fails the names that the client may not describe or, if they would be created, may not create.
+    fn authorize_names(&mut self, cx: &Context<'_>, request_cx: &RequestContext<'_>, may_create: bool) {
+        let (TopicSelection::Names(names), Some(_)) = (&self.selection, cx.authorizer) else { return };
+        let needs_create = may_create && !request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
+        for name in names {
+            let authorize = |operation| request_cx.authorize(cx, operation, Resource::Topic(name));
+            let outcome =
+                authorize(AclOperation::Describe).and_then(|()| match cx.metadata.image().topic_by_name(name) {
+                    None if needs_create => authorize(AclOperation::Create),
+                    Some(_) | None => Ok(()),
+                });
+            self.errors.extend(outcome.err().map(|error| (name.clone(), error)));
+        }
+    }
+
     /// Returns whether a requested topic is missing and eligible for auto-creation.
     fn needs_auto_creation(&self, cx: &Context<'_>) -> bool {
         let TopicSelection::Names(names) = &self.selection else { return false };
         let may_be_created = |name: &String| COORDINATOR_TOPICS.contains(&name.as_str()) || !is_internal(name);
-        names.iter().any(|name| may_be_created(name) && cx.metadata.image().topic_by_name(name).is_none())
+        names.iter().any(|name| {
+            may_be_created(name) && !self.errors.contains_key(name) && cx.metadata.image().topic_by_name(name).is_none()
+        })
     }
 
     /// Proposes the creation of the missing topics.
@@ -247,14 +264,14 @@ impl DelayedMetadata {
         let mut proposals = Vec::new();
         let mut missing = Vec::new();
         for name in names {
-            if cx.metadata.image().topic_by_name(name).is_some() {
+            if cx.metadata.image().topic_by_name(name).is_some() || self.errors.contains_key(name) {
                 continue;
             }
             if COORDINATOR_TOPICS.contains(&name.as_str()) {
                 match services.topic_creator.create_internal_topic(cx, name) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {
-                        self.creation_errors.insert(name.clone(), auto_creation_error(rejection.code));
+                        self.errors.insert(name.clone(), auto_creation_error(rejection.code));
                     }
                 }
             } else if !is_internal(name) {
@@ -269,29 +286,40 @@ impl DelayedMetadata {
             match proposal {
                 Ok(proposal) => proposals.push(proposal),
                 Err(rejection) => {
-                    self.creation_errors.insert(name, auto_creation_error(rejection.code));
+                    self.errors.insert(name, auto_creation_error(rejection.code));
                 }
             }
         }
         proposals
     }
 
-    fn found<'s>(&'s self, image: &'s MetadataImage) -> Vec<TopicLookup<'s>> {
-        match &self.selection {
-            TopicSelection::All => image.topics().map(TopicLookup::Topic).collect(),
-            TopicSelection::Names(names) => names.iter().map(|name| self.lookup_by_name(image, name)).collect(),
-            TopicSelection::Ids(ids) => ids
-                .iter()
-                .map(|id| image.topic_by_id(*id).map_or(TopicLookup::UnknownId(*id), TopicLookup::Topic))
+    /// Looks up the selected topics. As in Kafka, denied ones come last.
+    fn found<'s>(&'s self, cx: &'s Context<'_>) -> Vec<TopicLookup<'s>> {
+        let (image, session, describe) = (cx.metadata.image(), &self.session, AclOperation::Describe);
+        let by_id = |id: &TopicId| match image.topic_by_id(*id) {
+            Some(topic) => match cx.authorize(session, self.to.api, describe, Resource::Topic(topic.name())) {
+                Ok(()) => TopicLookup::Topic(topic),
+                Err(error) => TopicLookup::UnknownId(*id, error),
+            },
+            None => TopicLookup::UnknownId(*id, ErrorCode::UNKNOWN_TOPIC_ID),
+        };
+        let mut found: Vec<_> = match &self.selection {
+            TopicSelection::All => (image.topics())
+                .filter(|topic| cx.is_allowed(session, describe, Resource::Topic(topic.name())))
+                .map(TopicLookup::Topic)
                 .collect(),
+            TopicSelection::Names(names) => names.iter().map(|name| self.lookup_by_name(image, name)).collect(),
+            TopicSelection::Ids(ids) => ids.iter().map(by_id).collect(),
             TopicSelection::Malformed(topics) => {
                 topics.iter().map(|(name, id)| TopicLookup::Malformed(name, *id)).collect()
             }
-        }
+        };
+        found.sort_by_key(|topic| topic.error() == ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        found
     }
 
     fn lookup_by_name<'s>(&'s self, image: &'s MetadataImage, name: &'s str) -> TopicLookup<'s> {
-        if let Some(error) = self.creation_errors.get(name) {
+        if let Some(error) = self.errors.get(name) {
             return TopicLookup::UnknownName(name, *error);
         }
         match image.topic_by_name(name) {
@@ -304,7 +332,7 @@ impl DelayedMetadata {
 impl DelayedOperation for DelayedMetadata {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let image = cx.metadata.image();
-        let found = self.found(image);
+        let found = self.found(cx);
         let listener = self.to.listener_name(cx.config);
         let online = online_brokers(image, listener);
         let rows: Vec<Vec<PartitionInfo<'_>>> = (found.iter().map(TopicLookup::partitions))
@@ -322,7 +350,7 @@ impl DelayedOperation for DelayedMetadata {
                 is_internal: topic.name().is_some_and(is_internal),
                 partitions: partitions.into(),
                 topic_authorized_operations: match self.with_topic_operations && topic.error().is_none() {
-                    true => TOPIC_OPERATIONS,
+                    true => cx.authorized_operations(&self.session, Resource::Topic(topic.name().unwrap_or_default())),
                     false => AUTHORIZED_OPERATIONS_OMITTED,
                 },
             })
@@ -342,7 +370,7 @@ impl DelayedOperation for DelayedMetadata {
             controller_id: controller_id(image, listener),
             topics: (&topics).into(),
             cluster_authorized_operations: match self.with_cluster_operations {
-                true => CLUSTER_OPERATIONS,
+                true => cx.authorized_operations(&self.session, Resource::Cluster),
                 false => AUTHORIZED_OPERATIONS_OMITTED,
             },
             error_code: match self.selection {
@@ -371,7 +399,7 @@ impl TryComplete<Expired> for DelayedMetadata {
 enum TopicLookup<'a> {
     Topic(&'a Arc<TopicImage>),
     UnknownName(&'a str, ErrorCode),
-    UnknownId(TopicId),
+    UnknownId(TopicId, ErrorCode),
     Malformed(&'a str, TopicId),
 }
 
@@ -379,8 +407,7 @@ impl TopicLookup<'_> {
     fn error(&self) -> ErrorCode {
         match self {
             Self::Topic(_) => ErrorCode::NONE,
-            Self::UnknownName(_, error) => *error,
-            Self::UnknownId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
+            Self::UnknownName(_, error) | Self::UnknownId(_, error) => *error,
             Self::Malformed(..) => ErrorCode::INVALID_REQUEST,
         }
     }
@@ -389,14 +416,14 @@ impl TopicLookup<'_> {
         match self {
             Self::Topic(topic) => Some(topic.name()),
             Self::UnknownName(name, _) | Self::Malformed(name, _) => Some(name),
-            Self::UnknownId(_) => None,
+            Self::UnknownId(..) => None,
         }
     }
 
     fn partitions(&self) -> &[PartitionAssignment] {
         match self {
             Self::Topic(topic) => topic.partitions(),
-            Self::UnknownName(..) | Self::UnknownId(_) | Self::Malformed(..) => &[],
+            Self::UnknownName(..) | Self::UnknownId(..) | Self::Malformed(..) => &[],
         }
     }
 
@@ -404,7 +431,7 @@ impl TopicLookup<'_> {
         match self {
             Self::Topic(topic) => topic.id(),
             Self::UnknownName(..) => TopicId::ZERO,
-            Self::UnknownId(id) | Self::Malformed(_, id) => *id,
+            Self::UnknownId(id, _) | Self::Malformed(_, id) => *id,
         }
     }
 }

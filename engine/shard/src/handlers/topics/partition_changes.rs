@@ -71,7 +71,7 @@ pub(super) fn propose<T>(
 }
 
 /// Returns the error code and message of a response row.
-pub(super) fn error_of(outcome: &Result<(), Rejection>) -> (ErrorCode, Option<&str>) {
+pub(crate) fn error_of<T>(outcome: &Result<T, Rejection>) -> (ErrorCode, Option<&str>) {
     outcome.as_ref().err().map_or((ErrorCode::NONE, None), |rejection| (rejection.code, Some(&rejection.message)))
 }
 

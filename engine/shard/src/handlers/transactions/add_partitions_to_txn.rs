@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
     AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult,
@@ -14,14 +15,16 @@ use corelog_wire::api::add_partitions_to_txn::{
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
-use super::operation::{Response, submit};
+use super::operation::{Response, authorize, submit};
 use crate::context::Context;
 use crate::coordinator::transactions::state::{Operation, Producer};
 use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
 use crate::partition::calls::{Call, CallOwner};
 use crate::partition::transactions::{TRANSACTION_STATE_TOPIC, transaction_partition};
+use crate::security::Resource;
 use crate::types::ProducerEpoch;
 
 /// The first version with several transactions (KIP-890).
@@ -49,19 +52,30 @@ pub(crate) fn handle(
     let all = request.transactions.iter().flat_map(|it| it.topics).chain(request.v3_and_below_topics);
     request_cx.check_entries(request.transactions.len() + all.map(|it| 1 + it.partitions.len()).sum::<usize>())?;
     if request_cx.to.version >= FIRST_WITH_TRANSACTIONS {
-        return Ok(call_coordinators(services, cx, request_cx, &request));
+        return Ok(match request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster) {
+            Ok(()) => call_coordinators(services, cx, request_cx, &request),
+            Err(error_code) => request_cx.to.respond(&AddPartitionsToTxnResponse { error_code, ..Default::default() }),
+        });
     }
     let topics = owned(request.v3_and_below_topics);
     let requested =
         || topics.iter().flat_map(|(name, indexes)| indexes.iter().map(move |index| (name.as_str(), *index)));
-    if requested().any(|(name, index)| check_partition(cx, name, index).is_err()) {
-        let code =
-            |name: &str, index| check_partition(cx, name, index).err().unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
+    let id = request.v3_and_below_transactional_id;
+    let check = |name: &str, index| {
+        authorize(cx, request_cx, id)?;
+        request_cx.authorize(cx, AclOperation::Write, Resource::Topic(name))?;
+        // As in Kafka, no ACL covers internal topics here: groups are added with AddOffsetsToTxn.
+        if cx.authorizer.is_some() && is_internal(name) {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        check_partition(cx, name, index)
+    };
+    if requested().any(|(name, index)| check(name, index).is_err()) {
+        let code = |name: &str, index| check(name, index).err().unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
         return Ok(respond(&request_cx.to, &topics, code));
     }
     let producer = Producer::new(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
     let operation = Operation::Add { producer, partitions: requested().collect(), is_v2: false };
-    let id = request.v3_and_below_transactional_id;
     Ok(submit(services, cx, request_cx, id, operation, Response::AddPartitionsToTxn(topics)))
 }
 

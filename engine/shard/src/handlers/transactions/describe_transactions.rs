@@ -3,17 +3,21 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::coordinator::requests::LocateError;
 use crate::coordinator::transactions::state::Transaction;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::groups::routing::PerGroup;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
+use crate::security::Resource;
+use crate::types::Session;
 
 /// A transactional id with its state.
 pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
@@ -22,6 +26,7 @@ pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeTransactions {
     to: ReplyTo,
+    session: Session,
     ids: PerGroup<Description>,
 }
 
@@ -35,7 +40,8 @@ pub(crate) fn handle(
     let mut ids = PerGroup::new(request_cx.is_subrequest, request.transactional_ids.len());
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     for id in request.transactional_ids {
-        ids.push(services.transactions.locate(cx, id), |index| {
+        let access = request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(id));
+        ids.push(access.map_err(LocateError::Rejected).and_then(|()| services.transactions.locate(cx, id)), |index| {
             let state = index.and_then(|index| {
                 let state = services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
                 remaining = remaining.checked_sub(state.partitions.memory()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
@@ -45,7 +51,7 @@ pub(crate) fn handle(
         });
     }
     let shards = ids.pending_shards().to_vec();
-    let operation = DelayedDescribeTransactions { to: request_cx.to, ids };
+    let operation = DelayedDescribeTransactions { to: request_cx.to, session: request_cx.session().clone(), ids };
     Ok(match shards.is_empty() {
         true => operation.on_complete(services, cx),
         false => Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation),
@@ -53,13 +59,16 @@ pub(crate) fn handle(
 }
 
 impl DelayedOperation for DelayedDescribeTransactions {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let described = match self.ids.finish() {
             Ok(described) => described,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeTransactions(local)),
         };
         let topics: Vec<Vec<_>> = (described.iter())
             .map(|(_, state)| state.iter().flat_map(|state| state.partitions.topics()))
+            .map(|topics| {
+                topics.filter(|(name, _)| cx.is_allowed(&self.session, AclOperation::Describe, Resource::Topic(name)))
+            })
             .map(|topics| topics.map(|(topic, indexes)| TopicData { topic, partitions: indexes.into() }).collect())
             .collect();
         let states: Vec<_> = (described.iter().zip(&topics))

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse, TransactionState};
 use corelog_wire::error_code::ErrorCode;
 
@@ -13,6 +14,7 @@ use crate::coordinator::transactions::state;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::pattern::Pattern;
+use crate::security::Resource;
 
 /// Kafka's states that are never stored.
 const TRANSIENT_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
@@ -46,6 +48,7 @@ pub(crate) fn handle(
                 && (producer_ids.is_empty() || producer_ids.contains(&it.producer.id))
                 && (request.duration_filter < 0 || now_ms.saturating_sub(it.start_ms) > request.duration_filter)
                 && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
+                && request_cx.is_allowed(cx, AclOperation::Describe, Resource::TransactionalId(id))
         });
         Ok(matching.map(|(id, it)| (Arc::clone(id), it.producer.id, it.status)).collect())
     });

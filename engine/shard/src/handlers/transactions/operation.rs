@@ -3,6 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnResponse;
 use corelog_wire::api::end_txn::EndTxnResponse;
 use corelog_wire::api::init_producer_id::InitProducerIdResponse;
@@ -15,6 +16,7 @@ use crate::coordinator::transactions::state::{Operation, Producer};
 use crate::coordinator::transactions::{Outcome, Requester};
 use crate::handlers::delayed::{DelayedOperation, Expired, Status, TransactionChanged, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services, deadline};
+use crate::security::Resource;
 
 /// Bounds the wait for log capacity. The coordinator has shorter timeouts for everything else.
 const TIMEOUT_MS: i64 = 10_000;
@@ -37,7 +39,12 @@ pub(crate) struct DelayedTransactionOperation {
     outcome: Outcome,
 }
 
-/// Submits an operation to the coordinator of `id`, forwarding the request if that is another shard.
+/// Checks the permission that every change of a transactional id needs.
+pub(super) fn authorize(cx: &Context<'_>, request_cx: &RequestContext<'_>, id: &str) -> Result<(), ErrorCode> {
+    request_cx.authorize(cx, AclOperation::Write, Resource::TransactionalId(id))
+}
+
+/// Authorizes an operation and submits it to the coordinator of `id`, forwarding the request if that is another shard.
 pub(crate) fn submit(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -47,7 +54,8 @@ pub(crate) fn submit(
     response: Response,
 ) -> HandlerResult {
     let requester = Requester::Request(request_cx.request.id);
-    let submitted = match services.transactions.locate(cx, id) {
+    let access = authorize(cx, request_cx, id).map_err(LocateError::Rejected);
+    let submitted = match access.and_then(|()| services.transactions.locate(cx, id)) {
         Ok(index) => services.transactions.submit(cx, index, id, operation, requester),
         Err(LocateError::OtherShard(shard)) if !request_cx.is_subrequest => return HandlerResult::Forward(shard),
         Err(LocateError::OtherShard(_)) => Err(ErrorCode::NOT_COORDINATOR),

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
@@ -16,6 +17,8 @@ use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryCompl
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::partition::calls::{Call, CallOwner};
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
+use crate::security::Resource;
+use crate::security::audit::Quoted;
 use crate::storage::Marker;
 use crate::types::ProducerEpoch;
 
@@ -40,6 +43,8 @@ pub(crate) fn handle(
     request_cx.check_entries(request.markers.len() + topics.map(|it| 1 + it.partition_indexes.len()).sum::<usize>())?;
     let mut operation =
         DelayedWriteTxnMarkers { to: request_cx.to, markers: Vec::new(), results: Vec::new(), pending: 0 };
+    let is_allowed = request_cx.is_allowed(cx, AclOperation::Alter, Resource::Cluster)
+        || request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster).is_ok();
     for requested in request.markers {
         let marker = Marker {
             producer_id: requested.producer_id,
@@ -52,6 +57,7 @@ pub(crate) fn handle(
             let known = cx.metadata.image().topic_by_name(topic.name);
             for partition_index in topic.partition_indexes {
                 let error_code = match known.and_then(|it| Some((it, it.partition(PartitionIndex(partition_index))?))) {
+                    _ if !is_allowed => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
                     None => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                     Some(_) if topic.name == TRANSACTION_STATE_TOPIC => ErrorCode::INVALID_TOPIC_EXCEPTION,
                     Some(_) if marker.producer_id < 0 || marker.producer_epoch.0 < 0 => ErrorCode::INVALID_REQUEST,
@@ -59,6 +65,11 @@ pub(crate) fn handle(
                         ErrorCode::NOT_LEADER_OR_FOLLOWER
                     }
                     Some((topic, _)) => {
+                        let (name, producer) = (Quoted(topic.name()), marker.producer_id);
+                        let fields = format_args!(
+                            "action=write_marker topic={name} partition={partition_index} producer_id={producer}"
+                        );
+                        request_cx.audit_change(cx, fields);
                         let owner = CallOwner::Request(request_cx.request.id, operation.results.len());
                         cx.calls.send(owner, topic.id(), partition_index, Call::WriteMarker { marker });
                         operation.pending += 1;

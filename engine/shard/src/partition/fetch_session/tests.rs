@@ -36,8 +36,8 @@ fn without_records(high_watermark: i64) -> PartitionResponseState {
     }
 }
 
-fn request(id: i32, epoch: i32) -> SessionRequest {
-    SessionRequest { id, epoch, uses_topic_ids: true }
+fn request(id: i32, epoch: i32) -> SessionRequest<'static> {
+    SessionRequest { id, epoch, uses_topic_ids: true, principal: &Principal::Anonymous }
 }
 
 /// Performs a full fetch and returns the session id.

@@ -78,6 +78,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
     let pending = DelayedFetch {
         id,
         to: fetch.to,
+        reader: None,
         context: FetchContext::Sessionless,
         state: SmallVec::with_capacity(partitions.len()),
         partitions,

@@ -5,17 +5,20 @@
 
 use alloc::vec::Vec;
 
+use corelog_wire::acl::AclOperation;
 use corelog_wire::api::produce::ProduceRequest;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{RecordBatch, Validated};
 
 use super::find_topic;
 use crate::context::Context;
+use crate::handlers::RequestContext;
 use crate::handlers::topics::metadata;
 use crate::partition::calls::{Call, CallOwner};
 use crate::partition::transactions::{Verdict, transaction_partition};
+use crate::security::Resource;
 use crate::storage::PartitionId;
-use crate::types::{ConnectionId, ProducerEpoch};
+use crate::types::ProducerEpoch;
 
 /// The first version whose clients understand `TRANSACTION_ABORTABLE`.
 const FIRST_WITH_ABORTABLE: i16 = 11;
@@ -25,19 +28,20 @@ const FIRST_WITH_IMPLICIT_ADD: i16 = 12;
 /// Starts the verifications that a request needs on this shard. Returns whether it must wait for them.
 pub(super) fn begin(
     cx: &mut Context<'_>,
-    connection: ConnectionId,
-    version: i16,
+    request_cx: &RequestContext<'_>,
     request: &ProduceRequest<'_>,
     transactional_id: &str,
 ) -> bool {
     let Some((state_topic, state_partition)) = transaction_partition(cx.metadata.image(), transactional_id) else {
         return false;
     };
+    let (connection, version) = (request_cx.request.id.connection, request_cx.to.version);
     let (mut verdicts, verify_only) = (Vec::new(), version < FIRST_WITH_IMPLICIT_ADD);
     for data in request.topic_data {
-        let Some(topic) =
-            find_topic(cx.metadata.image(), version, &data).filter(|it| !metadata::is_internal(it.name()))
-        else {
+        let Some(topic) = find_topic(cx.metadata.image(), version, &data).filter(|it| {
+            !metadata::is_internal(it.name())
+                && request_cx.is_allowed(cx, AclOperation::Write, Resource::Topic(it.name()))
+        }) else {
             continue;
         };
         for partition in data.partition_data {

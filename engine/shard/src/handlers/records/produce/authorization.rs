@@ -1,0 +1,69 @@
+//! Authorization of a Produce request. It is repeated on each shard and whenever the request resumes, so nothing is
+//! appended after a revocation has been applied.
+
+use corelog_replication::metadata::TopicImage;
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::produce::{ProduceRequest, TopicProduceData};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::RecordBatch;
+
+use super::{FIRST_WITH_TOPIC_IDS, PartitionResult};
+use crate::context::Context;
+use crate::handlers::RequestContext;
+use crate::security::Resource;
+
+/// The only client ID allowed to write to internal topics, as in Kafka.
+const ADMIN_CLIENT_ID: &str = "__admin_client";
+
+/// Authorizes the transactional id, if the request has a transactional batch. A denial fails every partition.
+#[inline]
+pub(super) fn authorize_transaction(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &ProduceRequest<'_>,
+) -> Result<(), ErrorCode> {
+    let is_denied = |id: &Resource<'_>| !request_cx.is_allowed(cx, AclOperation::Write, *id);
+    let Some(id) = request.transactional_id.map(Resource::TransactionalId).filter(is_denied) else { return Ok(()) };
+    let records = request.topic_data.iter().flat_map(|topic| topic.partition_data).filter_map(|it| it.records);
+    match records.flat_map(RecordBatch::split_from).any(|(batch, _)| batch.attributes().is_transactional()) {
+        true => request_cx.authorize(cx, AclOperation::Write, id),
+        false => Ok(()),
+    }
+}
+
+/// Authorizes a topic. An unknown id has no name to authorize, and fails as unknown.
+#[inline]
+pub(super) fn authorize_topic(
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    known: Option<&TopicImage>,
+    requested: &TopicProduceData<'_>,
+) -> Result<(), ErrorCode> {
+    if known.is_none() && request_cx.to.version >= FIRST_WITH_TOPIC_IDS {
+        return Ok(());
+    }
+    request_cx.authorize(cx, AclOperation::Write, Resource::Topic(known.map_or(requested.name, TopicImage::name)))
+}
+
+/// Any client can choose its id, so unlike in Kafka it also needs ClusterAction. Otherwise Write on all topics would
+/// let it forge the offsets and transactions of other users.
+#[cold]
+pub(super) fn may_write_internal_topics(cx: &Context<'_>, request_cx: &RequestContext<'_>) -> bool {
+    request_cx.client_id == Some(ADMIN_CLIENT_ID)
+        && request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster).is_ok()
+}
+
+/// Returns the result of a denied partition. The owner reports it too, in case the origin had older ACLs.
+#[cold]
+pub(super) fn denied(
+    cx: &mut Context<'_>,
+    topic: Option<&TopicImage>,
+    index: i32,
+    error: ErrorCode,
+) -> PartitionResult {
+    let is_local = topic.is_some_and(|topic| cx.topology.owns(topic.id(), index));
+    if let Some(topic) = topic {
+        cx.logs.record_rejected_produce(topic.id(), index);
+    }
+    PartitionResult { is_local, ..PartitionResult::new(index).with_error(error) }
+}

@@ -1,0 +1,7 @@
+//! Authorization and the audit log.
+
+pub(crate) mod audit;
+pub(crate) mod authorizer;
+
+pub(crate) use audit::{AuditEvent, AuditLog};
+pub(crate) use authorizer::{Authorizer, Resource};
