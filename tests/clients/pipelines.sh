@@ -3,7 +3,7 @@
 #
 # usage: pipelines.sh [--kafka] [PIPELINE]...
 #
-#   PIPELINE   java streams (the default), go connect flink spark storm samza; all run at the same time
+#   PIPELINE   java librdkafka go streams (the default), connect flink spark storm samza; all run at the same time
 #   --kafka    start Apache Kafka instead of Corelog, to verify the expectations
 #
 # A failed run keeps its logs and data directories.
@@ -13,10 +13,11 @@ cd "$(dirname "$0")"
 
 system=corelog
 if [ "${1-}" = --kafka ]; then system=kafka && shift && install_jars; fi
-[ $# -gt 0 ] || set -- java streams
+[ $# -gt 0 ] || set -- java librdkafka go streams
 install_venv
 for name in "$@"; do
     case $name in
+        librdkafka) ;;
         go) install_go ;;
         java) install_pipeline streams ;;
         streams | connect | flink | spark | storm | samza) install_pipeline "$name" ;;

@@ -2,13 +2,15 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// copyTopic is the consume-transform-produce worker of ../pipelines.sh. It aborts every fifth transaction after writing
+// copyTopic is the consume-transform-produce worker of ../pipelines.sh. It aborts one transaction in five after writing
 // its records.
 func copyTopic(seeds []string, name, instance string) {
 	ctx := context.Background()
@@ -36,9 +38,16 @@ func copyTopic(seeds []string, name, instance string) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	for number := 1; ; number++ {
+	for number := 0; ; number++ {
 		var records []*kgo.Record
-		for _, record := range session.PollFetches(ctx).Records() {
+		fetches := session.PollFetches(ctx)
+		// The client recovers from the other errors. After this one it would rejoin, and so fence its successor.
+		fetches.EachError(func(_ string, _ int32, err error) {
+			if errors.Is(err, kerr.FencedInstanceID) {
+				exitOnError(err)
+			}
+		})
+		for _, record := range fetches.Records() {
 			records = append(records, &kgo.Record{Key: record.Value, Value: record.Value})
 		}
 		exitOnError(session.Begin())

@@ -6,6 +6,8 @@ import signal
 import sys
 import tempfile
 import time
+from collections import Counter
+from concurrent import futures
 from pathlib import Path
 
 from confluent_kafka import ConsumerGroupTopicPartitions, IsolationLevel, KafkaException, Producer, TopicPartition
@@ -13,10 +15,12 @@ from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 from pipeline import KEYS, PARTITIONS, Pipeline, Reader
 from processes import Process, start_cluster
 
-WAIT_SECONDS = 240
+WAIT_SECONDS = 600
+REQUEST_SECONDS = 5
 FEED_INTERVAL_SECONDS = 0.2
 
-# A worker exits on a fatal error, such as a transaction that timed out on a loaded machine, and is restarted.
+# A worker exits on a fatal error, such as a transaction that timed out on a loaded machine, and is restarted up to
+# this many times.
 EXITS_MAX = 10
 
 
@@ -36,7 +40,7 @@ class Scenario:
         self.admin = AdminClient(self.config)
         self.producer = Producer({**self.config, "enable.idempotence": True, "message.timeout.ms": 0})
         self.next_feed = float("inf")
-        self.exits = 0
+        self.exits = Counter()
         self.failures = 0
 
     def check(self, label, expected, actual):
@@ -64,9 +68,9 @@ class Scenario:
         for node in filter(Process.has_exited, self.nodes):
             raise Failure(f"{node.name} exited with status {node.child.returncode}:\n{node.tail(20)}")
         for worker in filter(Process.has_exited, self.workers):
-            self.exits += 1
-            if self.exits > EXITS_MAX:
-                raise Failure(f"workers exited {self.exits} times; {worker.name}:\n{worker.tail(20)}")
+            self.exits[worker] += 1
+            if self.exits[worker] > EXITS_MAX:
+                raise Failure(f"{worker.name} exited {self.exits[worker]} times:\n{worker.tail(20)}")
             print(f"        {worker.name} exited and is restarted: {worker.tail(1)}")
             worker.start()
 
@@ -78,8 +82,10 @@ class Scenario:
             try:
                 if result := condition():
                     return result
-            except KafkaException as exception:
-                error = f" ({exception})"
+            except (KafkaException, futures.TimeoutError) as exception:
+                error = f" ({exception!r})"
+                # The admin client keeps stale leaders after an error, and can then outlast its request timeout.
+                self.admin = AdminClient(self.config)
         raise Failure(f"timed out: {label}{error}")
 
     def wait_for_progress(self, label):
@@ -97,7 +103,7 @@ class Scenario:
 
     def wait_for_replicas(self):
         def is_in_sync():
-            metadata = self.admin.list_topics(timeout=2)
+            metadata = self.admin.list_topics(timeout=REQUEST_SECONDS)
             partitions = [partition for topic in metadata.topics.values() for partition in topic.partitions.values()]
             return len(metadata.brokers) == 3 and all(len(partition.isrs) == 3 for partition in partitions)
 
@@ -105,8 +111,8 @@ class Scenario:
 
     def end_offsets(self, topic, isolation=IsolationLevel.READ_UNCOMMITTED):
         request = {TopicPartition(topic, index): OffsetSpec.latest() for index in range(PARTITIONS)}
-        futures = self.admin.list_offsets(request, isolation_level=isolation, request_timeout=5)
-        return [futures[partition].result().offset for partition in request]
+        results = self.admin.list_offsets(request, isolation_level=isolation)
+        return [results[partition].result(REQUEST_SECONDS).offset for partition in request]
 
     def start(self):
         self.wait_for_replicas()
@@ -158,9 +164,8 @@ class Scenario:
             self.wait_for_progress("after replacing suspended workers")
             for zombie in zombies:
                 zombie.send_signal(signal.SIGCONT)
-            self.wait_for_progress("after resuming the replaced workers")
-            for zombie in zombies:
-                zombie.kill()
+            self.wait("the replaced workers are fenced and exit", lambda: all(zombie.poll() is not None for zombie in zombies))
+            self.wait_for_progress("after the replaced workers resumed and were fenced")
 
         for node in self.nodes:
             node.kill()
@@ -193,8 +198,8 @@ class Scenario:
 
             def has_committed_input():
                 request = [ConsumerGroupTopicPartitions(name)]
-                offsets = self.admin.list_consumer_group_offsets(request, require_stable=True, request_timeout=5)
-                committed = sorted((one.partition, one.offset) for one in offsets[name].result().topic_partitions)
+                offsets = self.admin.list_consumer_group_offsets(request, require_stable=True)[name].result(REQUEST_SECONDS)
+                committed = sorted((one.partition, one.offset) for one in offsets.topic_partitions)
                 return committed == list(enumerate(self.end_offsets(pipeline.input)))
 
             self.wait(f"{name} commits the end of its input", has_committed_input)

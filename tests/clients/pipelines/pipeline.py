@@ -4,6 +4,7 @@ Input n has the key n % KEYS and the value n. A pipeline copies each value from 
 one appends the number of inputs with that key so far. Workers take the arguments BOOTSTRAP NAME INSTANCE DIRECTORY.
 """
 
+import sys
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,7 +20,7 @@ KEYS = 16
 class Kind:
     # The directory with the jars, and the main class. Defaults to a client that is not written in Java.
     java: tuple = ()
-    # Two workers share a group, abort every fifth transaction, and commit offsets with the others.
+    # Two workers share a group, abort one transaction in five, and commit offsets with the others.
     is_plain_client: bool = False
     is_stateful: bool = False
     # False if the engine's Kafka sink delivers at least once.
@@ -28,6 +29,7 @@ class Kind:
 
 KINDS = {
     "java": Kind(("streams", "Copy"), is_plain_client=True),
+    "librdkafka": Kind(is_plain_client=True),
     "go": Kind(is_plain_client=True),
     "streams": Kind(("streams", "Count"), is_stateful=True),
     "connect": Kind(("connect", "FileSource")),
@@ -83,6 +85,8 @@ class Pipeline:
         arguments = [self.name, instance, self.directory]
         if self.name == "go":
             return [CACHE / "go-client", bootstrap, "copy", self.name, instance]
+        if self.name == "librdkafka":
+            return [sys.executable, Path(__file__).with_name("librdkafka_copy.py"), bootstrap, *arguments]
         jars = CACHE / "pipelines" / self.kind.java[0]
         options = ["-Xmx1g", f"-Djava.io.tmpdir={self.directory}", f"-Dpipeline.port={free_port()}"]
         options += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED_PACKAGES]

@@ -22,7 +22,7 @@ def free_port():
 
 
 class Process:
-    """A restartable command that appends its output to `directory`/`name`.log."""
+    """A restartable command that runs in `directory` and appends its output to `name`.log there."""
 
     children = []
 
@@ -34,7 +34,7 @@ class Process:
     def start(self):
         with self.log.open("a") as log:
             print("== started", file=log, flush=True)
-            self.child = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.child = subprocess.Popen(self.command, cwd=self.log.parent, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         Process.children.append(self.child)
 
     def kill(self):
@@ -84,7 +84,7 @@ group.initial.rebalance.delay.ms=500
             subprocess.run([*java, "kafka.tools.StorageTool", "format", *options], check=True, capture_output=True)
             command = [*java, "kafka.Kafka", config]
         else:
-            command = [os.environ["CORELOG_BIN"], "start", "--config", config, "--cores", "1", "--memory", "256M"]
+            command = [Path(os.environ["CORELOG_BIN"]).resolve(), "start", "--config", config, "--cores", "1", "--memory", "256M"]
             command += ["--metrics", "off", "--log", "info,glommio=error"]
             command += ["--set", "corelog.journal.file.bytes=8388608"]
         nodes.append(Process(directory, f"node-{node}", command))

@@ -22,10 +22,11 @@ public class Count {
         String bootstrap = arguments[0], name = arguments[1];
         Path checkpoints = Files.createDirectories(Path.of(arguments[3], "checkpoints"));
         var config = Configuration.fromMap(Map.of(
-            "parallelism.default", "2", "execution.checkpointing.interval", "1 s",
+            "parallelism.default", "2", "execution.checkpointing.interval", "2 s",
             "execution.checkpointing.dir", checkpoints.toUri().toString(),
             "execution.checkpointing.externalized-checkpoint-retention", "RETAIN_ON_CANCELLATION",
-            "restart-strategy.type", "fixed-delay", "restart-strategy.fixed-delay.attempts", "10"));
+            "restart-strategy.type", "fixed-delay", "restart-strategy.fixed-delay.attempts", "10",
+            "pekko.ask.timeout", "5 min", "rest.bind-address", "127.0.0.1"));
         try (var files = Files.find(checkpoints, 3, (path, attributes) -> path.endsWith("_metadata"))) {
             files.map(Path::getParent)
                 .max(Comparator.comparing(path -> Long.parseLong(path.getFileName().toString().replace("chk-", ""))))

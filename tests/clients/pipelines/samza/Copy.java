@@ -31,7 +31,8 @@ public class Copy implements StreamApplication {
             "systems.kafka.default.stream.samza.offset.default", "oldest"));
         config.putAll(Map.of(
             "task.checkpoint.factory", "org.apache.samza.checkpoint.kafka.KafkaCheckpointManagerFactory",
-            "task.checkpoint.system", "kafka", "task.checkpoint.replication.factor", "3", "task.commit.ms", "1000"));
+            "task.checkpoint.system", "kafka", "task.checkpoint.replication.factor", "3", "task.commit.ms", "1000",
+            "job.jmx.enabled", "false"));
         var runner = new LocalApplicationRunner(new Copy(), new MapConfig(config));
         try {
             runner.run();

@@ -1,3 +1,6 @@
+import java.net.InetSocketAddress;
+import java.nio.file.Files;
+import java.util.List;
 import java.util.Map;
 import java.util.Properties;
 import org.apache.storm.Config;
@@ -6,6 +9,8 @@ import org.apache.storm.kafka.bolt.KafkaBolt;
 import org.apache.storm.kafka.bolt.mapper.FieldNameBasedTupleToKafkaMapper;
 import org.apache.storm.kafka.spout.KafkaSpout;
 import org.apache.storm.kafka.spout.KafkaSpoutConfig;
+import org.apache.storm.shade.org.apache.zookeeper.server.ServerCnxnFactory;
+import org.apache.storm.shade.org.apache.zookeeper.server.ZooKeeperServer;
 import org.apache.storm.topology.TopologyBuilder;
 
 /** Copies a topic with Storm's Kafka spout and bolt in local mode, at least once. Resumes from its committed offsets. */
@@ -22,7 +27,17 @@ public class Copy {
         var topology = new TopologyBuilder();
         topology.setSpout("input", new KafkaSpout<>(spout));
         topology.setBolt("output", bolt).shuffleGrouping("input");
-        new LocalCluster().submitTopology(name, new Config(), topology.createTopology());
+
+        // Storm's own in-process ZooKeeper would listen on all interfaces.
+        var zookeeper = ServerCnxnFactory.createFactory(new InetSocketAddress("127.0.0.1", 0), 0);
+        var data = Files.createTempDirectory("zookeeper").toFile();
+        zookeeper.startup(new ZooKeeperServer(data, data, 10000));
+        var cluster = new LocalCluster.Builder().withSupervisors(1).withPortsPerSupervisor(1).withDaemonConf(Map.of(
+            Config.STORM_ZOOKEEPER_SERVERS, List.of("127.0.0.1"), Config.STORM_ZOOKEEPER_PORT, zookeeper.getLocalPort())).build();
+        // By default, idle executors poll every millisecond.
+        cluster.submitTopology(name, Map.of(
+            Config.TOPOLOGY_SPOUT_WAIT_PROGRESSIVE_LEVEL3_SLEEP_MILLIS, 50, Config.TOPOLOGY_BOLT_WAIT_PROGRESSIVE_LEVEL2_COUNT, 1,
+            Config.TOPOLOGY_BOLT_WAIT_PROGRESSIVE_LEVEL3_SLEEP_MILLIS, 50), topology.createTopology());
         Thread.currentThread().join();
     }
 }

@@ -8,7 +8,7 @@ import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Consume-transform-produce with the Java client. Aborts every fifth transaction after writing its records and offsets. */
+/** Consume-transform-produce with the Java client. Aborts one transaction in five after writing its records and offsets. */
 public class Copy {
     public static void main(String[] arguments) {
         try {
@@ -31,7 +31,7 @@ public class Copy {
                 "heartbeat.interval.ms", 500, "max.poll.records", 5000),
             new StringDeserializer(), new StringDeserializer());
         consumer.subscribe(List.of(name + "-in"));
-        for (int number = 1; ; ) {
+        for (int number = 0; ; ) {
             var records = consumer.poll(Duration.ofSeconds(1));
             if (records.isEmpty()) continue;
             producer.beginTransaction();
