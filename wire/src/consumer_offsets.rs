@@ -1,7 +1,9 @@
 //! Record formats of the `__consumer_offsets` topic.
 //!
-//! Keys start with a 2-byte record type and values with a 2-byte version. A null value is a tombstone. Records of
-//! KIP-848, share and streams groups are not parsed beyond their type.
+//! Keys start with a 2-byte record type and values with a 2-byte version. A null value is a tombstone. This module has
+//! the records of offsets and classic groups, and [`modern`] has the others.
+
+pub mod modern;
 
 use alloc::vec::Vec;
 
@@ -32,7 +34,7 @@ pub enum Key<'a> {
     OffsetCommit(OffsetCommitKey<'a>),
     /// A group; the value is a [`GroupMetadataValue`].
     GroupMetadata(GroupMetadataKey<'a>),
-    /// An unsupported record type.
+    /// Another record type. See [`modern::ModernGroupKey`].
     Other(i16),
 }
 

@@ -27,13 +27,13 @@ pub use broker::{
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_ignored};
 pub use error::{ConfigError, ConfigErrorKind, Hint};
-pub use groups::GroupsConfig;
+pub use groups::{ConsumerAssignor, GroupsConfig};
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use resource::{
-    ClientMetricsConfig, MatchField, check_group, client_metrics_list_default, describe_client_metrics, describe_group,
-    group_list_default, is_ignored_for_groups,
+    ClientMetricsConfig, GroupConfig, MatchField, MembershipConfig, ShareOffsetReset, check_group,
+    client_metrics_list_default, describe_client_metrics, describe_group, group_list_default, is_ignored_for_groups,
 };
 pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TopicBounds, TopicConfig};
 pub use undocumented::tolerates_unknown;

@@ -1,14 +1,16 @@
 //! The shard state that coordinators, handlers and the server borrow while processing an event.
 
+use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_replication::metadata::ConfigResource;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::FrameBuffer;
 
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, GroupConfig};
 use crate::io::{Action, LogLevel};
 use crate::metadata::Metadata;
 use crate::partition::calls::Calls;
@@ -41,7 +43,17 @@ pub(crate) struct Context<'a> {
     pub(crate) actions: &'a mut Vec<Action>,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// Returns a group's effective configuration. Parses its overrides, so keep the result off per-record paths.
+    pub(crate) fn group_config(&self, group: &str) -> Cow<'a, GroupConfig> {
+        let configs = self.metadata.image().resource_configs();
+        let overrides = if configs.is_empty() { None } else { configs.get(&ConfigResource::Group(group.into())) };
+        match overrides {
+            Some(overrides) => Cow::Owned(GroupConfig::with_overrides(self.config, overrides)),
+            None => Cow::Borrowed(&self.config.groups.defaults),
+        }
+    }
+
     /// Borrows the replicas together with the state that they operate on.
     pub(crate) fn replication(&mut self) -> (&mut Replicas, ReplicaContext<'_>) {
         let Self { now, topology, logs, replicas, metadata, config, actions, .. } = self;

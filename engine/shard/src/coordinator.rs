@@ -1,7 +1,8 @@
 //! Group coordinator for the `__consumer_offsets` partitions that this shard leads.
 //!
 //! [`runtime`] loads the partitions and appends changes to them as Kafka-format [`records`]. [`group`] implements
-//! membership, [`offsets`] holds committed offsets, and [`requests`] is the interface for the API handlers.
+//! membership, and [`offsets`] holds committed offsets. [`requests`] and [`membership`] are the interface for the API
+//! handlers. Consumer and share groups are stored through a [`writer`].
 //!
 //! Invariants:
 //! - Offset commits and group creations and deletions become visible only once the high watermark has passed them.
@@ -10,6 +11,7 @@
 
 mod changes;
 pub(crate) mod group;
+pub(crate) mod membership;
 pub(crate) mod offsets;
 mod partition;
 mod records;
@@ -18,6 +20,7 @@ pub(crate) mod requests;
 mod runtime;
 pub(crate) mod stats;
 pub(crate) mod transactions;
+mod writer;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -28,13 +31,14 @@ use corelog_replication::metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
 
 use self::changes::{Change, ChangeSet};
-use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncResponse};
+use self::group::classic::{Effect, GroupSettings, JoinResponse, PersistTicket, StoredGroup, SyncResponse};
 use self::offsets::Offsets;
 use self::offsets::expiration::Expiration;
 use self::offsets::transactional::Verifications;
 use self::partition::{GroupEntry, Partition};
 pub(crate) use self::runtime::Waiter;
 use self::runtime::{Event, Runtime, Write};
+use self::writer::Held;
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
@@ -76,6 +80,10 @@ pub(crate) struct Coordinator {
     verifications: Verifications,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
+    /// The groups whose writers may have a batch to write.
+    changed: BTreeSet<(i32, Arc<str>)>,
+    /// The rest of [`limits::GROUP_WORK_PER_ITERATION`].
+    budget: usize,
     replies: VecDeque<Reply>,
     /// Number of groups in all partitions.
     groups: usize,
@@ -98,6 +106,8 @@ impl Coordinator {
             expiration: Expiration::default(),
             verifications: Verifications::default(),
             deadlines: BTreeSet::new(),
+            changed: BTreeSet::new(),
+            budget: limits::GROUP_WORK_PER_ITERATION,
             replies: VecDeque::new(),
             groups: 0,
             memory: 0,
@@ -165,32 +175,34 @@ impl Coordinator {
         self.restoring.retain(|(partition, _)| *partition != index);
         self.verifications.handle_unload(index);
         partition.marker_tickets.iter().for_each(|ticket| cx.calls.respond(*ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER));
-        let mut effects = Vec::new();
-        for (_, mut entry) in partition.take_groups() {
+        self.fail_requests(cx, index, &mut partition, ErrorCode::NOT_COORDINATOR);
+        for entry in partition.take_groups().into_values() {
             self.groups -= 1;
             self.memory -= entry.memory();
             self.members_memory -= entry.members_memory;
-            entry.group.shut_down(ErrorCode::NOT_COORDINATOR, &mut effects);
         }
         self.deadlines.retain(|(_, partition, _)| *partition != index);
-        for effect in effects {
-            self.emit(cx, effect);
+    }
+
+    /// Fails the requests that wait for the groups of a partition, which the caller has taken out of the coordinator.
+    fn fail_requests(&mut self, cx: &mut Context<'_>, index: i32, partition: &mut Partition, error: ErrorCode) {
+        let mut effects = Vec::new();
+        for (name, entry) in partition.groups_mut() {
+            entry.group.classic_mut().into_iter().for_each(|group| group.shut_down(error, &mut effects));
+            entry.writer.take_held().into_iter().for_each(|held| self.release(cx, index, name, held, Err(error)));
         }
+        effects.into_iter().for_each(|effect| self.emit(cx, effect));
     }
 
     /// Begins shutdown: fails waiting members and rejects new requests. Queued writes still complete.
     pub(crate) fn stop(&mut self, cx: &mut Context<'_>) {
         self.is_stopping = true;
-        let mut effects = Vec::new();
-        for partition in self.partitions.values_mut() {
-            for entry in partition.entries_mut() {
-                entry.group.shut_down(ErrorCode::COORDINATOR_NOT_AVAILABLE, &mut effects);
-            }
+        let mut partitions = core::mem::take(&mut self.partitions);
+        for (index, partition) in &mut partitions {
+            self.fail_requests(cx, *index, partition, ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
+        self.partitions = partitions;
         self.deadlines.clear();
-        for effect in effects {
-            self.emit(cx, effect);
-        }
     }
 
     /// Runs loading, timers and expiration, then appends queued writes. Call at the end of each iteration.
@@ -202,13 +214,17 @@ impl Coordinator {
         self.expire_offsets(cx);
         self.flush(cx);
         self.apply_committed(cx);
+        self.budget = limits::GROUP_WORK_PER_ITERATION;
     }
 
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
-        let restoring = self.restoring.front().map(|_| Instant::ZERO);
-        [self.runtime.next_deadline(), restoring, self.expiration.next_deadline(), timer].into_iter().flatten().min()
+        let has_work = !self.restoring.is_empty() || !self.changed.is_empty() && !self.runtime.is_busy();
+        [self.runtime.next_deadline(), has_work.then_some(Instant::ZERO), self.expiration.next_deadline(), timer]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn poll_reply(&mut self) -> Option<Reply> {
@@ -230,15 +246,50 @@ impl Coordinator {
                 | Change::PendingOffset { .. }
                 | Change::Marker { .. }
                 | Change::Created { .. }
+                | Change::Records { .. }
                 | Change::Deleted { .. } => None,
             });
             for (index, name, ticket) in stored.collect::<Vec<_>>() {
-                let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(&name)) else { continue };
-                let mut effects = Vec::new();
-                entry.group.persisted(cx.now, ticket, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE), &mut effects);
-                self.apply_effects(cx, index, &name, effects);
+                self.handle_stored(cx, index, &name, ticket, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
             }
         }
+    }
+
+    /// Handles the result of a [`Change::Stored`]. If the group's writer has records, the group was converted since.
+    fn handle_stored(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        ticket: PersistTicket,
+        result: Result<(), ErrorCode>,
+    ) {
+        if self.entry(index, name).is_some_and(|entry| !entry.writer.has_records()) {
+            self.persisted(cx, index, name, ticket, result);
+        }
+    }
+
+    /// Tells a classic group the result of its write.
+    fn persisted(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        ticket: PersistTicket,
+        result: Result<(), ErrorCode>,
+    ) {
+        let Some(group) = self.entry_mut(index, name).and_then(|entry| entry.group.classic_mut()) else { return };
+        let mut effects = Vec::new();
+        group.persisted(cx.now, ticket, result, &mut effects);
+        self.apply_effects(cx, index, name, effects);
+    }
+
+    fn entry(&self, index: i32, group: &str) -> Option<&GroupEntry> {
+        self.partitions.get(&index)?.entry(group)
+    }
+
+    fn entry_mut(&mut self, index: i32, group: &str) -> Option<&mut GroupEntry> {
+        self.partitions.get_mut(&index)?.entry_mut(group)
     }
 
     fn apply(&mut self, cx: &mut Context<'_>, index: i32, change: Change) {
@@ -262,12 +313,8 @@ impl Coordinator {
                 self.finish_marker(cx, index, ticket, ErrorCode::NONE);
             }
             Change::Created { .. } => {}
-            Change::Stored { group, ticket } => {
-                let entry = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(&group)).expect("found above");
-                let mut effects = Vec::new();
-                entry.group.persisted(cx.now, ticket, Ok(()), &mut effects);
-                self.apply_effects(cx, index, &group, effects);
-            }
+            Change::Stored { group, ticket } => self.handle_stored(cx, index, &group, ticket, Ok(())),
+            Change::Records { group } => self.handle_group_written(cx, index, &group, Ok(())),
             Change::Deleted { group } => self.remove_group(index, &group),
         }
     }
@@ -291,17 +338,20 @@ impl Coordinator {
             let Some(name) = change.group().cloned() else { continue };
             let Some(entry) = partition.entry_mut(&name) else { continue };
             entry.pending -= 1;
-            let mut effects = Vec::new();
             match change {
-                Change::Stored { ticket, .. } => entry.group.persisted(cx.now, ticket, Err(error), &mut effects),
+                Change::Stored { ticket, .. } => self.handle_stored(cx, index, &name, ticket, Err(error)),
+                Change::Records { .. } => self.handle_group_written(cx, index, &name, Err(error)),
                 // Undo the deletion. The group was empty, so its stored state is complete.
-                Change::Deleted { .. } => entry.group = entry.restore_group(cx.now, &settings(cx.config), &name),
+                Change::Deleted { .. } => match entry.group.modern_mut() {
+                    Some(group) => group.set_deleted(false),
+                    None => entry.group = entry.restore_group(cx.now, &settings(cx.config), &name),
+                },
                 Change::Offset { .. }
                 | Change::PendingOffset { .. }
                 | Change::Marker { .. }
                 | Change::Created { .. } => {}
             }
-            self.apply_effects(cx, index, &name, effects);
+            self.handle_group_change(cx, index, &name);
             self.remove_if_unused(index, &name);
         }
         self.reply_to(&waiters, Err(error));
@@ -313,29 +363,48 @@ impl Coordinator {
 
     /// Executes a group's effects, then updates its memory usage and timer.
     fn apply_effects(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, effects: Vec<Effect<RequestId>>) {
-        let mut rest = VecDeque::from(effects);
-        while let Some(effect) = rest.pop_front() {
+        let mut failed = Vec::new();
+        for effect in effects {
             match effect {
                 Effect::Persist { ticket, stored } => {
-                    let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name))
-                    else {
-                        continue;
-                    };
-                    let mut set = ChangeSet::default();
-                    let written = set.stored(name, ticket, &stored).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR);
-                    entry.stored = stored.members.is_empty().then_some(stored);
-                    if let Err(error) = written.and_then(|()| self.write(cx, index, set, None)) {
-                        let mut more = Vec::new();
-                        let entry = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name));
-                        entry.expect("checked above").group.persisted(cx.now, ticket, Err(error), &mut more);
-                        rest.extend(more);
-                    }
+                    failed.extend(self.persist(cx, index, name, ticket, stored).err().map(|error| (ticket, error)));
                 }
                 effect => self.emit(cx, effect),
             }
         }
+        failed.into_iter().for_each(|(ticket, error)| self.persisted(cx, index, name, ticket, Err(error)));
         self.update_memory_usage(index, name);
         self.set_timer(index, name);
+    }
+
+    /// Writes a classic group's metadata.
+    fn persist(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        ticket: PersistTicket,
+        stored: StoredGroup,
+    ) -> Result<(), ErrorCode> {
+        let bytes_max = self.record_bytes_max(cx, index);
+        let Some(entry) = self.entry_mut(index, name) else { return Ok(()) };
+        let record = records::group(name, Some(&stored));
+        entry.stored = stored.members.is_empty().then_some(stored);
+        let record = record.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
+        if !entry.writer.has_records() {
+            let mut set = ChangeSet::default();
+            set.push(record, Change::Stored { group: Arc::clone(name), ticket });
+            return self.write(cx, index, set, None);
+        }
+        // The record must not overtake those of the group's conversion.
+        entry
+            .writer
+            .failure()
+            .or((record.size_max() > bytes_max).then_some(ErrorCode::UNKNOWN_SERVER_ERROR))
+            .map_or(Ok(()), Err)?;
+        entry.writer.push([record]);
+        self.hold(cx, index, name, Held::Stored(ticket));
+        Ok(())
     }
 
     /// Updates the memory accounted to a group and its members.
@@ -343,10 +412,9 @@ impl Coordinator {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
             return;
         };
-        let before = core::mem::replace(&mut entry.group_memory, entry.group.memory());
-        self.memory = self.memory + entry.group_memory - before;
-        let before = core::mem::replace(&mut entry.members_memory, entry.group.members_memory());
-        self.members_memory = self.members_memory + entry.members_memory - before;
+        let (group, members) = entry.group.memory(name);
+        self.memory = self.memory + group - core::mem::replace(&mut entry.group_memory, group);
+        self.members_memory = self.members_memory + members - core::mem::replace(&mut entry.members_memory, members);
     }
 
     /// Executes a response or log effect.
@@ -380,6 +448,7 @@ impl Coordinator {
     /// Appends queued batches while the log has capacity.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
         let timeout = Micros::from_millis(cx.config.groups.commit_timeout_ms.unsigned_abs());
+        self.write_groups(cx);
         self.runtime.flush(cx, cx.now.monotonic.saturating_add(timeout));
         self.handle_events(cx);
     }
@@ -396,8 +465,11 @@ impl Coordinator {
             };
             entry.timer = None;
             let mut effects = Vec::new();
-            entry.group.expire(cx.now, &mut effects);
+            entry.group.classic_mut().into_iter().for_each(|group| group.expire(cx.now, &mut effects));
+            self.with_group(cx, index, &name, |group, gx| group.modern_mut().map(|group| group.poll(gx)));
+            self.expire_writer(cx, index, &name);
             self.apply_effects(cx, index, &name, effects);
+            self.handle_group_change(cx, index, &name);
         }
     }
 
@@ -406,7 +478,8 @@ impl Coordinator {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
             return;
         };
-        let Some(at) = entry.group.next_deadline() else { return };
+        let deadlines = entry.group.next_deadline().into_iter().chain(entry.writer.deadline());
+        let Some(at) = deadlines.min().filter(|_| !self.is_stopping) else { return };
         match entry.timer {
             Some(timer) if timer <= at => return,
             Some(timer) => {
@@ -433,7 +506,7 @@ impl Coordinator {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
             return;
         };
-        if !entry.is_stored && entry.pending == 0 && entry.group.is_empty_and_idle() {
+        if !entry.is_stored && entry.pending == 0 && !entry.is_writing() && entry.group.is_empty_and_idle() {
             self.remove_group(index, name);
         }
     }
@@ -450,7 +523,7 @@ impl Coordinator {
         }
         self.groups += 1;
         let name: Arc<str> = group.into();
-        partition.insert(Arc::clone(&name), GroupEntry::new(Group::new(cx.now, group.into())));
+        partition.insert(Arc::clone(&name), GroupEntry::new(cx.now, group));
         self.update_memory_usage(index, &name);
         Ok(name)
     }

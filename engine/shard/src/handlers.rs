@@ -47,6 +47,8 @@ pub(crate) mod groups {
     pub(crate) mod delete_groups;
     pub(crate) mod describe_groups;
     pub(crate) mod find_coordinator;
+    pub(crate) mod group_describe;
+    pub(crate) mod group_heartbeat;
     pub(crate) mod heartbeat;
     pub(crate) mod join_group;
     pub(crate) mod leave_group;
@@ -236,6 +238,8 @@ handlers! {
     IncrementalAlterConfigs => configs::incremental_alter_configs
         [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster], routing: Routing::MetadataShard;
     ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
+    ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    ConsumerGroupHeartbeat => groups::group_heartbeat::consumer [Read Group, Describe Topic];
     DeleteGroups => groups::delete_groups [Delete Group];
     DescribeGroups => groups::describe_groups [Describe Group], has_large_response: true;
     FindCoordinator => groups::find_coordinator [Describe Group, Describe TransactionalId, ClusterAction Cluster];
@@ -246,6 +250,8 @@ handlers! {
     OffsetCommit => groups::offset_commit [Read Group, Read Topic], is_pipelined: true;
     OffsetDelete => groups::offset_delete [Delete Group, Read Topic];
     OffsetFetch => groups::offset_fetch [Describe Group, Describe Topic], has_large_response: true;
+    ShareGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    ShareGroupHeartbeat => groups::group_heartbeat::share [Read Group, Describe Topic];
     SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
     TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
     DeleteRecords => records::delete_records [Delete Topic];
@@ -299,6 +305,8 @@ delayed_operations! {
     DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
         gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
     FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided, Expired];
+    GroupDescribe(groups::group_describe::DelayedGroupDescribe): [] gathers Vec<(usize, groups::group_describe::Described)>;
+    GroupHeartbeat(groups::group_heartbeat::DelayedGroupHeartbeat): [Expired, GroupWritten];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
     ListGroups(groups::list_groups::DelayedListGroups): [] gathers Result<Vec<GroupListing>, ErrorCode>;
     OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
@@ -349,5 +357,6 @@ pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (23, 2, 4), (24, 0, 5), (25, 0, 4), (26, 0, 5), (27, 1, 2), (28, 0, 6), (29, 1, 3), (30, 1, 3), (31, 1, 3),
     (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1),
     (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0),
-    (64, 0, 0), (65, 0, 0), (66, 0, 2), (74, 0, 1), (75, 0, 0), (80, 0, 1), (81, 0, 0), (94, 0, 0),
+    (64, 0, 0), (65, 0, 0), (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1),
+    (80, 0, 1), (81, 0, 0), (94, 0, 0),
 ];

@@ -170,6 +170,13 @@ pub const UNCOMMITTED_GROUP_BYTES_MAX: usize = 4 << 20;
 /// Target size of a batch of coordinator records. A larger write gets its own batch.
 pub const GROUP_BATCH_BYTES: usize = 128 << 10;
 
+/// Records of one consumer or share group per batch. Larger changes are not atomic.
+pub const GROUP_WRITE_BYTES_MAX: usize = 1 << 20;
+
+/// Members, partitions and topics that assignors and regular expressions process per event loop iteration. The last
+/// assignment may exceed it.
+pub const GROUP_WORK_PER_ITERATION: usize = 10_000;
+
 /// Bytes of `__consumer_offsets` loaded per event loop iteration, unless a single batch is larger.
 pub const GROUP_LOAD_BYTES_PER_ITERATION: usize = 1 << 20;
 

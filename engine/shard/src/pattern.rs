@@ -4,6 +4,7 @@
 //! time.
 
 use alloc::format;
+use alloc::string::String;
 use core::fmt;
 
 use regex::bytes::{Regex, RegexBuilder};
@@ -29,6 +30,7 @@ impl Pattern {
         if pattern.len() > limits::PATTERN_BYTES_MAX {
             return Err(PatternError::TooLong);
         }
+        let pattern = &unquote(pattern);
         let build = |pattern: &str| {
             let mut builder = RegexBuilder::new(pattern);
             builder.unicode(false).size_limit(limits::PATTERN_COMPILED_BYTES_MAX).build()
@@ -41,6 +43,23 @@ impl Pattern {
     pub(crate) fn matches(&self, text: &str) -> bool {
         self.0.is_match(text.as_bytes())
     }
+}
+
+/// Escapes the literals in `\Q...\E`, which Java's `Pattern.quote` produces.
+fn unquote(pattern: &str) -> String {
+    let (mut result, mut chars) = (String::new(), pattern.chars());
+    while let Some(char) = chars.next() {
+        match chars.as_str().strip_prefix('Q').filter(|_| char == '\\') {
+            Some(quoted) => {
+                let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+                result.push_str(&regex::escape(literal));
+                chars = rest.chars();
+            }
+            None if char == '\\' => result.extend([char].into_iter().chain(chars.next())),
+            None => result.push(char),
+        }
+    }
+    result
 }
 
 impl fmt::Debug for Pattern {
@@ -64,6 +83,9 @@ mod tests {
             (r"\w*", "", true),
             ("(?i)java", "JAVA", true),
             ("ä", "ä", true),
+            (r"\Qa.b\E.", "a.bc", true),
+            (r"\Qa.b", "axb", false),
+            (r"\\Q", r"\Q", true),
         ] {
             assert_eq!(Pattern::new(pattern).unwrap().matches(text), expected, "{pattern} {text}");
         }

@@ -11,6 +11,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use super::acl::Acls;
 use super::broker::{BrokerImage, NodeImage};
@@ -98,6 +99,12 @@ impl MetadataImage {
     /// All topics, sorted by name.
     pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<TopicImage>> {
         self.names.values().map(|id| self.topics.get(id).expect("name index is consistent"))
+    }
+
+    /// The topics whose names sort after `name`, in that order.
+    pub fn topics_after(&self, name: &str) -> impl Iterator<Item = &Arc<TopicImage>> {
+        let after = self.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        after.map(|(_, id)| self.topics.get(id).expect("name index is consistent"))
     }
 
     /// One partition of the topic with this id.

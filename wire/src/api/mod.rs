@@ -10,6 +10,8 @@ pub mod alter_configs;
 pub mod alter_partition_reassignments;
 pub mod alter_replica_log_dirs;
 pub mod api_versions;
+pub mod consumer_group_describe;
+pub mod consumer_group_heartbeat;
 pub mod create_acls;
 pub mod create_partitions;
 pub mod create_topics;
@@ -51,6 +53,8 @@ pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
 pub mod remove_raft_voter;
+pub mod share_group_describe;
+pub mod share_group_heartbeat;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
@@ -209,6 +213,12 @@ macro_rules! api_table {
             /// Lists transactional producers.
             ListTransactions = 66, versions 0-2, advertised from 0, flexible 0+;
                 list_transactions ListTransactionsRequest ListTransactionsResponse;
+            /// Joins, stays in or leaves a group of the consumer protocol.
+            ConsumerGroupHeartbeat = 68, versions 0-1, advertised from 0, flexible 0+;
+                consumer_group_heartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
+            /// Describes groups of the consumer protocol.
+            ConsumerGroupDescribe = 69, versions 0-1, advertised from 0, flexible 0+;
+                consumer_group_describe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
             /// Returns a client's metrics subscription.
             GetTelemetrySubscriptions = 71, versions 0-0, advertised from 0, flexible 0+;
                 get_telemetry_subscriptions GetTelemetrySubscriptionsRequest GetTelemetrySubscriptionsResponse;
@@ -221,6 +231,12 @@ macro_rules! api_table {
             /// Describes topics and partitions, a page at a time.
             DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
                 describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+            /// Joins, stays in or leaves a share group.
+            ShareGroupHeartbeat = 76, versions 1-1, advertised from 1, flexible 0+;
+                share_group_heartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse;
+            /// Describes share groups.
+            ShareGroupDescribe = 77, versions 1-1, advertised from 1, flexible 0+;
+                share_group_describe ShareGroupDescribeRequest ShareGroupDescribeResponse;
             /// Adds a voter to the metadata quorum.
             AddRaftVoter = 80, versions 0-1, advertised from 0, flexible 0+;
                 add_raft_voter AddRaftVoterRequest AddRaftVoterResponse;

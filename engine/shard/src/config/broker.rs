@@ -2,6 +2,7 @@
 
 mod authorizer;
 mod cluster;
+mod groups;
 mod keys;
 mod listeners;
 mod per_listener;
@@ -21,6 +22,7 @@ use super::groups::GroupsConfig;
 use super::ignored;
 use super::key::{ConfigKey, Effect, Value, find, set_defaults};
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
+use super::resource::GroupConfig;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
 use super::undocumented;
 use crate::limits;
@@ -34,6 +36,7 @@ use authorizer::AUTHORIZER_KEYS;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
 use core::fmt;
 use core::net::IpAddr;
+use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 use transactions::TRANSACTION_KEYS;
 
@@ -279,6 +282,7 @@ impl Default for BrokerConfig {
         set_defaults(AUTHORIZER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
         set_defaults(TRANSACTION_KEYS, &mut config);
+        set_defaults(GROUP_COORDINATOR_KEYS, &mut config);
         config.derive();
         config
     }
@@ -339,6 +343,7 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, format!("{step} is not a multiple of {JOURNAL_FILE_BYTES_STEP}")));
             }
         }
+        groups::check_defaults(&self.groups.defaults)?;
         if self.cleaner.offset_map_bytes <= OFFSET_MAP_BYTES_MIN {
             let message = "must be greater than 1 MiB";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
@@ -506,6 +511,7 @@ impl BrokerConfig {
             (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
+        self.groups.defaults = GroupConfig::new(self);
         // One request must not exhaust the frame budget.
         let half = usize::try_from(self.memory.frames / 2).unwrap_or(usize::MAX);
         self.request_bytes_max = self.socket_request_bytes_max.min(half);
@@ -538,7 +544,14 @@ pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
 
 /// Iterates over all broker keys, including ignored ones.
 pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
-    BROKER_KEYS.iter().chain(CLUSTER_KEYS).chain(TRANSACTION_KEYS).chain(AUTHORIZER_KEYS).chain(ignored::keys())
+    let groups = GROUP_COORDINATOR_KEYS.iter().chain(GROUP_DEFAULT_KEYS);
+    BROKER_KEYS
+        .iter()
+        .chain(CLUSTER_KEYS)
+        .chain(TRANSACTION_KEYS)
+        .chain(AUTHORIZER_KEYS)
+        .chain(groups)
+        .chain(ignored::keys())
 }
 
 /// Replaces the topic key in `error` with its broker synonym.

@@ -1,5 +1,9 @@
 //! Group coordinator configuration.
 
+use alloc::vec::Vec;
+
+use super::GroupConfig;
+
 /// Settings of the group coordinator and of `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupsConfig {
@@ -25,4 +29,50 @@ pub struct GroupsConfig {
     pub topic_segment_bytes: u64,
     /// `offsets.load.buffer.size`: bytes read at once from the topic.
     pub load_buffer_bytes: usize,
+    /// `group.coordinator.rebalance.protocols` includes `consumer`.
+    pub is_consumer_protocol_enabled: bool,
+    /// `group.consumer.assignors`, the default first. Not empty.
+    pub consumer_assignors: Vec<ConsumerAssignor>,
+    /// `group.consumer.max.size`.
+    pub consumer_members_max: usize,
+    /// `group.consumer.migration.policy` allows converting a classic group with members.
+    pub allows_upgrade: bool,
+    /// `group.consumer.migration.policy` allows converting a consumer group with members.
+    pub allows_downgrade: bool,
+    /// `group.share.max.size`.
+    pub share_members_max: usize,
+    /// `group.share.max.share.sessions`.
+    pub share_sessions_max: usize,
+    /// Configuration of a group without overrides.
+    pub defaults: GroupConfig,
+}
+
+/// A server-side assignor of consumer groups (KIP-848).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConsumerAssignor {
+    /// Balances the partition count of the members and moves as few partitions as possible.
+    Uniform,
+    /// Gives each member a range of every topic, so that topics of the same size are co-partitioned.
+    Range,
+}
+
+impl ConsumerAssignor {
+    /// Returns the name that clients use.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+        }
+    }
+
+    /// Looks up an assignor by name or by Kafka's class name.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
+            "uniform" | "org.apache.kafka.coordinator.group.assignor.UniformAssignor" => Some(Self::Uniform),
+            "range" | "org.apache.kafka.coordinator.group.assignor.RangeAssignor" => Some(Self::Range),
+            _ => None,
+        }
+    }
 }

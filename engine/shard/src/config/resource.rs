@@ -6,6 +6,7 @@ mod client_metrics;
 mod group;
 
 pub use client_metrics::{ClientMetricsConfig, MatchField};
+pub use group::{GroupConfig, MembershipConfig, ShareOffsetReset};
 
 use super::broker::{BrokerConfig, row};
 use super::description::{ConfigDescription, describe_resource};
@@ -28,7 +29,7 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
         }
         let Some(key) = find(GROUP_KEYS, name) else { return Err(unknown(name, GROUP_KEYS, "group")) };
         let value = key.parse(text)?;
-        group::check(name, &value).map_err(|kind| ConfigError::new(name, kind))?;
+        GroupConfig::default().set(key, &value).map_err(|kind| ConfigError::new(name, kind))?;
         if let Value::Number(value) = value {
             check_bounds(broker, name, value)?;
         }
@@ -49,12 +50,16 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
     Ok(())
 }
 
-/// Checks `value` against the broker's `group.PROTOCOL.min.*` and `group.PROTOCOL.max.*` keys.
-fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), ConfigError> {
-    let Some((protocol, rest)) = name.split_once('.') else { return Ok(()) };
+/// Returns the broker's `group.PROTOCOL.min.*` and `group.PROTOCOL.max.*` for a group key.
+fn bounds(broker: &BrokerConfig, name: &str) -> (Option<i64>, Option<i64>) {
+    let Some((protocol, rest)) = name.split_once('.') else { return (None, None) };
     let rest = if rest == "num.standby.replicas" { "standby.replicas" } else { rest };
     let bound = |which: &str| broker_number(broker, &format!("group.{protocol}.{which}.{rest}"));
-    let requirement = match (bound("min"), bound("max")) {
+    (bound("min"), bound("max"))
+}
+
+fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), ConfigError> {
+    let requirement = match bounds(broker, name) {
         (Some(min), Some(max)) if !(min..=max).contains(&value) => format!("in the range {min} to {max} inclusive"),
         (Some(min), None) if value < min => format!("greater than or equal to {min}"),
         (None, Some(max)) if value > max => format!("less than or equal to {max}"),

@@ -5,13 +5,14 @@ use alloc::vec::Vec;
 
 use corelog_wire::encoder::EncodeError;
 
+use super::group::Group;
 use super::group::classic::{PersistTicket, StoredGroup};
 use super::offsets::OffsetAndMetadata;
 use super::{records, runtime};
 use crate::partition::calls::CallTicket;
 use crate::storage::Marker;
 
-/// The state change that one record represents.
+/// The state change that records represent.
 #[derive(Debug)]
 pub(crate) enum Change {
     /// An offset commit, or a tombstone if `committed` is `None`.
@@ -24,6 +25,8 @@ pub(crate) enum Change {
     Created { group: Arc<str> },
     /// A metadata write requested by the group.
     Stored { group: Arc<str>, ticket: PersistTicket },
+    /// A batch of the group's [writer](super::writer).
+    Records { group: Arc<str> },
     /// Deletion of a group and its offsets.
     Deleted { group: Arc<str> },
 }
@@ -36,6 +39,7 @@ impl Change {
             | Self::PendingOffset { group, .. }
             | Self::Created { group }
             | Self::Stored { group, .. }
+            | Self::Records { group }
             | Self::Deleted { group } => Some(group),
         }
     }
@@ -98,20 +102,13 @@ impl ChangeSet {
         Ok(())
     }
 
-    /// Adds a group metadata record.
-    pub(crate) fn stored(
-        &mut self,
-        group: &Arc<str>,
-        ticket: PersistTicket,
-        stored: &StoredGroup,
-    ) -> Result<(), EncodeError> {
-        self.push(records::group(group, Some(stored))?, Change::Stored { group: Arc::clone(group), ticket });
-        Ok(())
-    }
-
-    /// Adds a group tombstone.
-    pub(crate) fn removed(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
-        self.push(records::group(group, None)?, Change::Deleted { group: Arc::clone(group) });
+    /// Adds the tombstones of an empty group.
+    pub(crate) fn removed(&mut self, name: &Arc<str>, group: &Group) -> Result<(), EncodeError> {
+        let tombstones = match group.modern() {
+            Some(group) => group.tombstones()?,
+            None => [records::group(name, None)?].into(),
+        };
+        self.push_all(tombstones, Change::Deleted { group: Arc::clone(name) });
         Ok(())
     }
 }

@@ -6,18 +6,24 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
+use super::group::Group;
+use super::group::classic::{self, GroupSettings, StoredGroup};
+use super::group::modern::records::LoadedRecords;
 use super::offsets::Offsets;
+use super::writer::GroupWriter;
 use crate::partition::calls::CallTicket;
-use crate::types::{Instant, Now, RequestId};
+use crate::types::{Instant, Now};
 
 /// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
 pub(super) struct GroupEntry {
     /// Membership state. Empty while the partition is loading.
-    pub(super) group: Group<RequestId>,
+    pub(super) group: Group,
     pub(super) offsets: Offsets,
-    /// Latest metadata record. After loading it is kept only for empty groups, to undo a failed deletion.
+    /// The records of a group that is not classic, while the partition is loading.
+    pub(super) loaded: LoadedRecords,
+    pub(super) writer: GroupWriter,
+    /// Latest classic metadata record. After loading it is kept only for empty groups, to undo a failed deletion.
     pub(super) stored: Option<StoredGroup>,
     /// Whether the group has a committed record, which makes it visible to clients.
     pub(super) is_stored: bool,
@@ -31,9 +37,12 @@ pub(super) struct GroupEntry {
 }
 
 impl GroupEntry {
-    pub(super) fn new(group: Group<RequestId>) -> Self {
+    /// Creates the entry of an empty classic group.
+    pub(super) fn new(now: Now, name: &str) -> Self {
         Self {
-            group,
+            group: Group::Classic(classic::Group::new(now, name.to_string())),
+            loaded: LoadedRecords::new(),
+            writer: GroupWriter::default(),
             offsets: Offsets::default(),
             stored: None,
             is_stored: false,
@@ -44,20 +53,12 @@ impl GroupEntry {
         }
     }
 
-    /// Rebuilds the group from `stored`, or returns an empty one.
-    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> Group<RequestId> {
-        match &self.stored {
-            Some(stored) => Group::restore(now, settings, name.to_string(), stored.clone()),
-            None => Group::new(now, name.to_string()),
-        }
-    }
-
-    /// Returns the client-visible state. A group is Empty until its deletion is committed.
-    pub(super) fn state(&self) -> GroupState {
-        match self.group.state() {
-            GroupState::Dead => GroupState::Empty,
-            state => state,
-        }
+    /// Rebuilds the classic group from `stored`, or returns an empty one.
+    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> Group {
+        Group::Classic(match &self.stored {
+            Some(stored) => classic::Group::restore(now, settings, name.to_string(), stored.clone()),
+            None => classic::Group::new(now, name.to_string()),
+        })
     }
 
     /// Returns the bytes accounted to the group and its offsets.
@@ -104,8 +105,8 @@ impl Partition {
         core::mem::take(&mut self.groups)
     }
 
-    pub(super) fn entries_mut(&mut self) -> impl Iterator<Item = &mut GroupEntry> {
-        self.groups.values_mut()
+    pub(super) fn groups_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut GroupEntry)> {
+        self.groups.iter_mut()
     }
 
     /// Iterates in group id order.

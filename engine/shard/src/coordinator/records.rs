@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_wire::consumer_offsets::modern::ModernGroupKey;
 use corelog_wire::consumer_offsets::{
     GROUP_METADATA_VALUE_VERSION, GroupMetadataKey, GroupMetadataValue, Key, MemberMetadata,
     OFFSET_COMMIT_VALUE_VERSION, OFFSET_COMMIT_VALUE_VERSION_WITH_EXPIRY, OffsetCommitKey, OffsetCommitValue,
@@ -85,6 +86,12 @@ pub(super) enum CoordinatorRecord<'a> {
         group: &'a str,
         stored: Option<StoredGroup>,
     },
+    /// A record of another type of group, which is decoded once the partition is loaded.
+    Modern {
+        group: &'a str,
+        key: &'a [u8],
+        value: Option<&'a [u8]>,
+    },
     /// An unsupported record type.
     Other,
 }
@@ -98,7 +105,8 @@ pub(super) fn decode<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<Coord
         Key::GroupMetadata(GroupMetadataKey { group }) => {
             Ok(CoordinatorRecord::Group { group, stored: value.map(stored).transpose()? })
         }
-        Key::Other(_) => Ok(CoordinatorRecord::Other),
+        Key::Other(_) => Ok(ModernGroupKey::from_bytes(key)
+            .map_or(CoordinatorRecord::Other, |it| CoordinatorRecord::Modern { group: it.group, key, value })),
     }
 }
 

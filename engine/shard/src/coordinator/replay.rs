@@ -4,7 +4,7 @@
 
 use alloc::format;
 
-use super::group::classic::Group;
+use super::group::Group;
 use super::partition::GroupEntry;
 use super::records::{self, CoordinatorRecord};
 use super::runtime::{Records, Replayed};
@@ -51,25 +51,36 @@ impl Coordinator {
             }
             CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
                 self.update_offsets(index, group, |offsets| drop(offsets.remove(topic, partition)));
-                let entry = self.partitions.get(&index).and_then(|it| it.entry(group));
-                if entry.is_some_and(|entry| entry.offsets.is_empty() && entry.stored.is_none()) {
-                    self.remove_group(index, &group.into());
-                }
+                self.remove_if_deleted(index, group);
             }
             CoordinatorRecord::Group { group, stored: Some(stored) } => {
                 self.loaded_entry(cx, index, group).stored = Some(stored);
             }
             CoordinatorRecord::Group { group, stored: None } => {
-                let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(group))
-                else {
-                    return;
-                };
-                entry.stored = None;
-                if entry.offsets.is_empty() {
-                    self.remove_group(index, &group.into());
-                }
+                self.loaded_entry(cx, index, group).stored = None;
+                self.remove_if_deleted(index, group);
+            }
+            CoordinatorRecord::Modern { group, key, value: Some(value) } => {
+                self.loaded_entry(cx, index, group).loaded.insert(key.into(), value.into());
+            }
+            CoordinatorRecord::Modern { group, key, value: None } => {
+                self.loaded_entry(cx, index, group).loaded.remove(key);
+                self.remove_if_deleted(index, group);
             }
             CoordinatorRecord::Other => {}
+        }
+    }
+
+    /// Removes a loading group if tombstones have erased all its records.
+    fn remove_if_deleted(&mut self, index: i32, group: &str) {
+        let is_deleted = |entry: &GroupEntry| {
+            entry.offsets.is_empty()
+                && entry.stored.is_none()
+                && entry.loaded.is_empty()
+                && entry.group.modern().is_none()
+        };
+        if self.entry(index, group).is_some_and(is_deleted) {
+            self.remove_group(index, &group.into());
         }
     }
 
@@ -78,15 +89,16 @@ impl Coordinator {
         let partition = self.partitions.get_mut(&index).expect("partition is loading");
         if partition.entry(group).is_none() {
             self.groups += 1;
-            let entry = GroupEntry { is_stored: true, ..GroupEntry::new(Group::new(cx.now, group.into())) };
+            let entry = GroupEntry { is_stored: true, ..GroupEntry::new(cx.now, group) };
             partition.insert(group.into(), entry);
         }
         partition.entry_mut(group).expect("inserted above")
     }
 
     /// Rebuilds a bounded number of replayed groups from their last metadata records and starts their members' sessions.
-    pub(super) fn restore(&mut self, cx: &Context<'_>) {
-        for _ in 0..limits::GROUPS_SCANNED_PER_ITERATION {
+    pub(super) fn restore(&mut self, cx: &mut Context<'_>) {
+        let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
+        while budget > 0 {
             let Some((index, after)) = self.restoring.front_mut() else { return };
             let index = *index;
             let partition = self.partitions.get_mut(&index).expect("partition is loading");
@@ -97,12 +109,21 @@ impl Coordinator {
                 continue;
             };
             let entry = partition.entry_mut(&name).expect("found above");
+            let (records, mut malformed) = (core::mem::take(&mut entry.loaded), 0);
+            budget = budget.saturating_sub(1 + records.len() / 4);
             if entry.stored.is_some() {
                 entry.group = entry.restore_group(cx.now, &settings(cx.config), &name);
                 entry.stored.take_if(|stored| !stored.members.is_empty());
-                self.set_timer(index, &name);
+            } else if !records.is_empty() {
+                self.with_group(cx, index, &name, |group, gx| {
+                    Group::restore(gx, &name, &records, &mut malformed).into_iter().for_each(|it| *group = it);
+                });
+                self.remove_if_deleted(index, &name);
             }
-            self.update_memory_usage(index, &name);
+            if malformed > 0 {
+                cx.log(LogLevel::Error, format!("skipped {malformed} malformed records in {OFFSETS_TOPIC}-{index}"));
+            }
+            self.handle_group_change(cx, index, &name);
         }
     }
 }

@@ -7,11 +7,16 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::changes::ChangeSet;
 use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
+use super::group::consumer::{Consumer, ConsumerGroup};
+use super::group::modern::GroupContext;
+use super::group::modern::partitions::TopicPartition;
+use super::group::{Group, GroupType};
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
 use super::transactions::state::Producer;
-use super::{Coordinator, OFFSETS_TOPIC, Waiter, settings};
+use super::writer::Held;
+use super::{Coordinator, OFFSETS_TOPIC, Reply, Waiter, settings};
 use crate::context::Context;
 use crate::ids::random_topic_id;
 use crate::limits;
@@ -40,6 +45,13 @@ pub(crate) struct Committer<'a> {
     pub(crate) producer: Option<Producer>,
 }
 
+impl Committer<'_> {
+    /// Returns whether the request's version has the errors of the consumer protocol (KIP-848).
+    pub(crate) fn knows_member_epochs(&self) -> bool {
+        self.unknown_group_error == ErrorCode::GROUP_ID_NOT_FOUND
+    }
+}
+
 /// Whether an operation must wait for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteStatus {
@@ -54,7 +66,8 @@ pub(crate) struct GroupListing {
     pub(crate) group: Arc<str>,
     /// Empty if the group never had members.
     pub(crate) protocol_type: Arc<str>,
-    pub(crate) state: GroupState,
+    pub(crate) state: &'static str,
+    pub(crate) group_type: &'static str,
 }
 
 impl Coordinator {
@@ -76,11 +89,7 @@ impl Coordinator {
         }
     }
 
-    fn entry(&self, index: i32, group: &str) -> Option<&GroupEntry> {
-        self.partitions.get(&index)?.entry(group)
-    }
-
-    fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut GroupEntry)> {
+    pub(super) fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut GroupEntry)> {
         let partition = self.partitions.get_mut(&index)?;
         let name = partition.name_of(group)?;
         let entry = partition.entry_mut(group)?;
@@ -110,18 +119,36 @@ impl Coordinator {
             // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
-        let known = self.entry(index, group).map(|entry| &entry.group);
-        let before = known.map_or(0, |group| group.member_memory(params.member_id, params.instance_id));
+        let before = match self.entry(index, group).map(|entry| &entry.group) {
+            Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
+            Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
+            Some(_) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            None => 0,
+        };
         if !self.has_memory_for_member(cx, before, metadata.sum()) || is_new && self.is_offset_memory_full(cx) {
             self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let name = self.get_or_create_group(cx, index, group)?;
-        let settings = settings(cx.config);
-        let entry =
-            self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(&name)).expect("created above");
+        let entry = self.entry(index, &name).expect("created above");
+        if let Some(group) = entry.group.modern() {
+            entry.writer.failure().map_or(Ok(()), Err)?;
+            match group.size() {
+                0 if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+                0 if !params.member_id.is_empty() => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
+                0 => self.downgrade(cx, index, &name, None),
+                _ => return self.join_consumer_group(cx, index, &name, &params, waiter),
+            }
+        }
+        let classic = self.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
         let mut effects = Vec::new();
-        entry.group.join(cx.now, &settings, params, waiter, &mut effects);
+        classic.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?.join(
+            cx.now,
+            &settings(cx.config),
+            params,
+            waiter,
+            &mut effects,
+        );
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
         self.apply_effects(cx, index, &name, effects);
         if is_new && !is_stored {
@@ -136,6 +163,34 @@ impl Coordinator {
         Ok(())
     }
 
+    fn join_consumer_group(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        params: &JoinParams<'_>,
+        waiter: RequestId,
+    ) -> Result<(), ErrorCode> {
+        match self.update_group::<Consumer, _>(cx, index, name, None, |group, gx| Ok(group.classic_join(gx, params)))? {
+            Ok(response) => self.hold(cx, index, name, Held::Join(waiter, response)),
+            Err(response) => self.replies.push_back(Reply::Join(waiter, response)),
+        }
+        Ok(())
+    }
+
+    /// Applies a request of the classic protocol to a group that is not classic.
+    fn update_classic_member<R>(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut ConsumerGroup, &mut GroupContext<'_>) -> Result<R, ErrorCode>,
+    ) -> Result<R, ErrorCode> {
+        let result = self.with_group(cx, index, name, |group, gx| Consumer::of_mut(group).map(|it| change(it, gx)));
+        self.handle_group_change(cx, index, name);
+        result.flatten().unwrap_or(Err(ErrorCode::UNKNOWN_MEMBER_ID))
+    }
+
     /// Handles SyncGroup. On `Ok`, the response follows as a [`super::Reply::Sync`].
     pub(crate) fn sync(
         &mut self,
@@ -146,8 +201,13 @@ impl Coordinator {
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        let Some(group) = entry.group.classic_mut() else {
+            let response = self.update_classic_member(cx, index, &name, |group, gx| group.classic_sync(gx, &params))?;
+            self.hold(cx, index, &name, Held::Sync(waiter, response));
+            return Ok(());
+        };
         let mut effects = Vec::new();
-        entry.group.sync(cx.now, params, waiter, &mut effects);
+        group.sync(cx.now, params, waiter, &mut effects);
         self.apply_effects(cx, index, &name, effects);
         Ok(())
     }
@@ -162,7 +222,13 @@ impl Coordinator {
         generation: i32,
     ) -> ErrorCode {
         let Some((name, entry)) = self.named_entry(index, group) else { return ErrorCode::UNKNOWN_MEMBER_ID };
-        let error = entry.group.heartbeat(cx.now, member_id, instance_id, generation);
+        let Some(group) = entry.group.classic_mut() else {
+            let result = self.update_classic_member(cx, index, &name, |it, gx| {
+                it.classic_heartbeat(gx, member_id, instance_id, generation)
+            });
+            return result.err().unwrap_or(ErrorCode::NONE);
+        };
+        let error = group.heartbeat(cx.now, member_id, instance_id, generation);
         self.set_timer(index, &name);
         error
     }
@@ -175,11 +241,14 @@ impl Coordinator {
         group: &str,
         members: &[LeavingMember<'_>],
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
-        let Some((name, entry)) = self.named_entry(index, group) else {
-            return Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
+        let unknown = || Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
+        let Some((name, entry)) = self.named_entry(index, group) else { return unknown() };
+        let Some(group) = entry.group.classic_mut() else {
+            let result = self.update_classic_member(cx, index, &name, |group, _| Ok(group.classic_leave(members)));
+            return result.or_else(|_| unknown());
         };
         let mut effects = Vec::new();
-        let result = entry.group.leave(cx.now, members, &mut effects);
+        let result = group.leave(cx.now, members, &mut effects);
         self.apply_effects(cx, index, &name, effects);
         result
     }
@@ -220,7 +289,18 @@ impl Coordinator {
             .and_then(|partition| partition.entry_mut(name))
             .expect("created by the caller");
         let Committer { member_id, instance_id, generation, producer, .. } = committer;
-        entry.group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())?;
+        match &mut entry.group {
+            Group::Classic(group) => {
+                group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())?
+            }
+            Group::Share(_) => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            group if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            Group::Consumer(group) => {
+                let partitions =
+                    offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
+                group.check_commit(&committer, partitions)?;
+            }
+        }
         if offsets.is_empty() {
             return Ok(WriteStatus::NotNeeded);
         }
@@ -250,6 +330,18 @@ impl Coordinator {
         }
         self.write(cx, index, set, Some(waiter))?;
         Ok(WriteStatus::Pending)
+    }
+
+    /// Validates the member fields of an OffsetFetch request, which classic groups ignore.
+    pub(crate) fn check_fetch(
+        &self,
+        index: i32,
+        group: &str,
+        member_id: Option<&str>,
+        epoch: i32,
+    ) -> Result<(), ErrorCode> {
+        let group = self.entry(index, group).and_then(|entry| Consumer::of(&entry.group));
+        group.map_or(Ok(()), |group| group.check_fetch(member_id, epoch))
     }
 
     /// Returns a group's durable offsets, if it exists.
@@ -308,10 +400,10 @@ impl Coordinator {
         waiter: Waiter,
     ) -> Result<(), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
-        match entry.group.state() {
-            GroupState::Empty => {}
-            GroupState::Dead => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
-            _ => return Err(ErrorCode::NON_EMPTY_GROUP),
+        entry.group.check_delete()?;
+        if entry.is_writing() {
+            // The tombstones must follow the group's records. Clients retry this error.
+            return Err(entry.writer.failure().unwrap_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
         }
         let mut keys: Vec<(Arc<str>, i32)> =
             entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
@@ -331,18 +423,18 @@ impl Coordinator {
             }
             set.offset(&name, topic, partition, None).map_err(failed)?;
         }
-        set.removed(&name).map_err(failed)?;
+        set.removed(&name, &self.entry(index, group).expect("checked above").group).map_err(failed)?;
         self.write(cx, index, set, Some(waiter))?;
-        let (_, entry) = self.named_entry(index, group).expect("checked above");
-        let deleted = entry.group.delete();
-        assert_eq!(deleted, Ok(()), "group is Empty");
+        self.entry_mut(index, group).expect("checked above").group.mark_deleted();
         Ok(())
     }
 
-    /// Describes a group, if it durably exists.
-    pub(crate) fn describe(&self, index: i32, group: &str) -> Option<GroupSummary<'_>> {
-        let entry = self.entry(index, group).filter(|entry| entry.is_stored)?;
-        Some(GroupSummary { state: entry.state(), ..entry.group.describe() })
+    /// Describes a classic group that durably exists, or says why there is none.
+    pub(crate) fn describe(&self, index: i32, group: &str) -> Result<GroupSummary<'_>, &'static str> {
+        let entry = self.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
+        let summary = entry.group.classic().ok_or("is not a classic group")?.describe();
+        // A group is Empty until its deletion is committed.
+        Ok(if entry.group.is_deleted() { GroupSummary { state: GroupState::Empty, ..summary } } else { summary })
     }
 
     /// Lists this shard's groups. Fails during loading and shutdown.
@@ -357,8 +449,9 @@ impl Coordinator {
         let groups = self.partitions.values().flat_map(|partition| partition.groups());
         let listed = |(name, entry): (&Arc<str>, &GroupEntry)| GroupListing {
             group: Arc::clone(name),
-            protocol_type: entry.group.protocol_type().unwrap_or_default().into(),
-            state: entry.state(),
+            protocol_type: entry.group.protocol_type().into(),
+            state: entry.group.state(),
+            group_type: entry.group.type_name(),
         };
         Ok(groups.filter(|(_, entry)| entry.is_stored).map(listed).collect())
     }

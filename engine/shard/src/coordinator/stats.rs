@@ -30,7 +30,17 @@ impl<'a> GroupStats<'a> {
 
     /// The group's state, as named by Kafka.
     pub fn state(&self) -> &'static str {
-        self.entry.state().name()
+        self.entry.group.state()
+    }
+
+    /// The group's type: `classic`, `consumer` or `share`.
+    pub fn group_type(&self) -> &'static str {
+        self.entry.group.type_name()
+    }
+
+    /// The group epoch, or the generation of a classic group.
+    pub fn epoch(&self) -> i32 {
+        self.entry.group.epoch()
     }
 
     /// The number of members.

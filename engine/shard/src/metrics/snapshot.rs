@@ -199,8 +199,12 @@ pub struct PartitionStats {
 pub struct GroupSnapshot {
     /// Group id.
     pub group: String,
-    /// State name, as in DescribeGroups.
+    /// Group type, as in ListGroups.
+    pub group_type: &'static str,
+    /// State name, as in ListGroups.
     pub state: &'static str,
+    /// Group epoch, or the generation of a classic group.
+    pub epoch: i32,
     /// Number of members.
     pub members: u64,
     /// Committed offsets as (topic, partition, offset).

@@ -64,7 +64,14 @@ impl Shard {
             let committed: Vec<_> = committed.map(|it| (String::from(it.topic), it.partition, it.offset)).collect();
             remaining -= committed.len();
             let (group, members) = (String::from(stats.group()), stats.members() as u64);
-            metrics.groups.push(GroupSnapshot { group, state: stats.state(), members, committed });
+            metrics.groups.push(GroupSnapshot {
+                group,
+                group_type: stats.group_type(),
+                state: stats.state(),
+                epoch: stats.epoch(),
+                members,
+                committed,
+            });
         }
     }
 

@@ -26,6 +26,10 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for group in groups() {
         family.sample(&[("consumergroup", &group.group), ("state", group.state)], 1)?;
     }
+    let mut family = out.gauge("corelog_group_epoch", "Group epoch or generation; it rises with each rebalance.")?;
+    for group in groups() {
+        family.sample_i64(&[("consumergroup", &group.group), ("type", group.group_type)], group.epoch.into())?;
+    }
     let mut family = out.gauge("kafka_consumergroup_current_offset", "Committed offset.")?;
     for group in groups() {
         for (topic, partition, offset) in &group.committed {

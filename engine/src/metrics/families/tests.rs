@@ -48,7 +48,14 @@ fn snapshots() -> [ReactorSnapshot; 2] {
     snapshots[1].shard.partition_count = 1;
     let committed =
         vec![("a\"b".to_owned(), 1, Offset(3)), ("a\"b".to_owned(), 0, Offset(9)), ("gone".to_owned(), 0, Offset(1))];
-    snapshots[0].shard.groups.push(GroupSnapshot { group: "g".to_owned(), state: "Stable", members: 2, committed });
+    snapshots[0].shard.groups.push(GroupSnapshot {
+        group: "g".to_owned(),
+        group_type: "consumer",
+        state: "Stable",
+        epoch: 3,
+        members: 2,
+        committed,
+    });
     snapshots[0].shard.group_count = 3;
     snapshots
 }

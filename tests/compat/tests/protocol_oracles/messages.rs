@@ -711,6 +711,49 @@ both_crates! {
         ListTransactionsResponse<'_> { throttle_time_ms error_code unknown_state_filters transaction_states }
         TransactionState<'_> { transactional_id producer_id transaction_state }
     }
+    ConsumerGroupHeartbeatRequest consumer_group_heartbeat consumer_group_heartbeat_request {
+        ConsumerGroupHeartbeatRequest<'_> {
+            group_id member_id member_epoch instance_id rack_id rebalance_timeout_ms subscribed_topic_names
+            subscribed_topic_regex server_assignor topic_partitions
+        }
+        TopicPartitions<'_> { topic_id partitions }
+    }
+    ConsumerGroupHeartbeatResponse consumer_group_heartbeat consumer_group_heartbeat_response {
+        ConsumerGroupHeartbeatResponse<'_> { throttle_time_ms error_code error_message member_id member_epoch heartbeat_interval_ms assignment }
+        Assignment<'_> { topic_partitions }
+        TopicPartitions<'_> { topic_id partitions }
+    }
+    ConsumerGroupDescribeRequest consumer_group_describe consumer_group_describe_request {
+        ConsumerGroupDescribeRequest<'_> { group_ids include_authorized_operations }
+    }
+    ConsumerGroupDescribeResponse consumer_group_describe consumer_group_describe_response {
+        ConsumerGroupDescribeResponse<'_> { throttle_time_ms groups }
+        DescribedGroup<'_> { error_code error_message group_id group_state group_epoch assignment_epoch assignor_name members authorized_operations }
+        Member<'_> {
+            member_id instance_id rack_id member_epoch client_id client_host subscribed_topic_names subscribed_topic_regex
+            assignment target_assignment member_type
+        }
+        Assignment<'_> { topic_partitions }
+        TopicPartitions<'_> { topic_id topic_name partitions }
+    }
+    ShareGroupHeartbeatRequest share_group_heartbeat share_group_heartbeat_request {
+        ShareGroupHeartbeatRequest<'_> { group_id member_id member_epoch rack_id subscribed_topic_names }
+    }
+    ShareGroupHeartbeatResponse share_group_heartbeat share_group_heartbeat_response {
+        ShareGroupHeartbeatResponse<'_> { throttle_time_ms error_code error_message member_id member_epoch heartbeat_interval_ms assignment }
+        Assignment<'_> { topic_partitions }
+        TopicPartitions<'_> { topic_id partitions }
+    }
+    ShareGroupDescribeRequest share_group_describe share_group_describe_request {
+        ShareGroupDescribeRequest<'_> { group_ids include_authorized_operations }
+    }
+    ShareGroupDescribeResponse share_group_describe share_group_describe_response {
+        ShareGroupDescribeResponse<'_> { throttle_time_ms groups }
+        DescribedGroup<'_> { error_code error_message group_id group_state group_epoch assignment_epoch assignor_name members authorized_operations }
+        Member<'_> { member_id rack_id member_epoch client_id client_host subscribed_topic_names assignment }
+        Assignment<'_> { topic_partitions }
+        TopicPartitions<'_> { topic_id topic_name partitions }
+    }
     GetTelemetrySubscriptionsRequest get_telemetry_subscriptions get_telemetry_subscriptions_request {
         GetTelemetrySubscriptionsRequest { client_instance_id }
     }

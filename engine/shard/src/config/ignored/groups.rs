@@ -1,4 +1,4 @@
-//! Ignored keys for transactions and for consumer (KIP-848), share and streams groups.
+//! Ignored keys for transactions, coordinators and streams groups.
 
 use super::*;
 
@@ -11,82 +11,14 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Whether dead-letter topics are created automatically.";
     "errors.deadletterqueue.topic.name.prefix", Text => Some("dlq."),
         "Required name prefix of dead-letter topics.";
-    "group.consumer.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"),
-        "Minimum time between assignments of a KIP-848 consumer group.";
-    "group.consumer.assignors", List(&[]) => Some("uniform,range"),
-        "The assignors that KIP-848 consumer groups can choose from, the default first.";
-    "group.consumer.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Heartbeat interval for members of KIP-848 consumer groups.";
-    "group.consumer.max.assignment.interval.ms", Int(0, I32_MAX) => Some("15000"),
-        "Maximum assignment interval that a consumer group may set.";
-    "group.consumer.max.heartbeat.interval.ms", Int(1, I32_MAX) => Some("15000"),
-        "Maximum heartbeat interval that a consumer group may set.";
-    "group.consumer.max.session.timeout.ms", Int(1, I32_MAX) => Some("60000"),
-        "Maximum session timeout that a consumer group may set.";
-    "group.consumer.max.size", Int(1, I32_MAX) => Some("2147483647"),
-        "Maximum number of members of a KIP-848 consumer group.";
-    "group.consumer.migration.policy", AnyCase(&["DISABLED", "DOWNGRADE", "UPGRADE", "BIDIRECTIONAL"]) => Some("bidirectional"),
-        "Allowed migration directions between the classic and consumer protocols.";
-    "group.consumer.min.assignment.interval.ms", Int(0, I32_MAX) => Some("0"),
-        "Minimum assignment interval that a consumer group may set.";
-    "group.consumer.min.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Minimum heartbeat interval that a consumer group may set.";
-    "group.consumer.min.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Minimum session timeout that a consumer group may set.";
-    "group.consumer.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Session timeout for members of a KIP-848 consumer group.";
     "group.coordinator.append.linger.ms", Int(-1, I32_MAX) => Some("-1"),
         "Write batching delay of the group coordinator; -1 for adaptive.";
     "group.coordinator.background.threads", Int(1, I32_MAX) => Some("2"),
         "Number of threads for the group coordinator's long computations.";
     "group.coordinator.cached.buffer.max.bytes", Int(524_288, I32_MAX) => Some("1048588"),
         "Maximum write buffer that the group coordinator retains for reuse.";
-    "group.coordinator.rebalance.protocols", List(&["consumer", "classic", "share", "streams"]) => Some("classic,consumer,streams"),
-        "Enabled rebalance protocols.";
     "group.coordinator.threads", Int(1, I32_MAX) => Some("4"),
         "Number of threads of the group coordinator.";
-    "group.share.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"),
-        "Minimum time between assignments of a share group.";
-    "group.share.assignors", List(&[]) => Some("simple"),
-        "The assignor of share groups.";
-    "group.share.delivery.count.limit", Int(2, 10) => Some("5"),
-        "Maximum delivery attempts per record in a share group.";
-    "group.share.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Heartbeat interval for members of share groups.";
-    "group.share.max.assignment.interval.ms", Int(0, I32_MAX) => Some("15000"),
-        "Maximum assignment interval that a share group may set.";
-    "group.share.max.delivery.count.limit", Int(5, 25) => Some("10"),
-        "Maximum delivery limit that a share group may set.";
-    "group.share.max.heartbeat.interval.ms", Int(1, I32_MAX) => Some("15000"),
-        "Maximum heartbeat interval that a share group may set.";
-    "group.share.max.partition.max.record.locks", Int(2000, 10_000) => Some("4000"),
-        "Maximum number of locked records per partition that a share group may set.";
-    "group.share.max.record.lock.duration.ms", Int(30_000, 3_600_000) => Some("60000"),
-        "Maximum record lock duration that a share group may set.";
-    "group.share.max.session.timeout.ms", Int(1, I32_MAX) => Some("60000"),
-        "Maximum session timeout that a share group may set.";
-    "group.share.max.share.sessions", Int(1, I32_MAX) => Some("2000"),
-        "Maximum number of share sessions of a broker.";
-    "group.share.max.size", Int(1, 1000) => Some("200"),
-        "Maximum number of members of a share group.";
-    "group.share.min.assignment.interval.ms", Int(0, I32_MAX) => Some("0"),
-        "Minimum assignment interval that a share group may set.";
-    "group.share.min.delivery.count.limit", Int(2, 5) => Some("2"),
-        "Minimum delivery limit that a share group may set.";
-    "group.share.min.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Minimum heartbeat interval that a share group may set.";
-    "group.share.min.partition.max.record.locks", Int(100, 2000) => Some("100"),
-        "Minimum number of locked records per partition that a share group may set.";
-    "group.share.min.record.lock.duration.ms", Int(1000, 30_000) => Some("15000"),
-        "Minimum record lock duration that a share group may set.";
-    "group.share.min.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Minimum session timeout that a share group may set.";
-    "group.share.partition.max.record.locks", Int(100, 10_000) => Some("2000"),
-        "How many records of a partition a share group may have locked.";
-    "group.share.record.lock.duration.ms", Int(1000, 3_600_000) => Some("30000"),
-        "Duration of a share group's record acquisition lock.";
-    "group.share.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Session timeout for members of a share group.";
     "group.streams.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"),
         "Minimum time between assignments of a streams group.";
     "group.streams.assignors", List(&[]) => Some("sticky"),

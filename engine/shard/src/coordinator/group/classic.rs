@@ -36,7 +36,7 @@ use members::{Member, Members, Profile, Protocol};
 use rebalance::JoinPhase;
 
 pub(crate) use effects::{Effect, JoinResponse, JoinedMember, PersistTicket, SyncResponse};
-pub(crate) use requests::{GroupSettings, JoinParams, LeavingMember, MemberSuffix, SyncParams};
+pub(crate) use requests::{GroupSettings, JoinParams, LeavingMember, MemberSuffix, Sanitized, SyncParams};
 pub(crate) use stored::{StoredGroup, StoredMember};
 
 use crate::types::{Instant, Now};
@@ -241,6 +241,16 @@ impl<T> Group<T> {
 
     pub(crate) fn state(&self) -> GroupState {
         self.state
+    }
+
+    pub(crate) fn generation(&self) -> i32 {
+        self.generation
+    }
+
+    /// Iterates over the name and metadata of a member's protocols, by preference.
+    pub(crate) fn protocols(&self, member_id: &str) -> impl Iterator<Item = (&str, Bytes)> {
+        let protocols = self.members.get(member_id).into_iter().flat_map(|member| &member.profile.protocols);
+        protocols.map(|protocol| (&*protocol.name, protocol.metadata.clone()))
     }
 
     /// Returns `None` until a member has joined.

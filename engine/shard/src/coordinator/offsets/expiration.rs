@@ -13,7 +13,7 @@ use corelog_wire::ids::TopicId;
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::changes::{Change, ChangeSet};
-use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
+use crate::coordinator::group::classic::OffsetExpiry;
 use crate::coordinator::offsets::OffsetAndMetadata;
 use crate::coordinator::partition::GroupEntry;
 use crate::limits;
@@ -141,7 +141,7 @@ impl Coordinator {
         budget: &mut usize,
     ) {
         let Some(entry) = self.partitions.get(&index).and_then(|it| it.entry(name)) else { return };
-        if entry.group.state() == GroupState::Dead {
+        if entry.group.is_deleted() || !entry.group.has_offsets() {
             return;
         }
         let mut expired = match kind {
@@ -173,7 +173,8 @@ impl Coordinator {
         *budget = budget.saturating_sub(entry.offsets.len() / 16);
         let should_delete = matches!(kind, ExpirationKind::Retention)
             && expired.len() == entry.offsets.len()
-            && entry.group.is_empty_and_idle();
+            && entry.group.is_empty_and_idle()
+            && !entry.is_writing();
         let should_delete = should_delete && entry.pending == 0 && entry.offsets.pending_partitions().next().is_none();
         let mut set = ChangeSet::default();
         for (topic, partition) in expired {
@@ -187,16 +188,14 @@ impl Coordinator {
                 return;
             }
         }
-        if should_delete && set.removed(name).is_err() {
+        if should_delete && self.entry(index, name).is_none_or(|entry| set.removed(name, &entry.group).is_err()) {
             return;
         }
         if set.is_empty() || self.write(cx, index, set, None).is_err() || !should_delete {
             return;
         }
         // Block joins and commits. The group is restored if the tombstone write fails.
-        let entry = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(name));
-        let deleted = entry.expect("checked above").group.delete();
-        assert_eq!(deleted, Ok(()), "a group without members can be deleted");
+        self.entry_mut(index, name).expect("checked above").group.mark_deleted();
     }
 }
 

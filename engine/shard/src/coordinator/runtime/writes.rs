@@ -30,7 +30,7 @@ impl NewRecord {
     }
 
     /// Returns an upper bound on the record's size in a batch.
-    fn size_max(&self) -> usize {
+    pub(crate) fn size_max(&self) -> usize {
         const OVERHEAD: usize = 32;
         self.key.len() + self.value.as_ref().map_or(0, Vec::len) + OVERHEAD
     }
@@ -48,7 +48,7 @@ pub(crate) enum BatchKind {
     Marker(Marker),
 }
 
-/// Changes that are written atomically, one per record.
+/// Changes that are written atomically, with their records.
 #[derive(Debug)]
 pub(crate) struct ChangeSet<C> {
     kind: BatchKind,
@@ -86,8 +86,12 @@ impl<C> ChangeSet<C> {
     }
 
     pub(crate) fn push(&mut self, record: NewRecord, change: C) {
-        self.bytes += record.size_max();
-        self.records.push(record);
+        self.push_all([record], change);
+    }
+
+    /// Adds a change that consists of several records.
+    pub(crate) fn push_all(&mut self, records: impl IntoIterator<Item = NewRecord>, change: C) {
+        self.records.extend(records.into_iter().inspect(|record| self.bytes += record.size_max()));
         self.changes.push(change);
     }
 }

@@ -22,10 +22,10 @@ use corelog_wire::error_code::ErrorCode;
 const NO_NODE: i32 = -1;
 
 /// The features and their supported levels. The highest level is finalized.
-pub(super) const FEATURES: [(&str, RangeInclusive<i16>); 2] =
-    [("metadata.version", 7..=30), ("transaction.version", 0..=2)];
+pub(super) const FEATURES: [(&str, RangeInclusive<i16>); 4] =
+    [("metadata.version", 7..=30), ("transaction.version", 0..=2), ("group.version", 0..=1), ("share.version", 0..=2)];
 /// Must be incremented whenever the finalized features change: clients keep those with the highest epoch.
-const FEATURES_EPOCH: i64 = 2;
+const FEATURES_EPOCH: i64 = 3;
 
 pub(crate) fn handle(
     services: &mut Services,

@@ -103,7 +103,8 @@ mod tests {
             (&[update("metadata.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("group.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[update("group.version", -1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
-            (&[same, update("group.version", 1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[same, update("group.version", 1, UPGRADE)], ErrorCode::NONE),
+            (&[same, update("unknown.version", 1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
             (&[same, same], ErrorCode::INVALID_REQUEST),
         ];
         for version in 0..=2 {

@@ -73,8 +73,8 @@ pub(crate) fn handle(
             Err(error) => GroupDescription::with_error(group, error),
             Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
             Ok(index) => match coordinator.describe(index, group) {
-                None => GroupDescription::unknown(group, request_cx.to.version),
-                Some(described) => match remaining.checked_sub(estimated_size(&described)) {
+                Err(reason) => GroupDescription::unknown(group, reason, request_cx.to.version),
+                Ok(described) => match remaining.checked_sub(estimated_size(&described)) {
                     Some(rest) => {
                         remaining = rest;
                         GroupDescription::new(group, &described)
@@ -117,11 +117,11 @@ impl GroupDescription {
         }
     }
 
-    fn unknown(group: &str, version: i16) -> Self {
+    fn unknown(group: &str, reason: &str, version: i16) -> Self {
         let dead = Self { state: GroupState::Dead.name(), ..Self::with_error(group, ErrorCode::NONE) };
         match version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
             true => {
-                let message = Some(format!("Group {group} not found."));
+                let message = Some(format!("Group {group} {reason}."));
                 Self { error: ErrorCode::GROUP_ID_NOT_FOUND, message, ..dead }
             }
             false => dead,

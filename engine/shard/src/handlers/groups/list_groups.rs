@@ -13,9 +13,6 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::security::Resource;
 use crate::types::ShardId;
 
-/// The only supported group type.
-const GROUP_TYPE: &str = "classic";
-
 /// A request waiting for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedListGroups {
@@ -35,10 +32,11 @@ pub(crate) fn handle(
     let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
         filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
-    let has_type = request.types_filter.is_empty()
-        || request.types_filter.iter().any(|requested| requested.eq_ignore_ascii_case(GROUP_TYPE));
     let found = coordinator.list(cx).map(|mut groups| {
-        groups.retain(|listed| has_type && matches_filter(&request.states_filter, listed.state.name()));
+        groups.retain(|listed| {
+            matches_filter(&request.types_filter, listed.group_type)
+                && matches_filter(&request.states_filter, listed.state)
+        });
         if !request_cx.is_allowed(cx, AclOperation::Describe, Resource::Cluster) {
             groups.retain(|listed| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Group(&listed.group)));
         }
@@ -70,8 +68,8 @@ impl DelayedOperation for DelayedListGroups {
             .map(|it| ListedGroup {
                 group_id: &it.group,
                 protocol_type: &it.protocol_type,
-                group_state: it.state.name(),
-                group_type: GROUP_TYPE,
+                group_state: it.state,
+                group_type: it.group_type,
             })
             .collect();
         self.to.respond(&ListGroupsResponse { groups: (&rows).into(), ..ListGroupsResponse::default() })

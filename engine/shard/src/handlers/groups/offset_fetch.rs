@@ -1,7 +1,7 @@
 //! OffsetFetch handler: returns durable committed offsets, gathered from the shards that coordinate the groups.
 //!
 //! With `require_stable` (KIP-447), the request first waits for in-flight commits, and a partition with an offset in an
-//! open transaction gets `UNSTABLE_OFFSET_COMMIT`. Member ID and epoch do not apply to classic groups and are ignored.
+//! open transaction gets `UNSTABLE_OFFSET_COMMIT`. Only consumer groups (KIP-848) check the member id and epoch.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -136,13 +136,20 @@ fn fetch_offsets(
                 partitions: it.partition_indexes,
             })
         });
-        pending.look_up(&mut coordinator, cx, request_cx, request.group_id, topics, &mut remaining);
+        pending.look_up(&mut coordinator, cx, request_cx, (request.group_id, None, -1), topics, &mut remaining);
     }
     for group in request.groups {
         let topics = group.topics.map(|topics| {
             topics.iter().map(|it| RequestedTopic { name: it.name, id: it.topic_id, partitions: it.partition_indexes })
         });
-        pending.look_up(&mut coordinator, cx, request_cx, group.group_id, topics, &mut remaining);
+        pending.look_up(
+            &mut coordinator,
+            cx,
+            request_cx,
+            (group.group_id, group.member_id, group.member_epoch),
+            topics,
+            &mut remaining,
+        );
     }
     let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() {
@@ -159,7 +166,7 @@ impl DelayedOffsetFetch {
         coordinator: &mut Option<&mut Coordinator>,
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
-        group: &str,
+        (group, member_id, epoch): (&str, Option<&str>, i32),
         topics: Option<impl Iterator<Item = RequestedTopic<'a, P>>>,
         remaining: &mut usize,
     ) where
@@ -179,6 +186,9 @@ impl DelayedOffsetFetch {
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
         });
         self.groups.push(found, |location| {
+            let check =
+                |index| coordinator.as_ref().map_or(Ok(()), |it| it.check_fetch(index, group, member_id, epoch));
+            let location = location.and_then(|index| check(index).map(|()| index));
             let offsets = location.map(|index| coordinator.as_ref().and_then(|it| it.offsets(index, group)));
             let mut result = GroupOffsets { group: group.to_string(), error: ErrorCode::NONE, topics: Vec::new() };
             match offsets {

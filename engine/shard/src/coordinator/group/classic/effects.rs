@@ -45,7 +45,7 @@ pub(crate) struct JoinResponse {
 }
 
 impl JoinResponse {
-    pub(super) fn rejected(error: ErrorCode, member_id: &str) -> Self {
+    pub(crate) fn rejected(error: ErrorCode, member_id: &str) -> Self {
         Self {
             error,
             generation: -1,
@@ -79,7 +79,7 @@ pub(crate) struct SyncResponse {
 }
 
 impl SyncResponse {
-    pub(super) fn rejected(error: ErrorCode) -> Self {
+    pub(crate) fn rejected(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
     }
 }

@@ -54,7 +54,7 @@ impl<T> Group<T> {
     }
 
     /// After a membership change, starts a rebalance or tries to complete the current join phase.
-    pub(super) fn rebalance_or_complete(&mut self, now: Now, reason: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn rebalance_or_complete(&mut self, now: Now, reason: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
         match self.state {
             GroupState::CompletingRebalance | GroupState::Stable => self.prepare_rebalance(now, reason, out),
             GroupState::PreparingRebalance => self.maybe_complete_join(now, out),
@@ -261,7 +261,8 @@ impl<T> Group<T> {
         self.last_ticket
     }
 
-    fn stored(&self) -> StoredGroup {
+    /// Returns the metadata as it would be persisted now.
+    pub(crate) fn stored(&self) -> StoredGroup {
         let protocol = self.protocol_name().unwrap_or_default();
         let stored = |(id, member): (&MemberId, &Member<T>)| StoredMember {
             member_id: MemberId::clone(id),

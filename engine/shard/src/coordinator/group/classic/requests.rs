@@ -96,7 +96,7 @@ pub(crate) struct LeavingMember<'a> {
 }
 
 /// Displays a client-supplied string truncated and escaped for logging.
-pub(super) struct Sanitized<'a>(pub(super) &'a str);
+pub(crate) struct Sanitized<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Sanitized<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

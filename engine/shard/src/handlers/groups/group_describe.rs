@@ -1,0 +1,246 @@
+//! ConsumerGroupDescribe (KIP-848) and ShareGroupDescribe (KIP-932) handlers.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_replication::metadata::MetadataImage;
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::consumer_group_describe::{
+    self as consumer, Assignment, CLASSIC_MEMBER, CONSUMER_MEMBER, ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse, TopicPartitions,
+};
+use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
+use corelog_wire::api::share_group_describe::{self as share, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+
+use super::routing::{PerGroup, authorize};
+use crate::context::Context;
+use crate::coordinator::Coordinator;
+use crate::coordinator::group::consumer::{Consumer, ConsumerDetails};
+use crate::coordinator::group::modern::partitions::{ByTopic, TopicPartition, sorted};
+use crate::coordinator::group::modern::{AnyGroup, Group, Profile, Protocol, Rejection};
+use crate::coordinator::group::share::Share;
+use crate::coordinator::requests::LocateError;
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::limits;
+use crate::security::Resource;
+
+/// A request waiting for sub-responses.
+#[derive(Debug)]
+pub(crate) struct DelayedGroupDescribe {
+    to: ReplyTo,
+    groups: PerGroup<Described>,
+}
+
+/// A group id with its description.
+pub(crate) type Described = (String, Result<Description, Rejection>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Description {
+    state: &'static str,
+    epoch: i32,
+    assignment_epoch: i32,
+    assignor: &'static str,
+    members: Vec<Member>,
+    authorized_operations: Option<i32>,
+}
+
+#[derive(Debug)]
+struct Member {
+    id: Arc<str>,
+    epoch: i32,
+    profile: Profile<ConsumerDetails>,
+    /// Includes the partitions that are being revoked.
+    assignment: ByTopic,
+    target: ByTopic,
+}
+
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let (group_ids, with_operations) = match request_cx.to.api {
+        ApiKey::ShareGroupDescribe => request_cx
+            .decode()
+            .map(|it: ShareGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations)),
+        _ => request_cx
+            .decode()
+            .map(|it: ConsumerGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations)),
+    }?;
+    request_cx.check_entries(group_ids.len())?;
+    let mut groups = PerGroup::new(request_cx.is_subrequest, group_ids.len());
+    let mut remaining = limits::DESCRIBED_BYTES_MAX;
+    for group in group_ids {
+        let found = authorize(cx, request_cx, group).and_then(|()| match group {
+            "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
+            _ => services.coordinator.locate(cx, group),
+        });
+        groups.push(found, |location| {
+            let described = location
+                .map_err(Rejection::from)
+                .and_then(|index| describe(&services.coordinator, cx, request_cx, index, group, &mut remaining));
+            let operations =
+                with_operations.then(|| cx.authorized_operations(request_cx.session(), Resource::Group(group)));
+            (group.into(), described.map(|it| Description { authorized_operations: operations, ..it }))
+        });
+    }
+    let (shards, pending) = (groups.pending_shards().to_vec(), DelayedGroupDescribe { to: request_cx.to, groups });
+    if shards.is_empty() {
+        return Ok(pending.on_complete(services, cx));
+    }
+    Ok(Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(pending))
+}
+
+/// Describes a group and charges its estimated size to `remaining`.
+fn describe(
+    coordinator: &Coordinator,
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    index: i32,
+    group: &str,
+    remaining: &mut usize,
+) -> Result<Description, Rejection> {
+    if *remaining == 0 {
+        return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
+    }
+    let description = if request_cx.to.api == ApiKey::ShareGroupDescribe {
+        let details =
+            |subscription: &Arc<_>| ConsumerDetails { subscription: Arc::clone(subscription), ..Default::default() };
+        Description::new(coordinator.modern_group::<Share>(index, group)?, "simple", details)
+    } else {
+        let group = coordinator.modern_group::<Consumer>(index, group)?;
+        Description::new(group, group.protocol.preferred_assignor(cx.config).name(), ConsumerDetails::clone)
+    };
+    *remaining = description.members.iter().try_fold(*remaining, |left, it| left.checked_sub(it.size())).unwrap_or(0);
+    if *remaining == 0 {
+        return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
+    }
+    let assigned =
+        description.members.iter().flat_map(|it| it.assignment.0.iter().chain(&it.target.0)).map(|(id, _)| *id);
+    for topic in sorted(assigned).into_iter().filter_map(|id| cx.metadata.image().topic_by_id(id)) {
+        let authorized = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.name()));
+        authorized.map_err(|code| Rejection::new(code, "The group has topics that the client may not describe."))?;
+    }
+    Ok(description)
+}
+
+impl Description {
+    fn new<P: Protocol<Unit = TopicPartition>>(
+        group: &Group<P>,
+        assignor: &'static str,
+        details: impl Fn(&P::Details) -> ConsumerDetails,
+    ) -> Self {
+        let members = group.members().iter().map(|(id, member)| {
+            let Profile { instance_id, rack_id, client_id, client_host, rebalance_timeout_ms, details: own } =
+                member.profile.clone();
+            Member {
+                id: Arc::clone(id),
+                epoch: member.current.epoch,
+                profile: Profile {
+                    instance_id,
+                    rack_id,
+                    client_id,
+                    client_host,
+                    rebalance_timeout_ms,
+                    details: details(&own),
+                },
+                assignment: ByTopic::new(sorted(member.current.claimed())),
+                target: ByTopic::new(&member.target),
+            }
+        });
+        let (state, epoch, assignment_epoch) = (group.state(), group.epoch, group.assignment_epoch);
+        Self { state, epoch, assignment_epoch, assignor, members: members.collect(), authorized_operations: None }
+    }
+}
+
+impl Member {
+    /// Estimates the bytes that the member needs in a response.
+    fn size(&self) -> usize {
+        const ENTRY_BYTES: usize = 256;
+        let Profile { instance_id, rack_id, client_id, details: ConsumerDetails { subscription, .. }, .. } =
+            &self.profile;
+        let strings = [&self.id, client_id].into_iter().chain(instance_id).chain(rack_id).chain(&subscription.regex);
+        let strings = strings.chain(&subscription.names).map(|it| size_of::<&str>() + it.len());
+        let topics = self.assignment.0.iter().chain(&self.target.0).map(|(_, it)| ENTRY_BYTES + 8 * it.len());
+        ENTRY_BYTES + strings.chain(topics).sum::<usize>()
+    }
+}
+
+/// Names the topics of an assignment, omitting deleted ones.
+fn with_names<'a>(image: &'a MetadataImage, assignment: &'a ByTopic) -> Vec<TopicPartitions<'a>> {
+    let topics = assignment.0.iter().filter_map(|(id, indexes)| {
+        Some(TopicPartitions { topic_id: *id, topic_name: image.topic_by_id(*id)?.name(), partitions: indexes.into() })
+    });
+    topics.collect()
+}
+
+impl DelayedOperation for DelayedGroupDescribe {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        let groups = match self.groups.finish() {
+            Ok(groups) => groups,
+            Err(local) => return HandlerResult::SubResponse(SubResponse::GroupDescribe(local)),
+        };
+        let (image, none) = (cx.metadata.image(), Description::default());
+        let all = groups.iter().flat_map(|(_, described)| described).flat_map(|it| &it.members);
+        let lists = all.map(|it| {
+            (
+                it,
+                it.profile.details.subscription.name_refs(),
+                with_names(image, &it.assignment),
+                with_names(image, &it.target),
+            )
+        });
+        let lists: Vec<_> = lists.collect();
+        // The two responses differ only in their members.
+        macro_rules! respond {
+            ($api:ident, $response:ident, |$it:ident, $target:ident| { $($fields:tt)* }) => {{
+                let members = lists.iter().map(|($it, names, assignment, $target)| $api::Member {
+                    member_id: &$it.id,
+                    rack_id: $it.profile.rack_id.as_deref(),
+                    member_epoch: $it.epoch,
+                    client_id: &$it.profile.client_id,
+                    client_host: &$it.profile.client_host,
+                    subscribed_topic_names: names.into(),
+                    assignment: Assignment { topic_partitions: assignment.into() },
+                    $($fields)*
+                });
+                let members: Vec<_> = members.collect();
+                let mut rest = &members[..];
+                let rows = groups.iter().map(|(group_id, described)| {
+                    let (it, rejection) = (described.as_ref().unwrap_or(&none), described.as_ref().err());
+                    $api::DescribedGroup {
+                        error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
+                        error_message: rejection.and_then(|it| it.message.as_deref()),
+                        group_id,
+                        group_state: it.state,
+                        group_epoch: it.epoch,
+                        assignment_epoch: it.assignment_epoch,
+                        assignor_name: it.assignor,
+                        members: rest.split_off(..it.members.len()).unwrap_or_default().into(),
+                        authorized_operations: it.authorized_operations.unwrap_or(AUTHORIZED_OPERATIONS_OMITTED),
+                    }
+                });
+                self.to.respond(&$response { throttle_time_ms: 0, groups: (&rows.collect::<Vec<_>>()).into() })
+            }};
+        }
+        match self.to.api {
+            ApiKey::ShareGroupDescribe => respond!(share, ShareGroupDescribeResponse, |it, _target| {}),
+            _ => respond!(consumer, ConsumerGroupDescribeResponse, |it, target| {
+                instance_id: it.profile.instance_id.as_deref(),
+                subscribed_topic_regex: Some(it.profile.details.subscription.regex.as_deref().unwrap_or_default()),
+                target_assignment: Assignment { topic_partitions: target.into() },
+                member_type: if it.profile.details.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
+            }),
+        }
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedGroupDescribe {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
+        Status::complete_if(self.groups.merge(from, groups))
+    }
+}

@@ -1,0 +1,260 @@
+//! ConsumerGroupHeartbeat (KIP-848) and ShareGroupHeartbeat (KIP-932) handlers: respond once the group's changes are
+//! committed.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::consumer_group_heartbeat::{
+    Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, JOIN_EPOCH,
+};
+use corelog_wire::api::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::array::Array;
+use corelog_wire::error_code::ErrorCode;
+
+use super::routing::{authorize, locate};
+use crate::config::ConsumerAssignor;
+use crate::context::Context;
+use crate::coordinator::group::GroupType;
+use crate::coordinator::group::consumer::{Consumer, ConsumerHeartbeat};
+use crate::coordinator::group::modern::partitions::{self, ByTopic, TopicPartition, sorted};
+use crate::coordinator::group::modern::subscriptions::Subscription;
+use crate::coordinator::group::modern::{Group, GroupContext, Heartbeat, HeartbeatResult, Rejection};
+use crate::coordinator::group::share::Share;
+use crate::coordinator::membership::{Convert, UPGRADE};
+use crate::coordinator::requests::{LocateError, WriteStatus};
+use crate::coordinator::{Coordinator, Waiter};
+use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
+use crate::pattern::Pattern;
+use crate::security::Resource;
+
+/// The first ConsumerGroupHeartbeat version in which the client generates its member id (KIP-1082).
+const FIRST_WITH_CLIENT_MEMBER_ID: i16 = 1;
+/// Estimated size of a member's record without its subscription.
+const MEMBER_RECORD_BYTES: usize = 256;
+
+type Outcome = Result<HeartbeatResult<TopicPartition>, Rejection>;
+
+/// A heartbeat whose group is being written.
+#[derive(Debug)]
+pub(crate) struct DelayedGroupHeartbeat {
+    to: ReplyTo,
+    outcome: Outcome,
+}
+
+pub(crate) mod consumer {
+    use super::*;
+
+    pub(crate) fn handle(
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        let request: ConsumerGroupHeartbeatRequest<'_> = request_cx.decode()?;
+        // The number of partitions is bounded by the frame, and they need five times its size.
+        let owned = request.topic_partitions.unwrap_or_default();
+        request_cx.check_entries(owned.len() + owned.iter().map(|it| it.partitions.len()).sum::<usize>() / 2)?;
+        let (topics, regex) =
+            (subscribed_topics(request_cx, request.subscribed_topic_names)?, request.subscribed_topic_regex);
+        let needs_id = request_cx.to.version < FIRST_WITH_CLIENT_MEMBER_ID
+            && request.member_epoch == JOIN_EPOCH
+            && request.member_id.is_empty();
+        let generated = needs_id.then(|| services.coordinator.generate_member_id().to_string());
+        let client_host = client_host(request_cx);
+        let rebalance_timeout_ms = Some(request.rebalance_timeout_ms).filter(|it| *it != -1);
+        let heartbeat = Heartbeat {
+            member_id: generated.as_deref().unwrap_or(request.member_id),
+            epoch: request.member_epoch,
+            instance_id: request.instance_id,
+            rack_id: request.rack_id,
+            rebalance_timeout_ms,
+            client_id: request_cx.client_id.unwrap_or_default(),
+            client_host: &client_host,
+            owned: request.topic_partitions.map(partitions::from_wire),
+            is_full: rebalance_timeout_ms.is_some()
+                && (topics.is_some() || regex.is_some())
+                && request.topic_partitions.is_some(),
+        };
+        let assignor = request.server_assignor.and_then(ConsumerAssignor::parse);
+        let fields = ConsumerHeartbeat { topics: topics.as_deref(), regex, assignor, session: request_cx.session() };
+        let call =
+            Call { request_cx, group: request.group_id, heartbeat: &heartbeat, topics: fields.topics, create: UPGRADE };
+        let apply =
+            |group: &mut Group<Consumer>, gx: &mut GroupContext<'_>| group.consumer_heartbeat(gx, &heartbeat, fields);
+        Ok(call.run(&mut services.coordinator, cx, |cx| validate(cx, &request), apply))
+    }
+
+    fn validate(cx: &Context<'_>, request: &ConsumerGroupHeartbeatRequest<'_>) -> Result<(), Rejection> {
+        let groups = &cx.config.groups;
+        if !groups.is_consumer_protocol_enabled {
+            let message = "group.coordinator.rebalance.protocols does not include consumer.";
+            return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, message));
+        }
+        if request.member_epoch == JOIN_EPOCH {
+            require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
+            require(
+                request.topic_partitions.is_some_and(|it| it.is_empty()),
+                "TopicPartitions must be empty when (re-)joining.",
+            )?;
+            let has_subscription = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
+            require(has_subscription, "SubscribedTopicNames or SubscribedTopicRegex must be set when (re-)joining.")?;
+        }
+        let assignors = groups.consumer_assignors.iter().map(|it| it.name());
+        if let Some(name) = request.server_assignor.filter(|name| assignors.clone().all(|it| it != *name)) {
+            let supported = assignors.collect::<Vec<_>>().join(", ");
+            let message = format!("ServerAssignor {name:.100} is not supported. Supported assignors: {supported}.");
+            return Err(Rejection::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
+        }
+        let Some(regex) = request.subscribed_topic_regex.filter(|regex| !regex.is_empty()) else { return Ok(()) };
+        Pattern::new(regex).map(drop).map_err(|error| {
+            let message = format!("SubscribedTopicRegex `{regex:.100}` is not a valid regular expression: {error}");
+            Rejection::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message)
+        })
+    }
+}
+
+pub(crate) mod share {
+    use super::*;
+
+    pub(crate) fn handle(
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        request_cx: &RequestContext<'_>,
+    ) -> Result<HandlerResult, RequestError> {
+        let request: ShareGroupHeartbeatRequest<'_> = request_cx.decode()?;
+        let (topics, client_host) =
+            (subscribed_topics(request_cx, request.subscribed_topic_names)?, client_host(request_cx));
+        let topics = topics.as_deref();
+        let heartbeat = Heartbeat {
+            member_id: request.member_id,
+            epoch: request.member_epoch,
+            instance_id: None,
+            rack_id: request.rack_id,
+            rebalance_timeout_ms: None,
+            client_id: request_cx.client_id.unwrap_or_default(),
+            client_host: &client_host,
+            owned: None,
+            is_full: topics.is_some(),
+        };
+        let is_valid = request.member_epoch != JOIN_EPOCH || topics.is_some_and(|topics| !topics.is_empty());
+        let validate = |_: &Context<'_>| require(is_valid, "SubscribedTopicNames must be set in first request.");
+        let call = Call { request_cx, group: request.group_id, heartbeat: &heartbeat, topics, create: |_, _, _| None };
+        Ok(call.run(&mut services.coordinator, cx, validate, |group: &mut Group<Share>, gx| {
+            group.heartbeat(gx, &heartbeat, |subscription| Subscription::update(subscription, topics, None))
+        }))
+    }
+}
+
+fn require(condition: bool, message: &str) -> Result<(), Rejection> {
+    if condition { Ok(()) } else { Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)) }
+}
+
+fn client_host(request_cx: &RequestContext<'_>) -> String {
+    format!("/{}", request_cx.session().address.ip())
+}
+
+/// Returns the distinct names, sorted.
+fn subscribed_topics<'a>(
+    request_cx: &RequestContext<'_>,
+    names: Option<Array<'a, &'a str>>,
+) -> Result<Option<Vec<&'a str>>, RequestError> {
+    request_cx.check_entries(names.map_or(0, |names| names.len()))?;
+    Ok(names.map(sorted))
+}
+
+/// A decoded heartbeat of the protocol `P`.
+struct Call<'a, P: GroupType> {
+    request_cx: &'a RequestContext<'a>,
+    group: &'a str,
+    heartbeat: &'a Heartbeat<'a, TopicPartition>,
+    topics: Option<&'a [&'a str]>,
+    create: Convert<P>,
+}
+
+impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
+    /// Authorizes, routes, validates and applies the heartbeat.
+    fn run(
+        &self,
+        coordinator: &mut Coordinator,
+        cx: &mut Context<'_>,
+        validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
+        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Outcome,
+    ) -> HandlerResult {
+        let Self { request_cx, group, heartbeat, .. } = *self;
+        let (to, topics) = (request_cx.to, self.topics.unwrap_or_default());
+        let index = match authorize(cx, request_cx, group).and_then(|()| locate(coordinator, cx, request_cx, group)) {
+            Ok(index) => index,
+            Err(LocateError::OtherShard(shard)) => return HandlerResult::Forward(shard),
+            Err(LocateError::Rejected(error)) => return respond(to, &Err(error.into())),
+        };
+        let authorized =
+            topics.iter().try_for_each(|it| request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(it)));
+        let bytes = match heartbeat.epoch == JOIN_EPOCH || self.topics.is_some() {
+            true => {
+                MEMBER_RECORD_BYTES + request_cx.request.frame.len() - 4 * heartbeat.owned.as_ref().map_or(0, Vec::len)
+            }
+            false => 0,
+        };
+        let create = (heartbeat.epoch == JOIN_EPOCH).then_some(self.create);
+        let outcome = (authorized.map_err(Rejection::from))
+            .and_then(|()| heartbeat.validate(group))
+            .and_then(|()| validate(cx))
+            .and_then(|()| coordinator.check_heartbeat::<P>(cx, index, group, heartbeat, bytes))
+            .and_then(|()| coordinator.update_group(cx, index, group, create, apply));
+        let waiter = Waiter { request: request_cx.request.id, entry: 0 };
+        if outcome.is_err() || coordinator.wait_for_group(cx, index, group, waiter) == WriteStatus::NotNeeded {
+            return respond(to, &outcome);
+        }
+        let units = outcome.as_ref().ok().and_then(|it| it.assignment.as_ref()).map_or(0, Vec::len);
+        let wait = Wait::new(units * size_of::<TopicPartition>());
+        let wait = wait.deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
+        wait.delay(DelayedGroupHeartbeat { to, outcome })
+    }
+}
+
+fn respond(to: ReplyTo, outcome: &Outcome) -> HandlerResult {
+    let (result, rejection) = (outcome.as_ref().ok(), outcome.as_ref().err());
+    let by_topic = result.and_then(|it| it.assignment.as_ref()).map(ByTopic::new);
+    let topics = by_topic.as_ref().map(ByTopic::to_wire);
+    macro_rules! response {
+        ($name:ident) => {
+            to.respond(&$name {
+                throttle_time_ms: 0,
+                error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
+                error_message: rejection.and_then(|it| it.message.as_deref()),
+                member_id: result.map(|it| &*it.member_id),
+                member_epoch: result.map_or(0, |it| it.epoch),
+                heartbeat_interval_ms: result.map_or(0, |it| it.heartbeat_interval_ms),
+                assignment: topics.as_ref().map(|topics| Assignment { topic_partitions: topics.into() }),
+            })
+        };
+    }
+    match to.api {
+        ApiKey::ShareGroupHeartbeat => response!(ShareGroupHeartbeatResponse),
+        _ => response!(ConsumerGroupHeartbeatResponse),
+    }
+}
+
+impl DelayedOperation for DelayedGroupHeartbeat {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        respond(self.to, &self.outcome)
+    }
+}
+
+impl TryComplete<GroupWritten> for DelayedGroupHeartbeat {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupWritten(_, result): GroupWritten) -> Status {
+        if let Err(error) = result {
+            self.outcome = Err(error.into());
+        }
+        Status::Complete
+    }
+}
+
+impl TryComplete<Expired> for DelayedGroupHeartbeat {
+    fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
+        self.try_complete(env, GroupWritten(0, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)))
+    }
+}
