@@ -1,0 +1,185 @@
+//! Loaded settings, from which sessions are created.
+//!
+//! Session resumption is off, so every connection is verified against the current time and trust store.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rustls::client::{Resumption, UnbufferedClientConnection};
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, UnbufferedServerConnection};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ServerConfig};
+
+use crate::settings::{CIPHER_SUITES, ENABLED_PROTOCOLS, KEYSTORE_LOCATION, TRUSTSTORE_LOCATION};
+use crate::stores::{self, Identity};
+use crate::verify::Verifier;
+use crate::{Certificate, PrincipalRules, Session, SessionError, Settings, SettingsError, principal};
+
+/// The server side of a listener.
+pub struct ServerTls {
+    config: Arc<ServerConfig>,
+    identity: Identity,
+    rules: PrincipalRules,
+}
+
+impl ServerTls {
+    /// Reads the stores. Blocks on files and key derivation.
+    ///
+    /// # Errors
+    /// If there is no usable key, `ssl.client.auth` is on without a trust store, or a setting is invalid.
+    pub fn new(settings: &Settings) -> Result<Self, SettingsError> {
+        const CLIENT_AUTH: &str = "ssl.client.auth";
+        let (provider, versions) = settings.provider(true)?;
+        let identity = stores::identity(settings)?;
+        let identity = identity.ok_or_else(|| SettingsError::new(KEYSTORE_LOCATION, "is required for TLS"))?;
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&versions);
+        let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
+        let builder = match (settings.get(CLIENT_AUTH).unwrap_or("none"), stores::trusted_certificates(settings)?) {
+            ("none", _) => builder.with_no_client_auth(),
+            (mode @ ("required" | "requested"), Some(trusted)) => {
+                builder.with_client_cert_verifier(Verifier::new(trusted, &provider, mode == "required"))
+            }
+            // Kafka would accept the clients of every public authority.
+            ("required" | "requested", None) => {
+                return Err(SettingsError::new(TRUSTSTORE_LOCATION, format!("is required with {CLIENT_AUTH}")));
+            }
+            _ => return Err(SettingsError::new(CLIENT_AUTH, "must be required, requested or none")),
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity.key))));
+        let algorithm = identity.key.key.algorithm();
+        if !provider.cipher_suites.iter().any(|suite| suite.usable_for_signature_algorithm(algorithm)) {
+            return Err(SettingsError::new(CIPHER_SUITES, "includes no suite for the type of the private key"));
+        }
+        config.ignore_client_order = settings.get(CIPHER_SUITES).is_some();
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        let rules = PrincipalRules::parse(settings.get(principal::KEY).unwrap_or("DEFAULT"))?;
+        Ok(Self { config: Arc::new(config), identity, rules })
+    }
+
+    /// Starts the handshake of an accepted connection.
+    ///
+    /// # Errors
+    /// If rustls rejects the configuration.
+    pub fn accept(&self) -> Result<Session, SessionError> {
+        Ok(Session::server(UnbufferedServerConnection::new(self.config())?))
+    }
+
+    /// Returns the user name of an established session, or `None` if the client has no certificate.
+    ///
+    /// # Errors
+    /// If no mapping rule matches.
+    pub fn principal(&self, session: &Session) -> Result<Option<String>, SessionError> {
+        let Some(der) = session.peer_certificate() else { return Ok(None) };
+        let subject = Certificate::parse(der).map_err(rustls::Error::from)?.subject();
+        self.rules.apply(&subject).map(Some).ok_or(SessionError::NoRule(subject))
+    }
+
+    /// Returns the rustls configuration.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.config)
+    }
+
+    /// Returns the listener's certificate.
+    pub fn certificate(&self) -> &Certificate {
+        &self.identity.certificate
+    }
+
+    /// Checks that the certificate is currently valid.
+    ///
+    /// # Errors
+    /// If it has expired or is not valid yet.
+    pub fn check_validity(&self) -> Result<(), SettingsError> {
+        let checked = self.certificate().check_validity(UnixTime::now());
+        checked.map_err(|error| SettingsError::new(KEYSTORE_LOCATION, error))
+    }
+
+    /// Checks that this certificate may replace that of `old` at run time (KIP-226, KIP-978).
+    ///
+    /// # Errors
+    /// If it is not currently valid, or changes names without `ssl.allow.dn.changes` or `ssl.allow.san.changes`.
+    pub fn check_replaces(&self, old: &Self, settings: &Settings) -> Result<(), SettingsError> {
+        let (new, old) = (self.certificate(), old.certificate());
+        if new.der == old.der {
+            return Ok(());
+        }
+        self.check_validity()?;
+        let rejected = |reason| Err(SettingsError::new(KEYSTORE_LOCATION, reason));
+        if !new.subject().eq_ignore_ascii_case(&old.subject()) && !settings.is_true("ssl.allow.dn.changes") {
+            return rejected("the DistinguishedName differs from the current one; see ssl.allow.dn.changes");
+        }
+        let names = new.alternative_names();
+        if !old.alternative_names().iter().all(|it| names.contains(it)) && !settings.is_true("ssl.allow.san.changes") {
+            return rejected("the SubjectAltNames lack some of the current ones; see ssl.allow.san.changes");
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ServerTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ServerTls").field(&self.certificate().subject()).finish()
+    }
+}
+
+/// The client side of TLS connections. Cloning is cheap.
+#[derive(Clone)]
+pub struct ClientTls {
+    config: Arc<ClientConfig>,
+    verifier: Arc<Verifier>,
+}
+
+impl ClientTls {
+    /// Reads the stores. Without a trust store, the system's authorities are trusted.
+    ///
+    /// # Errors
+    /// If a store is unusable or a setting is invalid.
+    pub fn new(settings: &Settings) -> Result<Self, SettingsError> {
+        const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
+        // As in Java, this key limits only the client side, and only if the enabled protocols leave a choice.
+        let is_limited = settings.get("ssl.protocol") == Some("TLSv1.2");
+        let (provider, versions) = settings.provider(!is_limited).or_else(|_| settings.provider(true))?;
+        let verifies_name = match settings.raw(IDENTIFICATION).map(str::to_ascii_lowercase).as_deref() {
+            None | Some("https") => true,
+            Some("" | "none") => false,
+            Some(_) => return Err(SettingsError::new(IDENTIFICATION, "must be https or empty")),
+        };
+        let trusted = stores::trusted_certificates(settings)?.unwrap_or_else(stores::system_certificates);
+        let verifier = Verifier::new(trusted, &provider, verifies_name);
+        let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
+        let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
+        let mut config = match stores::identity(settings)? {
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key))),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        Ok(Self { config: Arc::new(config), verifier })
+    }
+
+    /// Starts a handshake with `host`, a DNS name or IP address.
+    ///
+    /// # Errors
+    /// If `host` is neither.
+    pub fn connect(&self, host: &str) -> Result<Session, SessionError> {
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| SessionError::HostName(host.to_owned()))?;
+        Session::client(UnbufferedClientConnection::new(Arc::clone(&self.config), name)?)
+    }
+
+    /// Checks that this client would trust the certificate of `server`, whatever its name.
+    ///
+    /// # Errors
+    /// If it would not.
+    pub fn check_trusts(&self, server: &ServerTls) -> Result<(), SettingsError> {
+        let Identity { key, certificate } = &server.identity;
+        let verified = self.verifier.verify_server_chain(certificate, &key.cert[1..], UnixTime::now());
+        verified.map_err(|error| SettingsError::new(TRUSTSTORE_LOCATION, format!("rejects the key store: {error}")))
+    }
+}
+
+impl fmt::Debug for ClientTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientTls")
+    }
+}
