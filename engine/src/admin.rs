@@ -20,6 +20,7 @@ use tokio::task::AbortHandle;
 
 use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
+use crate::tls::TlsListener;
 
 /// Default listen address.
 pub const METRICS_ADDRESS: &str = "127.0.0.1:9644";
@@ -46,18 +47,22 @@ pub struct AdminServer {
 }
 
 impl AdminServer {
-    /// Binds `address` and starts serving. Port 0 selects a free port.
+    /// Binds `address` and starts serving, over HTTPS if `tls` is given. Port 0 selects a free port.
     ///
     /// # Errors
     /// Fails if the address is unavailable or the process is out of threads or file descriptors.
-    pub fn start(address: SocketAddr, collector: MetricsCollector) -> Result<Self, AdminError> {
+    pub fn start(
+        address: SocketAddr,
+        collector: MetricsCollector,
+        tls: Option<TlsListener>,
+    ) -> Result<Self, AdminError> {
         let listener = Listener::bind(address)?;
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let task = {
             let _context = runtime.enter();
             let listener = tokio::net::TcpListener::from_std(listener.into_nonblocking()?)?;
-            runtime.spawn(connections::accept_loop(listener, router(Scraper::new(collector)?)))
+            runtime.spawn(connections::accept_loop(listener, router(Scraper::new(collector)?), tls))
         };
         let accept_task = task.abort_handle();
         let thread = thread::Builder::new().name("admin".to_owned()).spawn(move || drop(runtime.block_on(task)))?;

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_replication::ids::{BrokerId, ClusterId};
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads, TlsRole};
 use corelog_shard::io::Action;
 use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::node::Machine;
@@ -39,6 +39,7 @@ use crate::runtime::file::DiskFiles;
 use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
+use crate::tls::{TlsError, TlsService};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -96,6 +97,9 @@ pub enum BrokerError {
     /// A Kafka listener could not be bound.
     #[error(transparent)]
     Listen(ListenError),
+    /// A key store, trust store or TLS setting is unusable.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     /// The metrics server could not be started.
     #[error(transparent)]
     Metrics(AdminError),
@@ -138,12 +142,13 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let reactors = cores + u32::from(options.config.cluster.is_some());
     let features = select_features(options.io_backend, reactors)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
+    let tls = TlsService::start(options.config.tls_listeners())?;
     let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
     let client_listeners = options.config.listeners.iter().filter(|_| is_broker);
     let sockets = client_listeners.map(|listener| bind(&listener.endpoint)).collect::<Result<Vec<_>, _>>()?;
     let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
-    let metrics = start_metrics(options.metrics.as_ref(), reactors)?;
+    let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls)?;
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
     let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
     let directory = PathBuf::from(&options.config.data_dir);
@@ -158,7 +163,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
         collector.iter().for_each(MetricsCollector::begin_discovery);
         let node = BrokerId(options.config.node_id);
-        let found = stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory))?;
+        let found = stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls))?;
         (peers, known_cluster) = (Some(found.0), found.1);
         enter(Phase::Recovering);
     }
@@ -167,12 +172,15 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let (machines, report, files) = recovered?;
     let recovery = started.elapsed();
     log_recovery(&report, &files, &directory);
+    // Dynamic settings apply from the first client on.
+    machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
     let specs =
         shard_specs(machines, files, allowed).map_err(|error| BrokerError::Directory(directory.clone(), error))?;
     let config = ReactorConfig {
         features,
         backend_choice: options.io_backend,
         metrics: collector.clone(),
+        tls,
         ..reactor_config(&options.config, cores)
     };
     let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
@@ -251,11 +259,13 @@ fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, Broke
 fn start_metrics(
     endpoint: Option<&Endpoint>,
     cores: u32,
+    tls: &TlsService,
 ) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
     let Some(endpoint) = endpoint else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
     let collector = MetricsCollector::new(cores as usize).map_err(out_of_descriptors)?;
-    let server = AdminServer::start(resolve(endpoint)?, collector.clone()).map_err(BrokerError::Metrics)?;
+    let tls = tls.find(|role| *role == TlsRole::Admin).cloned();
+    let server = AdminServer::start(resolve(endpoint)?, collector.clone(), tls).map_err(BrokerError::Metrics)?;
     Ok(Some((collector, server)))
 }
 

@@ -146,7 +146,7 @@ pub fn load_with_environment(
     }
     for (key, value) in settings {
         if key == "listeners" {
-            config.listeners.check_protocols().map_err(LoadError::Validation)?;
+            config.listeners.check_replaceable().map_err(LoadError::Validation)?;
         }
         config.set(key, value).map_err(LoadError::Setting)?;
     }

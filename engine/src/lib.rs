@@ -13,3 +13,4 @@ pub mod peer;
 pub mod reactor;
 pub mod runtime;
 mod stats;
+pub mod tls;

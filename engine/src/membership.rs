@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::config::ClusterConfig;
+use corelog_shard::config::{ClusterConfig, TlsRole};
 use corelog_shard::ids::Ids;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_shard::storage::superblock::Superblock;
@@ -12,6 +12,7 @@ use crate::broker::BrokerError;
 use crate::net::listener::Listener;
 use crate::peer::PeerTransport;
 use crate::runtime::disk::DirectDisk;
+use crate::tls::TlsService;
 
 /// Starts the peer thread and probes the seeds. Completes `config`, and returns the id of the cluster to join, unless the
 /// node founds one.
@@ -20,12 +21,14 @@ pub(crate) fn find_cluster(
     node: BrokerId,
     config: &mut ClusterConfig,
     directory: &Path,
+    tls: &TlsService,
 ) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
     if config.peer_advertised.port == 0 {
         config.peer_advertised.port = listener.address().port();
     }
     let own_cluster = directory_ids(directory)?.map(|(cluster_id, _)| cluster_id);
-    let peers = PeerTransport::start(listener, node, config, own_cluster)
+    let tls = tls.find(|role| matches!(role, TlsRole::Peer { .. })).cloned();
+    let peers = PeerTransport::start(listener, node, config, own_cluster, tls)
         .map_err(|error| BrokerError::System("cannot start the peer thread", error))?;
     let discovered = peers.discover(&config.seeds)?;
     config.seeds = discovered.seeds;

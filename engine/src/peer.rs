@@ -15,11 +15,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::config::{ClusterConfig, Endpoint, Secret};
+use corelog_shard::config::{ClusterConfig, Endpoint, Secret, TlsRole};
 use corelog_shard::io::{
     ConnectError, ConnectId, PEER_VERSION_MAX, PEER_VERSION_MIN, PeerAddress, PeerIdentity, PeerTarget,
 };
 use corelog_shard::types::ShardId;
+use corelog_tls::{Session, SessionError};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -29,6 +30,8 @@ use tokio::task::AbortHandle;
 use crate::net::distributor::ReactorInbox;
 use crate::net::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::random;
+use crate::tls::TlsListener;
+use crate::tls::channel::{TlsChannel, linger};
 pub use discovery::DiscoveryError;
 use discovery::{Decision, Probe};
 use handshake::{HandshakeError, Hello, Role};
@@ -61,6 +64,7 @@ pub(crate) struct PeerConnection {
     pub(crate) address: SocketAddr,
     pub(crate) attempt: Option<ConnectId>,
     pub(crate) peer: PeerIdentity,
+    pub(crate) session: Option<Box<Session>>,
 }
 
 /// The outcome of [`PeerTransport::discover`].
@@ -89,6 +93,7 @@ pub(crate) struct Connector {
 
 struct Shared {
     secret: Option<Secret>,
+    tls: Option<TlsListener>,
     state: Mutex<State>,
 }
 
@@ -113,6 +118,7 @@ impl PeerTransport {
         node: BrokerId,
         config: &ClusterConfig,
         cluster_id: Option<ClusterId>,
+        tls: Option<TlsListener>,
     ) -> io::Result<Self> {
         let hello = Hello {
             versions: (PEER_VERSION_MIN, PEER_VERSION_MAX),
@@ -128,7 +134,7 @@ impl PeerTransport {
             nonce: [0; 16],
         };
         let state = State { hello, inboxes: Vec::new(), warnings: BTreeMap::new(), unreachable: BTreeMap::new() };
-        let shared = Arc::new(Shared { secret: config.secret.clone(), state: Mutex::new(state) });
+        let shared = Arc::new(Shared { secret: config.secret.clone(), tls, state: Mutex::new(state) });
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let task = {
@@ -248,14 +254,18 @@ impl Shared {
 
     async fn respond(&self, mut stream: TcpStream) -> Result<(), HandshakeError> {
         let local = self.hello()?;
-        let remote = handshake::authenticate(&mut stream, Role::Responder, &local, self.key()).await?;
+        let authenticated = self.authenticate(&mut stream, None, &local).await;
+        if matches!(authenticated, Err(HandshakeError::Tls(SessionError::Protocol(_)))) {
+            linger(&mut stream).await;
+        }
+        let (remote, session) = authenticated?;
         let peer = handshake::admit(Role::Responder, &local, &remote)?;
         let reactor = match remote.target {
             None => return Ok(()),
             Some(PeerTarget::Control) => ShardId(local.shard_count),
             Some(PeerTarget::Shard(shard)) => shard,
         };
-        self.deliver(reactor, PeerEvent::Connected(detach(stream, None, peer)?));
+        self.deliver(reactor, PeerEvent::Connected(detach(stream, session, None, peer)?));
         Ok(())
     }
 
@@ -263,8 +273,8 @@ impl Shared {
         let result = with_timeout(async {
             let local = Hello { target: Some(address.target), expected: address.node, ..self.hello()? };
             let mut stream = open(&address.endpoint).await?;
-            let remote = handshake::authenticate(&mut stream, Role::Initiator, &local, self.key()).await?;
-            Ok(detach(stream, Some(attempt), handshake::admit(Role::Initiator, &local, &remote)?)?)
+            let (remote, session) = self.authenticate(&mut stream, Some(&address.endpoint.host), &local).await?;
+            Ok(detach(stream, session, Some(attempt), handshake::admit(Role::Initiator, &local, &remote)?)?)
         });
         let endpoint = address.endpoint.to_string();
         let error = match result.await {
@@ -280,7 +290,9 @@ impl Shared {
         }
         let error = match error {
             HandshakeError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => ConnectError::Refused,
-            HandshakeError::Io(_) | HandshakeError::Starting(_) => ConnectError::Unreachable,
+            HandshakeError::Io(_) | HandshakeError::Starting(_) | HandshakeError::Tls(SessionError::Closed) => {
+                ConnectError::Unreachable
+            }
             error => ConnectError::Rejected(error.to_string()),
         };
         self.deliver(from, PeerEvent::Failed(attempt, error));
@@ -289,7 +301,7 @@ impl Shared {
     async fn probe(self: Arc<Self>, seed: Endpoint) -> Probe {
         let result = with_timeout(async {
             let local = self.hello()?;
-            let remote = handshake::authenticate(&mut open(&seed).await?, Role::Initiator, &local, self.key()).await?;
+            let (remote, _) = self.authenticate(&mut open(&seed).await?, Some(&seed.host), &local).await?;
             match handshake::admit(Role::Initiator, &local, &remote) {
                 // These two are evaluated together with the other seeds' responses.
                 Ok(_) | Err(HandshakeError::ForeignCluster(..) | HandshakeError::DuplicateNode(_)) => Ok(remote),
@@ -305,8 +317,37 @@ impl Shared {
         Ok(Hello { nonce: random()?, ..self.state().hello })
     }
 
-    fn key(&self) -> &[u8] {
-        self.secret.as_ref().map_or(&[], Secret::expose)
+    /// Runs the TLS handshake, if there is one, and the peer handshake. The initiator gives the `host` that it dialled.
+    async fn authenticate(
+        &self,
+        stream: &mut TcpStream,
+        host: Option<&str>,
+        local: &Hello,
+    ) -> Result<(Hello, Option<Box<Session>>), HandshakeError> {
+        let role = if host.is_some() { Role::Initiator } else { Role::Responder };
+        let secret = self.secret.as_ref().map_or(&[][..], Secret::expose);
+        let Some(tls) = &self.tls else {
+            return Ok((handshake::authenticate(stream, role, local, secret).await?, None));
+        };
+        let loaded = tls.current();
+        let session = match host {
+            Some(host) => loaded.client.as_ref().expect("the peer listener has a client side").connect(host),
+            None => loaded.server.accept(),
+        };
+        let mut channel = TlsChannel::establish(stream, session.map_err(HandshakeError::Tls)?).await?;
+        if let (Role::Responder, TlsRole::Peer { principals: Some(allowed) }) = (role, &tls.role) {
+            let name = loaded.server.principal(channel.session()).map_err(HandshakeError::Tls)?;
+            if let Some(principal) = name.map(|name| format!("User:{name}")).filter(|it| !allowed.contains(it)) {
+                return Err(HandshakeError::NotSuperUser(principal));
+            }
+        }
+        let certificate = match role {
+            Role::Initiator => channel.session().peer_certificate().unwrap_or_default(),
+            Role::Responder => loaded.server.certificate().der(),
+        };
+        let key = [secret, certificate].concat();
+        let remote = handshake::authenticate(&mut channel, role, local, &key).await?;
+        Ok((remote, Some(channel.into_session()?)))
     }
 
     fn deliver(&self, reactor: ShardId, event: PeerEvent) {
@@ -316,7 +357,10 @@ impl Shared {
     /// Logs a failed handshake: as a warning if the operator must correct something.
     fn report(&self, direction: &str, error: &HandshakeError) {
         match error {
-            HandshakeError::Io(_) | HandshakeError::Starting(_) | HandshakeError::SameProcess => {
+            HandshakeError::Io(_)
+            | HandshakeError::Starting(_)
+            | HandshakeError::SameProcess
+            | HandshakeError::Tls(SessionError::Closed) => {
                 tracing::debug!("peer connection {direction} failed: {error}");
             }
             _ => self.warn(format!("peer connection {direction} rejected: {error}")),
@@ -353,12 +397,17 @@ async fn open(endpoint: &Endpoint) -> io::Result<TcpStream> {
 }
 
 /// Removes a socket from the runtime and prepares it for a reactor.
-fn detach(stream: TcpStream, attempt: Option<ConnectId>, peer: PeerIdentity) -> io::Result<PeerConnection> {
+fn detach(
+    stream: TcpStream,
+    session: Option<Box<Session>>,
+    attempt: Option<ConnectId>,
+    peer: PeerIdentity,
+) -> io::Result<PeerConnection> {
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     setsockopt(&stream, sockopt::KeepAlive, &true)?;
     setsockopt(&stream, sockopt::TcpKeepIdle, &KEEP_ALIVE_SECONDS)?;
     setsockopt(&stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
     setsockopt(&stream, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MS_MAX)?;
-    Ok(PeerConnection { address: stream.peer_addr()?, stream, attempt, peer })
+    Ok(PeerConnection { address: stream.peer_addr()?, stream, attempt, peer, session })
 }

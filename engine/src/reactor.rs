@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event, LogLevel};
 use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::{ListenerId, Now, Principal, ShardId, ShardTopology};
+use corelog_shard::types::{ListenerId, Now, ShardId, ShardTopology};
 
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
@@ -33,6 +33,8 @@ use crate::runtime::ring::{Completion, Features, Ring, Token};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
 pub use crate::stats::{ConnectionStats, ReactorStats};
+use crate::tls::TlsService;
+use crate::tls::handshakes::Handshakes;
 
 /// Process exit status after [`Exit::Fatal`].
 pub const EXIT_FATAL: i32 = 70;
@@ -106,6 +108,8 @@ pub struct ReactorConfig {
     pub backend_choice: BackendChoice,
     /// The name of each listener, in order, for metrics.
     pub listener_names: Vec<String>,
+    /// The listeners that use TLS.
+    pub tls: TlsService,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
 }
@@ -123,6 +127,7 @@ impl Default for ReactorConfig {
             features: Features::NEWEST,
             backend_choice: BackendChoice::Auto,
             listener_names: vec!["PLAINTEXT".to_owned()],
+            tls: TlsService::default(),
             metrics: None,
         }
     }
@@ -201,7 +206,14 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     ready: impl FnOnce(),
 ) -> Result<Exit, ReactorError> {
     let make_ring = || Ring::with_fallback(config.features, config.receive_buffers, config.backend_choice);
-    let task = |ring| Reactor::new(config, ring, topology, mode, memory, files, machine).run(ready);
+    let has_tls = !config.tls.is_empty() && topology.shard_id != topology.control_id();
+    let handshakes = has_tls.then(|| Handshakes::start(config.tls.clone())).transpose();
+    let handshakes = handshakes.map_err(|error| ReactorError::new("cannot start the TLS handshake thread", error))?;
+    let task = |ring| {
+        let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
+        reactor.connections.handshakes = handshakes;
+        reactor.run(ready)
+    };
     executor::run(config.cpu, make_ring, task)
         .map_err(|error| ReactorError::new("cannot set up the I/O backend", error))?
 }
@@ -314,6 +326,7 @@ impl<D: StateMachine> Reactor<D> {
             Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
         }
         self.watch_scrapes();
+        self.watch_handshakes();
         self.submit()?;
         ready();
         loop {
@@ -403,6 +416,12 @@ impl<D: StateMachine> Reactor<D> {
                     self.watch_scrapes();
                 }
             }
+            Token::Tls => {
+                self.connections.handle_tls_events(&mut self.ring, matches!(self.state, State::Running), now_us);
+                if !completion.more() {
+                    self.watch_handshakes();
+                }
+            }
             Token::Ignored => {}
         }
     }
@@ -486,6 +505,12 @@ impl<D: StateMachine> Reactor<D> {
         }
     }
 
+    fn watch_handshakes(&mut self) {
+        if let Some(handshakes) = &self.connections.handshakes {
+            self.ring.watch(handshakes.descriptor(), Token::Tls);
+        }
+    }
+
     /// Watches for metrics requests.
     fn watch_scrapes(&mut self) {
         if let Some(collector) = &self.metrics {
@@ -553,12 +578,10 @@ impl<D: StateMachine> Reactor<D> {
         }
         while let Some(event) = self.connections.poll_event() {
             match event {
-                ConnectionEvent::Opened(connection, client_addr, listener) => self.deliver(Event::ConnectionOpened {
-                    connection,
-                    client_addr,
-                    listener,
-                    principal: Principal::Anonymous,
-                }),
+                ConnectionEvent::Opened(connection, client_addr, listener, principal) => {
+                    self.deliver(Event::ConnectionOpened { connection, client_addr, listener, principal })
+                }
+                ConnectionEvent::TlsChecked(check, result) => self.deliver(Event::TlsChecked { check, result }),
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
                 ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),
                 ConnectionEvent::Closed(connection) => self.deliver(Event::ConnectionClosed { connection }),
@@ -637,6 +660,9 @@ impl<D: StateMachine> Reactor<D> {
                 }
                 Action::Ready => (self.cluster().on_ready)(),
                 Action::LimitConnections(bounds) => self.quota.set(&bounds),
+                Action::LoadTls(update) => {
+                    self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);
+                }
                 Action::Log { level, message } => log(level, &message),
                 Action::Fatal { message } => {
                     self.state = State::Fatal(message);

@@ -24,6 +24,10 @@ pub struct ConnectionStats {
     pub rejected: u64,
     /// Connections closed for an error, such as an invalid frame length or a stall.
     pub faulty: u64,
+    /// Completed TLS handshakes.
+    pub tls_handshakes: u64,
+    /// Failed TLS handshakes.
+    pub tls_failures: u64,
     /// Complete frames received.
     pub frames: u64,
 }
@@ -38,6 +42,8 @@ impl ReactorStats {
         self.connections.accepted += other.connections.accepted;
         self.connections.rejected += other.connections.rejected;
         self.connections.faulty += other.connections.faulty;
+        self.connections.tls_handshakes += other.connections.tls_handshakes;
+        self.connections.tls_failures += other.connections.tls_failures;
         self.connections.frames += other.connections.frames;
     }
 }

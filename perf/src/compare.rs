@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
+use corelog_client::security::Security;
 use hdrhistogram::Histogram;
 
 use crate::file::check_writable;
@@ -66,10 +67,10 @@ pub struct Pairs {
 
 impl Compare {
     /// Runs all pairs, calling `on_start` before each run. Fails only if no pair completed.
-    pub fn run(&self, stop: &AtomicBool, on_start: &mut dyn FnMut(&str)) -> Result<Pairs> {
+    pub fn run(&self, security: &Security, stop: &AtomicBool, on_start: &mut dyn FnMut(&str)) -> Result<Pairs> {
         self.report.as_deref().map_or(Ok(()), check_writable)?;
         let mut rounds: [Vec<Round>; 2] = [Vec::new(), Vec::new()];
-        let result = self.measure(stop, on_start, &mut rounds);
+        let result = self.measure(security, stop, on_start, &mut rounds);
         let pairs = rounds[0].len().min(rounds[1].len());
         let interrupted = match result {
             Err(error) if pairs == 0 => return Err(error),
@@ -88,7 +89,13 @@ impl Compare {
         written.map_err(|error| Error::context(format!("cannot write to {}", file.display()), error))
     }
 
-    fn measure(&self, stop: &AtomicBool, on_start: &mut dyn FnMut(&str), rounds: &mut [Vec<Round>; 2]) -> Result<()> {
+    fn measure(
+        &self,
+        security: &Security,
+        stop: &AtomicBool,
+        on_start: &mut dyn FnMut(&str),
+        rounds: &mut [Vec<Round>; 2],
+    ) -> Result<()> {
         let sides =
             [Side { name: "base", command: self.base.clone() }, Side { name: "new", command: self.new.clone() }];
         let cores = crate::limits::cores();
@@ -100,7 +107,7 @@ impl Compare {
         for pair in 0..self.pairs as usize {
             for side in [pair % 2, 1 - pair % 2] {
                 on_start(&format!("pair {} of {}: {}", pair + 1, self.pairs, sides[side].name));
-                let (broker, driver) = sides[side].start(&placement)?;
+                let (broker, driver) = sides[side].start(&placement, security)?;
                 let bootstrap = vec![broker.address.clone()];
                 let mut bench = Bench { driver, bootstrap, stop, progress: &mut |_| {} };
                 rounds[side].push(load.run(&broker, &mut bench)?);

@@ -22,6 +22,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_client::address::Address;
+use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_engine::runtime::backend::IoBackend;
 
@@ -55,6 +56,11 @@ pub struct Bench<'a> {
 }
 
 impl Bench<'_> {
+    /// Returns the configuration of a further client of the same cluster.
+    pub fn client_config(&self) -> ClientConfig {
+        ClientConfig { security: self.driver.security().clone(), ..ClientConfig::new(self.bootstrap.clone()) }
+    }
+
     /// Runs the workers; see [`worker_pool::run`].
     pub fn measure(&mut self, workers: Vec<WorkerSpec>, timing: &RunConfig) -> Result<Measurement> {
         worker_pool::run(workers, timing, self.stop, self.progress)

@@ -32,7 +32,8 @@ impl PrincipalRules {
             if rest.is_empty() {
                 return Ok(Self(rules));
             }
-            let malformed = || SettingsError::new(KEY, format!("expected DEFAULT or RULE:pattern/replacement/ at {rest}"));
+            let malformed =
+                || SettingsError::new(KEY, format!("expected DEFAULT or RULE:pattern/replacement/ at {rest}"));
             if let Some(after) = rest.strip_prefix("DEFAULT") {
                 rules.push(Rule::Default);
                 rest = after;

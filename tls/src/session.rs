@@ -21,6 +21,9 @@ const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Limit on the unsent responses to key updates and renegotiation requests.
 const CONTROL_BYTES_MAX: usize = 256;
 
+/// The fatal alert by which a plaintext Kafka client recognizes a TLS listener.
+const UNEXPECTED_MESSAGE: [u8; 7] = [21, 3, 3, 0, 2, 2, 10];
+
 /// Returns the space that [`Session::encrypt`] needs for `plaintext_bytes`.
 pub const fn encrypted_bytes_max(plaintext_bytes: usize) -> usize {
     plaintext_bytes + plaintext_bytes.div_ceil(RECORD_BYTES_MAX) * RECORD_OVERHEAD_BYTES + 2 * CONTROL_BYTES_MAX
@@ -143,6 +146,7 @@ impl Session {
         if was_handshaking {
             let is_record = |byte: &u8| matches!(ContentType::from(*byte), ContentType::Handshake | ContentType::Alert);
             if self.state.handshake_bytes == 0 && !buffer.first().is_none_or(is_record) {
+                self.state.output.extend(UNEXPECTED_MESSAGE);
                 return Err(self.fail(SessionError::NotTls));
             }
             self.state.handshake_bytes += buffer.len() - self.input.len();
@@ -179,7 +183,8 @@ impl Session {
     fn write(&mut self, intent: Intent<'_>) -> Result<usize, SessionError> {
         // rustls keeps positions within an incomplete handshake message, so it needs the input here too.
         let mut input = std::mem::take(&mut self.input);
-        let (consumed, written) = self.process(&mut input, &mut |_| unreachable!("no complete record is held"), intent)?;
+        let (consumed, written) =
+            self.process(&mut input, &mut |_| unreachable!("no complete record is held"), intent)?;
         input.drain(..consumed);
         self.input = input;
         Ok(written)
@@ -211,7 +216,9 @@ impl Session {
                 (Ok(Some(written)), None) => return Ok((consumed, written)),
                 (Ok(None), None) => first_error = None,
                 // Collect the alert.
-                (Err(error), None) | (Ok(None), Some(error)) if self.common().wants_write() => first_error = Some(error),
+                (Err(error), None) | (Ok(None), Some(error)) if self.common().wants_write() => {
+                    first_error = Some(error)
+                }
                 (Err(error), None) | (_, Some(error)) => return Err(self.fail(error)),
             }
         }

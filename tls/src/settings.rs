@@ -86,7 +86,8 @@ impl Settings {
         allows_tls13: bool,
     ) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), SettingsError> {
         for (key, choices) in JAVA_CHOICES {
-            if let Some(value) = self.get(key).filter(|value| !choices.iter().any(|it| it.eq_ignore_ascii_case(value))) {
+            if let Some(value) = self.get(key).filter(|value| !choices.iter().any(|it| it.eq_ignore_ascii_case(value)))
+            {
                 return Err(SettingsError::new(key, format!("{value} is not supported; use {}", choices.join(" or "))));
             }
         }
@@ -96,6 +97,7 @@ impl Settings {
         if versions.is_empty() {
             return Err(SettingsError::new(ENABLED_PROTOCOLS, "enables neither TLSv1.2 nor TLSv1.3"));
         }
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange, but needs no CMake")]
         let mut provider = ring::default_provider();
         provider.cipher_suites.retain(|suite| versions.contains(&suite.version()));
         if let Some(names) = self.list(CIPHER_SUITES) {

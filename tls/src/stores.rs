@@ -145,7 +145,9 @@ pub fn identity(settings: &Settings) -> Result<Option<Identity>, SettingsError> 
     match (settings.get(KEY), settings.get(CHAIN), settings.get(KEYSTORE_LOCATION)) {
         (None, None, None) => Ok(None),
         (None, None, Some(path)) => load(KEYSTORE_LOCATION, path, parse),
-        (Some(key), Some(chain), None) => parse([key, chain].concat().as_bytes()).map_err(|it| SettingsError::new(KEY, it)),
+        (Some(key), Some(chain), None) => {
+            parse([key, chain].concat().as_bytes()).map_err(|it| SettingsError::new(KEY, it))
+        }
         (_, _, Some(_)) => Err(SettingsError::new(KEYSTORE_LOCATION, format!("conflicts with {KEY} and {CHAIN}"))),
         (_, _, None) => Err(SettingsError::new(KEY, format!("must be set together with {CHAIN}"))),
     }

@@ -143,7 +143,8 @@ impl Tls {
         self.handshake(socket)?;
         self.flush(socket)?;
         if self.accepted == 0 {
-            let mut plaintext = Vec::with_capacity(pieces.iter().map(|it| it.len()).sum::<usize>().min(WRITE_BYTES_MAX));
+            let mut plaintext =
+                Vec::with_capacity(pieces.iter().map(|it| it.len()).sum::<usize>().min(WRITE_BYTES_MAX));
             for piece in pieces {
                 plaintext.extend_from_slice(&piece[..piece.len().min(WRITE_BYTES_MAX - plaintext.len())]);
             }

@@ -46,9 +46,11 @@ impl Verifier {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().filter(|it| it.is_authority()).map(|it| it.der.clone()));
         let roots = Arc::new(roots);
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build().ok();
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build().ok();
         // Clients choose their certificate by its issuer.
-        let issuer = |it: &Certificate| if it.is_authority() { it.fields().subject() } else { it.fields().issuer() }.to_der();
+        let issuer =
+            |it: &Certificate| if it.is_authority() { it.fields().subject() } else { it.fields().issuer() }.to_der();
         let mut hints: Vec<_> = trusted.iter().filter_map(|it| issuer(it).ok()).map(DistinguishedName::from).collect();
         if hints.iter().map(|name| name.as_ref().len()).sum::<usize>() > HINT_BYTES_MAX {
             hints.clear();
@@ -165,11 +167,21 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, by: &DigitallySignedStruct) -> Signature {
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        by: &DigitallySignedStruct,
+    ) -> Signature {
         self.verify_tls12(message, der, by)
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], der: &CertificateDer<'_>, by: &DigitallySignedStruct) -> Signature {
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        by: &DigitallySignedStruct,
+    ) -> Signature {
         self.verify_tls13(message, der, by)
     }
 
@@ -199,11 +211,21 @@ impl ClientCertVerifier for Verifier {
         self.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(leaf, intermediates, now)
     }
 
-    fn verify_tls12_signature(&self, message: &[u8], der: &CertificateDer<'_>, by: &DigitallySignedStruct) -> Signature {
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        by: &DigitallySignedStruct,
+    ) -> Signature {
         self.verify_tls12(message, der, by)
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], der: &CertificateDer<'_>, by: &DigitallySignedStruct) -> Signature {
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        by: &DigitallySignedStruct,
+    ) -> Signature {
         self.verify_tls13(message, der, by)
     }
 

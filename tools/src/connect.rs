@@ -79,6 +79,14 @@ impl Connect {
         config
     }
 
+    /// Fails if `--command-config` is given to a command that cannot use it.
+    pub(crate) fn reject_command_config(&self, command: &str) -> Result<(), Failure> {
+        match self.command_config {
+            Some(_) => Err(Failure::new(format!("{command} measures only plaintext; remove --command-config"))),
+            None => Ok(()),
+        }
+    }
+
     /// Connects to a bootstrap broker.
     pub(crate) fn connect(&self) -> Result<Driver, Failure> {
         self.connect_with(self.config())
@@ -99,6 +107,11 @@ impl Connect {
         let is_port_in_use = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)
         };
+        let is_security =
+            |error: &ConnectionError| matches!(error, ConnectionError::Tls(_) | ConnectionError::TlsRequired);
+        if let Some((address, reason)) = failures.iter().find(|(_, error)| is_security(error)) {
+            return Failure::new(format!("cannot connect to {address}: {reason} (see --command-config)"));
+        }
         let hint = match failures.iter().any(|(_, error)| is_port_in_use(error)) {
             true => "use --bootstrap HOST:PORT",
             false => "start one with `corelog start`, or use --bootstrap HOST:PORT",

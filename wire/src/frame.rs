@@ -23,6 +23,8 @@ pub enum FrameError {
     TooShort(usize),
     #[error("request size {length} exceeds socket.request.max.bytes ({limit})")]
     TooLong { length: usize, limit: usize },
+    #[error("received a TLS handshake on a listener without TLS; check the client's security.protocol")]
+    Tls,
 }
 
 /// Parses and validates a request's length prefix. The length excludes the prefix itself.

@@ -21,11 +21,11 @@ mod undocumented;
 
 pub use broker::{
     AuthorizerConfig, BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint,
-    JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads,
-    TransactionsConfig,
+    JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads, TlsRole,
+    TlsSettings, TransactionsConfig,
 };
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
-pub use dynamic::{broker_list_default, is_ignored};
+pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use groups::{ConsumerAssignor, GroupsConfig};
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};

@@ -313,6 +313,7 @@ impl Node {
                 Event::Stop
                 | Event::Tick
                 | Event::FreeSpace { .. }
+                | Event::TlsChecked { .. }
                 | Event::Frame { .. }
                 | Event::ConnectionClosed { .. }
                 | Event::ReplyFailed { .. },

@@ -41,6 +41,7 @@ pub(crate) mod configs {
     pub(crate) mod describe_configs;
     pub(crate) mod incremental_alter_configs;
     pub(crate) mod list_config_resources;
+    pub(crate) mod tls_check;
 }
 
 pub(crate) mod groups {
@@ -299,6 +300,7 @@ delayed_operations! {
     DescribeQuorum(cluster::describe_quorum::DelayedDescribeQuorum): [Decided];
     QuorumChange(cluster::quorum_changes::DelayedQuorumChange): [Decided];
     AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
+    TlsCheck(configs::tls_check::DelayedTlsCheck): [TlsChecked];
     ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;

@@ -3,8 +3,8 @@
 //! The same [`Step`]s run on the reactor's I/O backend, synchronously during recovery, and on the simulated disk. Their
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
-use crate::config::{ConnectionBounds, Endpoint};
-use crate::types::{ConnectionId, ListenerId, Principal, ShardId};
+use crate::config::{ConnectionBounds, Endpoint, TlsSettings};
+use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -129,6 +129,19 @@ pub enum ConnectError {
     Rejected(String),
 }
 
+/// New settings for the TLS listeners.
+#[derive(Debug)]
+pub struct TlsUpdate {
+    /// Every TLS listener, as from [`BrokerConfig::tls_listeners`](crate::config::BrokerConfig::tls_listeners).
+    pub listeners: Vec<TlsSettings>,
+    /// If present, the settings are only validated, and [`Event::TlsChecked`] follows.
+    pub check: Option<TlsCheckId>,
+}
+
+/// Identifies the request that waits for an [`Event::TlsChecked`].
+#[derive(Clone, Copy, Debug)]
+pub struct TlsCheckId(pub(crate) RequestId);
+
 /// An input to the shard.
 #[derive(Debug)]
 pub enum Event<M> {
@@ -219,6 +232,13 @@ pub enum Event<M> {
         /// Bytes of the whole file system.
         total_bytes: u64,
     },
+    /// The stores of an [`Action::LoadTls`] were validated.
+    TlsChecked {
+        /// The id from the action.
+        check: TlsCheckId,
+        /// The error message for the client, if they are unusable.
+        result: Result<(), String>,
+    },
     /// Time has passed, possibly up to the shard's next deadline.
     Tick,
     /// Requests a graceful shutdown, which ends with [`Action::Stopped`].
@@ -264,6 +284,8 @@ pub enum Action {
     Close(ConnectionId),
     /// Sets the limits for new connections. Open connections are unaffected.
     LimitConnections(ConnectionBounds),
+    /// Reads key stores and trust stores for new connections. Emitted only by a node with TLS listeners.
+    LoadTls(Box<TlsUpdate>),
     /// Writes a line to the broker log.
     Log {
         /// The severity.

@@ -17,6 +17,7 @@ mod scatter_gather;
 mod scheduler;
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 
@@ -28,7 +29,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
-    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, Status, Trigger, Wait,
+    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, Status, TlsChecked, Trigger, Wait,
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
@@ -108,6 +109,10 @@ impl KafkaServer {
     pub(crate) fn handle_reply_failed(&mut self, env: &mut Env<'_>, id: ConnectionId, file: FileId) {
         let Some(range) = self.connections.get(id).and_then(|connection| connection.spliced(file)) else { return };
         env.cx.logs.disable_zero_copy(range.partition, range.segment);
+    }
+
+    pub(crate) fn handle_tls_checked(&mut self, env: &mut Env<'_>, id: RequestId, result: Result<(), String>) {
+        self.trigger(env, id, Trigger::TlsChecked(TlsChecked(result)));
     }
 
     pub(crate) fn handle_frame(&mut self, env: &mut Env<'_>, id: ConnectionId, frame: Bytes) {

@@ -15,7 +15,7 @@ use crate::context::Context;
 pub use crate::coordinator::stats::{CommittedOffset, GroupStats};
 use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
-use crate::io::{Action, IoError, OpId, OpOwner};
+use crate::io::{Action, IoError, OpId, OpOwner, TlsUpdate};
 use crate::metadata::{Applied, Metadata};
 use crate::partition::calls::Calls;
 use crate::partition::replica::{self, ReplicaContext};
@@ -158,12 +158,18 @@ impl Shard {
         (&mut self.server, &mut self.logs, &mut self.metadata, &mut self.config)
     }
 
+    /// Returns the effective settings of the node's TLS listeners.
+    pub fn tls_listeners(&self) -> Vec<crate::config::TlsSettings> {
+        self.config.tls_listeners()
+    }
+
     /// Processes one event and appends the resulting actions. Does bounded work and never blocks.
     pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
         let (server, shutdown, mut env) = self.split(now, actions);
         match event {
             Event::Frame { connection, frame } => server.handle_frame(&mut env, connection, frame),
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
+            Event::TlsChecked { check, result } => server.handle_tls_checked(&mut env, check.0, result),
             Event::ReplyFailed { connection, file } => server.handle_reply_failed(&mut env, connection, file),
             Event::ConnectionOpened { connection, client_addr, listener, principal } => {
                 server.handle_connection_opened(
@@ -257,6 +263,10 @@ impl Shard {
         if core::mem::take(&mut self.connection_limits_changed) && self.topology.is_metadata_shard() {
             let ip_rates = ip_rates(self.metadata.image());
             actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
+            let listeners = self.config.tls_listeners();
+            if !listeners.is_empty() {
+                actions.push(Action::LoadTls(TlsUpdate { listeners, check: None }.into()));
+            }
         }
         if self.shutdown.has_begun() {
             let (server, shutdown, mut env) = self.split(now, actions);

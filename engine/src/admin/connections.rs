@@ -12,10 +12,14 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use crate::tls::TlsListener;
 
 const CONNECTIONS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 8 << 10;
@@ -38,7 +42,7 @@ enum State {
     Handling,
 }
 
-pub(super) async fn accept_loop(listener: TcpListener, router: Router) {
+pub(super) async fn accept_loop(listener: TcpListener, router: Router, tls: Option<TlsListener>) {
     let mut connections: Vec<(JoinHandle<()>, watch::Receiver<State>)> = Vec::new();
     loop {
         // Let accepted connections read their requests before a burst can evict them.
@@ -61,7 +65,7 @@ pub(super) async fn accept_loop(listener: TcpListener, router: Router) {
             connections.swap_remove(index).0.abort();
         }
         let (state_tx, state_rx) = watch::channel(State::Reading(now));
-        connections.push((tokio::spawn(serve(stream, router.clone(), state_tx)), state_rx));
+        connections.push((tokio::spawn(serve(stream, router.clone(), tls.clone(), state_tx)), state_rx));
     }
 }
 
@@ -75,7 +79,21 @@ fn select_victim(states: impl IntoIterator<Item = State>, now: Instant) -> Optio
     }
 }
 
-async fn serve(mut stream: TcpStream, router: Router, state: watch::Sender<State>) {
+async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, state: watch::Sender<State>) {
+    match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
+        None => exchange(&mut stream, router, &state).await,
+        Some(acceptor) => match timeout(HEADER_TIMEOUT, acceptor.accept(&mut stream)).await {
+            Ok(Ok(stream)) => exchange(stream, router, &state).await,
+            Ok(Err(error)) => tracing::debug!("TLS handshake on the admin listener failed: {error}"),
+            Err(_) => {}
+        },
+    }
+    state.send_replace(State::Closing);
+    // Closing with unread input resets the connection, which can discard the response.
+    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+}
+
+async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, state: &watch::Sender<State>) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(|request| {
         state.send_replace(State::Handling);
@@ -96,11 +114,8 @@ async fn serve(mut stream: TcpStream, router: Router, state: watch::Sender<State
         .keep_alive(false)
         .half_close(true)
         .title_case_headers(true)
-        .serve_connection(TokioIo::new(&mut stream), service);
+        .serve_connection(TokioIo::new(stream), service);
     let _ = timeout(EXCHANGE_TIMEOUT, exchange).await;
-    state.send_replace(State::Closing);
-    // Closing with unread input resets the connection, which can discard the response.
-    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
 #[cfg(test)]

@@ -6,7 +6,9 @@
 //! - Length: after a large frame, the next length prefix is read alone, so that another large frame needs no copy.
 //!
 //! At most one receive and one send are in flight. No receive for a new frame starts while frames await delivery or
-//! input is paused. No frame is delivered after closing begins.
+//! input is paused. No frame is delivered after closing begins. A TLS connection uses only the first mode; see [`tls`].
+
+pub(crate) mod tls;
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
@@ -18,6 +20,7 @@ use corelog_wire::encoder::Segments;
 use corelog_wire::frame::FrameError;
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;
+use tls::{Tls, TlsBuffers};
 
 use super::admission::{Admission, BufferRequest};
 use super::frame_decoder::{FrameDecoder, FrameLimit, SMALL_BYTES};
@@ -42,6 +45,7 @@ pub(crate) struct Io<'a> {
     pub(crate) admission: &'a mut Admission,
     pub(crate) batches: &'a mut SendBatches,
     pub(crate) pipes: &'a mut Pipes,
+    pub(crate) tls_buffers: &'a mut TlsBuffers,
     pub(crate) now_us: u64,
 }
 
@@ -54,6 +58,8 @@ pub(crate) enum CloseReason {
     ByShard,
     #[error("{0}")]
     BadLength(FrameError),
+    #[error("TLS error: {0}")]
+    Tls(corelog_tls::SessionError),
     #[error("timed out in the middle of a request")]
     StalledInput,
     #[error("timed out waiting for the client to read a response")]
@@ -118,6 +124,7 @@ pub(crate) struct Connection {
     /// `None` for a connection to or from another node.
     pub(crate) listener: Option<ListenerId>,
     socket: Socket,
+    pub(crate) tls: Option<Box<Tls>>,
     key: u32,
     phase: Phase,
     decoder: FrameDecoder,
@@ -164,6 +171,7 @@ impl Connection {
             client_addr,
             listener,
             socket: Socket::new(stream, key),
+            tls: None,
             key,
             phase: Phase::Open,
             decoder: FrameDecoder::default(),
@@ -205,7 +213,13 @@ impl Connection {
         if self.is_peer() {
             return 0;
         }
-        self.decoder.partial_bytes() + self.large.as_ref().map_or(0, |large| large.head.len())
+        self.unframed_bytes() + self.large.as_ref().map_or(0, |large| large.head.len())
+    }
+
+    /// Bytes of an incomplete small frame or TLS record.
+    fn unframed_bytes(&self) -> usize {
+        let tls = self.tls.as_ref().filter(|_| self.phase == Phase::Open);
+        self.decoder.partial_bytes() + tls.map_or(0, |tls| tls.partial_bytes())
     }
 
     /// Whether a stall or linger timeout applies.
@@ -221,7 +235,7 @@ impl Connection {
     fn is_mid_frame(&self) -> bool {
         match &self.large {
             Some(large) => !large.waiting && !large.deferred,
-            None => self.decoder.partial_bytes() > 0 && !self.paused,
+            None => self.unframed_bytes() > 0 && !self.paused,
         }
     }
 
@@ -245,13 +259,15 @@ impl Connection {
         self.paused = true;
     }
 
-    pub(crate) fn resume(&mut self, io: &mut Io<'_>) {
+    pub(crate) fn resume(&mut self, io: &mut Io<'_>) -> Result<(), CloseReason> {
         self.paused = false;
         self.input_us = io.now_us;
         if self.large.as_mut().is_some_and(|large| std::mem::take(&mut large.deferred)) {
             self.continue_large_frame(io);
+            self.frame_plaintext(io)?;
         }
         self.receive(io);
+        Ok(())
     }
 
     /// Starts a receive if none is in flight and the state permits it.
@@ -260,7 +276,11 @@ impl Connection {
             return;
         }
         match self.phase {
-            Phase::Open if self.large.is_some() => {}
+            Phase::Open if self.large.is_some() => {
+                if self.tls.is_some() && self.is_mid_frame() {
+                    self.socket.receive_chunk(io.ring, self.more_expected);
+                }
+            }
             Phase::Open if self.paused || !self.frames.is_empty() => {}
             Phase::Open if self.last_frame_was_large && self.decoder.partial_bytes() == 0 => {
                 self.socket.receive_length(io.ring, 0, self.more_expected);
@@ -280,6 +300,7 @@ impl Connection {
             return self.discard(received, io);
         }
         match received {
+            Received::Chunk { buffer, len } if self.tls.is_some() => return self.decrypt_chunk(buffer, len, io),
             Received::Chunk { buffer, len } => {
                 io.ring.provided().take(buffer);
                 let limit = self.frame_limit(io);
@@ -305,10 +326,7 @@ impl Connection {
             Received::Filled { buffer, count } => {
                 let large = self.large.as_mut().expect("a large frame is in progress");
                 if buffer.len() == large.length {
-                    self.large = None;
-                    self.last_frame_was_large = true;
-                    self.largest_frame_bytes = self.largest_frame_bytes.max(buffer.len());
-                    self.frames.push_back(buffer.freeze());
+                    self.complete_large_frame(buffer);
                 } else if probed && count < progress_bytes(large.length) {
                     return Err(CloseReason::StalledInput);
                 } else {
@@ -321,7 +339,7 @@ impl Connection {
                 if probed {
                     return Err(CloseReason::StalledInput);
                 }
-                if let Some(large) = &mut self.large {
+                if let Some(large) = self.large.as_mut().filter(|_| self.tls.is_none()) {
                     large.buffer = buffer;
                     self.continue_large_frame(io);
                 }
@@ -367,6 +385,13 @@ impl Connection {
         self.continue_large_frame(io);
     }
 
+    fn complete_large_frame(&mut self, buffer: FrameBuffer) {
+        self.large = None;
+        self.last_frame_was_large = self.tls.is_none();
+        self.largest_frame_bytes = self.largest_frame_bytes.max(buffer.len());
+        self.frames.push_back(buffer.freeze());
+    }
+
     /// Returns the next allocation of the large frame.
     pub(crate) fn buffer_request(&self) -> BufferRequest {
         let large = self.large.as_ref().expect("a large frame is in progress");
@@ -400,11 +425,14 @@ impl Connection {
     }
 
     /// Resumes with the buffer that the connection was queued for.
-    pub(crate) fn handle_buffer_granted(&mut self, buffer: FrameBuffer, io: &mut Io<'_>) {
+    pub(crate) fn handle_buffer_granted(&mut self, buffer: FrameBuffer, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let large = self.large.as_mut().expect("a large frame is in progress");
         assert!(std::mem::take(&mut large.waiting), "connection was not waiting for memory");
         self.input_us = io.now_us;
         self.fill(buffer, io);
+        self.frame_plaintext(io)?;
+        self.receive(io);
+        Ok(())
     }
 
     /// Copies the received bytes into a larger buffer and continues there.
@@ -414,18 +442,22 @@ impl Connection {
         if let Some(smaller) = large.buffer.take() {
             buffer.extend_from_slice(&smaller);
         }
+        if self.tls.is_some() {
+            large.buffer = Some(buffer);
+            return;
+        }
         let want = buffer.capacity().min(large.length);
         self.socket.receive_into(io.ring, buffer, want);
     }
 
     /// Bytes queued and not yet sent.
     pub(crate) fn unsent(&self) -> usize {
-        self.socket.unsent()
+        self.socket.unsent() + self.tls.as_ref().map_or(0, |tls| tls.unsent())
     }
 
     /// Unsent bytes held in memory, excluding file ranges.
     pub(crate) fn unsent_memory(&self) -> usize {
-        self.socket.unsent_memory()
+        self.tls.as_ref().map_or(self.socket.unsent_memory(), |tls| tls.unsent_memory())
     }
 
     /// Queues a response for the next [`Connection::send`].
@@ -438,8 +470,11 @@ impl Connection {
         if self.phase != Phase::Open {
             return Ok(());
         }
-        self.socket.queue(segments, io.pipes).map_err(CloseReason::NoPipe)?;
-        let unsent = self.socket.unsent_memory();
+        match &mut self.tls {
+            Some(tls) => tls.queue(segments),
+            None => self.socket.queue(segments, io.pipes).map_err(CloseReason::NoPipe)?,
+        }
+        let unsent = self.unsent_memory();
         if unsent > unsent_max { Err(CloseReason::TooMuchUnsent(unsent)) } else { Ok(()) }
     }
 
@@ -448,11 +483,20 @@ impl Connection {
         if self.phase == Phase::Ended {
             return;
         }
+        if let Some(tls) = &mut self.tls
+            && tls.encrypt(&mut self.socket, io.tls_buffers).is_err()
+        {
+            // TLS 1.2 cannot replace exhausted keys, so the client must reconnect.
+            tls.discard_unsent();
+            self.stop_input(io);
+            self.phase = Phase::Flushing;
+        }
         if !self.socket.is_sending() && self.socket.unsent() > 0 {
             self.output_us = io.now_us;
             self.socket.send(io.ring, io.batches);
         }
         if self.phase == Phase::Flushing && self.socket.unsent() == 0 && !self.socket.is_sending() {
+            self.tls.iter_mut().for_each(|tls| tls.notify_close(&self.socket));
             self.socket.shut_down_sending();
             self.phase = Phase::Lingering { discarded: 0 };
             self.output_us = io.now_us;
@@ -495,6 +539,10 @@ impl Connection {
             return;
         }
         self.stop_input(io);
+        if let Some(tls) = &mut self.tls {
+            tls.notify_close(&self.socket);
+            tls.discard_unsent();
+        }
         self.phase = Phase::Ended;
         self.socket.shut_down();
         if !self.socket.is_sending() {
@@ -526,7 +574,7 @@ impl Connection {
             Phase::Ended => return Ok(()),
             Phase::Lingering { .. } if is_overdue(self.output_us, linger_us) => return Err(CloseReason::ByShard),
             Phase::Open if self.is_mid_frame() && is_overdue(self.input_us, input_max_us) => {
-                if self.large.is_none() {
+                if self.large.is_none() || self.tls.is_some() {
                     return Err(CloseReason::StalledInput);
                 }
                 if !self.probing_input {

@@ -12,12 +12,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
-use corelog_shard::io::{ConnectId, FileId, PeerIdentity};
-use corelog_shard::types::{ConnectionId, ListenerId, ShardId};
+use corelog_shard::io::{ConnectId, FileId, PeerIdentity, TlsCheckId};
+use corelog_shard::types::{ConnectionId, ListenerId, Principal, ShardId};
 use corelog_wire::encoder::Segments;
 use slab::Slab;
 
 use super::admission::Admission;
+use super::connection::tls::{Tls, TlsBuffers};
 use super::connection::{CloseReason, Connection, Io};
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
 use crate::peer::PeerConnection;
@@ -26,6 +27,7 @@ use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::{Outgoing, SendBatches};
 use crate::runtime::splice::Pipes;
 use crate::stats::ConnectionStats;
+use crate::tls::handshakes::{Established, Handshakes, TlsEvent};
 
 /// Low bits of a [`ConnectionId`]: the slab key.
 const KEY_BITS: u32 = 20;
@@ -101,9 +103,16 @@ impl AcceptedConnection {
     }
 }
 
+/// An admitted client that is not registered yet.
+pub(crate) struct Client {
+    address: SocketAddr,
+    listener: ListenerId,
+    permit: ConnectionPermit,
+}
+
 /// A connection event awaiting delivery to the shard.
 pub(crate) enum ConnectionEvent {
-    Opened(ConnectionId, SocketAddr, ListenerId),
+    Opened(ConnectionId, SocketAddr, ListenerId, Principal),
     /// Frames are available from [`Connections::take_frame`].
     Frames(ConnectionId),
     /// All queued responses were sent.
@@ -114,6 +123,7 @@ pub(crate) enum ConnectionEvent {
     PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
     PeerFrames(ConnectionId),
     PeerClosed(ConnectionId),
+    TlsChecked(TlsCheckId, Result<(), String>),
 }
 
 /// Items ordered by due time.
@@ -152,13 +162,18 @@ pub(crate) struct Connections {
     peers: usize,
     batches: SendBatches,
     pipes: Pipes,
+    /// Present if the node uses TLS, until the reactor drains.
+    pub(crate) handshakes: Option<Handshakes>,
+    /// Number of connections that the handshake thread holds.
+    handshaking: usize,
+    tls_buffers: TlsBuffers,
     events: VecDeque<ConnectionEvent>,
     /// Keys of the connections to flush in this iteration.
     to_send: Vec<u32>,
     /// Bytes of unfinished small frames.
     partial_bytes: usize,
     /// Connections delayed by a creation rate limit.
-    delayed: DelayQueue<(TcpStream, SocketAddr, ListenerId, ConnectionPermit)>,
+    delayed: DelayQueue<(TcpStream, Client)>,
     /// Name and number of registered connections of each listener.
     pub(crate) per_listener: Vec<(String, u64)>,
     shard: ShardId,
@@ -180,6 +195,9 @@ impl Connections {
             peers: 0,
             batches: SendBatches::default(),
             pipes: Pipes::default(),
+            handshakes: None,
+            handshaking: 0,
+            tls_buffers: TlsBuffers::default(),
             events: VecDeque::new(),
             to_send: Vec::new(),
             partial_bytes: 0,
@@ -195,7 +213,7 @@ impl Connections {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slab.len() + self.delayed.waiting.len()
+        self.slab.len() + self.delayed.waiting.len() + self.handshaking
     }
 
     /// Number of client connections.
@@ -234,16 +252,57 @@ impl Connections {
             }
         };
         self.counts.accepted += 1;
+        let client = Client { address: client_addr, listener, permit };
         match delayed_until_us {
-            None => self.register(ring, stream, client_addr, listener, permit, now_us),
-            Some(at_us) => self.delayed.add(at_us, (stream, client_addr, listener, permit)),
+            None => self.begin(ring, stream, client, now_us),
+            Some(at_us) => self.delayed.add(at_us, (stream, client)),
+        }
+    }
+
+    /// Registers an admitted client, or starts its TLS handshake.
+    fn begin(&mut self, ring: &mut Ring, stream: TcpStream, client: Client, now_us: u64) {
+        match self.handshakes.as_ref().and_then(|it| Some((it, it.listener(client.listener)?))) {
+            Some((handshakes, listener)) => {
+                self.handshaking += 1;
+                handshakes.submit(stream, client, listener);
+            }
+            None => self.register(ring, stream, client, None, Principal::Anonymous, now_us),
+        }
+    }
+
+    /// Collects the results of the handshake thread. New connections are dropped unless `is_accepting`.
+    pub(crate) fn handle_tls_events(&mut self, ring: &mut Ring, is_accepting: bool, now_us: u64) {
+        while let Some(event) = self.handshakes.as_ref().and_then(Handshakes::poll_event) {
+            let (client, result) = match event {
+                TlsEvent::Handshake(client, result) => (client, result),
+                TlsEvent::Checked(check, result) => {
+                    self.events.push_back(ConnectionEvent::TlsChecked(check, result));
+                    continue;
+                }
+            };
+            self.handshaking -= 1;
+            match result {
+                Ok(Some(Established { stream, session, principal })) if is_accepting => {
+                    self.counts.tls_handshakes += 1;
+                    self.register(ring, stream, client, Some(Tls::new(session)), principal, now_us);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    self.counts.tls_failures += 1;
+                    let (address, name) = (client.address, &self.per_listener[usize::from(client.listener.0)].0);
+                    self.log
+                        .warn(now_us, || format!("TLS handshake with {address} on listener {name} failed: {error}"));
+                }
+            }
         }
     }
 
     /// Registers a connection that the peer thread has authenticated.
     pub(crate) fn open_peer(&mut self, ring: &mut Ring, connection: PeerConnection, now_us: u64) {
-        let PeerConnection { stream, address, attempt, peer } = connection;
-        let id = self.insert(ring, stream, address, None).id;
+        let PeerConnection { stream, address, attempt, peer, session } = connection;
+        let connection = self.insert(ring, stream, address, None);
+        connection.tls = session.map(Tls::new);
+        let id = connection.id;
         self.peers += 1;
         self.events.push_back(ConnectionEvent::PeerOpened(id, attempt, peer));
         self.receive(ring, id, now_us);
@@ -254,16 +313,16 @@ impl Connections {
         &mut self,
         ring: &mut Ring,
         stream: TcpStream,
-        client_addr: SocketAddr,
-        listener: ListenerId,
-        permit: ConnectionPermit,
+        Client { address: client_addr, listener, permit }: Client,
+        tls: Option<Box<Tls>>,
+        principal: Principal,
         now_us: u64,
     ) {
         let connection = self.insert(ring, stream, client_addr, Some(listener));
-        connection.permit = Some(permit);
+        (connection.permit, connection.tls) = (Some(permit), tls);
         let id = connection.id;
         self.per_listener[usize::from(listener.0)].1 += 1;
-        self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener));
+        self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener, principal));
         self.receive(ring, id, now_us);
     }
 
@@ -357,10 +416,7 @@ impl Connections {
     }
 
     pub(crate) fn resume(&mut self, ring: &mut Ring, id: ConnectionId, now_us: u64) {
-        self.with_id(ring, id, now_us, |connection, io| {
-            connection.resume(io);
-            Ok(())
-        });
+        self.with_id(ring, id, now_us, |connection, io| connection.resume(io));
         self.schedule_check(now_us);
         if self.find(id).is_some_and(|connection| connection.has_frames()) {
             self.events.push_back(ConnectionEvent::Frames(id));
@@ -390,6 +446,7 @@ impl Connections {
     /// Closes all connections, flushing those with queued responses.
     pub(crate) fn close_all(&mut self, ring: &mut Ring, now_us: u64) {
         self.delayed.waiting.clear();
+        (self.handshakes, self.handshaking) = (None, 0);
         for key in 0..self.slab.capacity() as u32 {
             self.with(ring, key, now_us, |connection, io| {
                 if connection.unsent() == 0 {
@@ -426,10 +483,12 @@ impl Connections {
             let slab = &self.slab;
             let need = |key| slab.get(key as usize).expect("a waiting connection exists").buffer_request();
             let Some((key, buffer)) = self.admissions[admission].serve(need) else { break };
-            self.with(ring, key, now_us, |connection, io| {
-                connection.handle_buffer_granted(buffer, io);
-                Ok(())
-            });
+            self.with(ring, key, now_us, |connection, io| connection.handle_buffer_granted(buffer, io));
+            // Input that was already decrypted may have completed frames.
+            if let Some(connection) = self.slab.get(key as usize).filter(|it| it.tls.is_some() && it.has_frames()) {
+                let frames = if connection.is_peer() { ConnectionEvent::PeerFrames } else { ConnectionEvent::Frames };
+                self.events.push_back(frames(connection.id));
+            }
         }
         self.schedule_check(now_us);
     }
@@ -441,8 +500,8 @@ impl Connections {
 
     /// Registers the delayed connections that are due and enforces timeouts.
     pub(crate) fn handle_timers(&mut self, ring: &mut Ring, now_us: u64) {
-        while let Some((stream, client_addr, listener, permit)) = self.delayed.take(now_us) {
-            self.register(ring, stream, client_addr, listener, permit, now_us);
+        while let Some((stream, client)) = self.delayed.take(now_us) {
+            self.begin(ring, stream, client, now_us);
         }
         let Some(at_us) = self.check_at_us.filter(|due| now_us >= *due) else { return };
         // If this process was paused, read what the clients sent in the meantime before timing them out.
@@ -537,7 +596,7 @@ impl Connections {
         let is_peer = connection.is_peer();
         let admission = &mut self.admissions[usize::from(is_peer)];
         let (batches, pipes) = (&mut self.batches, &mut self.pipes);
-        let mut io = Io { ring, admission, batches, pipes, now_us };
+        let mut io = Io { ring, admission, batches, pipes, tls_buffers: &mut self.tls_buffers, now_us };
         let partial_bytes = connection.partial_bytes();
         if let Err(end) = act(connection, &mut io)
             && !connection.is_ended()

@@ -17,6 +17,9 @@ pub(crate) const SMALL_BYTES: usize = CHUNK_BYTES;
 /// An incomplete small frame is allocated in full once 1/N of it has arrived.
 const PREALLOCATE_DIVISOR: usize = 8;
 
+/// The content type and major version of a TLS client's first record.
+const TLS_HANDSHAKE: [u8; 2] = [22, 3];
+
 /// The valid lengths of a connection's frames.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameLimit {
@@ -30,6 +33,7 @@ impl FrameLimit {
     pub(crate) fn check(self, prefix: [u8; FRAME_PREFIX_BYTES]) -> Result<usize, FrameError> {
         match frame_length(prefix, self.bytes_max) {
             Err(FrameError::TooShort(length @ 1..)) if self.is_peer => Ok(length),
+            Err(FrameError::TooLong { .. }) if prefix.starts_with(&TLS_HANDSHAKE) => Err(FrameError::Tls),
             result => result,
         }
     }

@@ -9,6 +9,9 @@
 //!
 //! Each hello has a random nonce, so a proof cannot be replayed. Both sides then run the same checks on the two hellos,
 //! so both can report why a connection was rejected. The layout is the same in all protocol versions.
+//!
+//! With TLS, this exchange follows the TLS handshake, and the key includes the responder's certificate. The holder of
+//! another trusted certificate therefore cannot relay the proofs.
 
 use std::io;
 
@@ -16,8 +19,10 @@ use bytes::{Buf, BufMut};
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::io::{PeerIdentity, PeerTarget};
 use corelog_shard::types::ShardId;
+use corelog_tls::SessionError;
 use hmac_sha256::HMAC;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::tls::channel::Channel;
 
 /// A negative length prefix in Kafka's protocol, so that a client listener closes the connection at once.
 const MAGIC: [u8; 4] = *b"\xc0LOG";
@@ -60,7 +65,13 @@ pub(super) enum Role {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
+    #[error("TLS failed: {0}")]
+    Tls(SessionError),
+    #[error("the other side uses TLS, but this node does not; see corelog.peer.security.protocol")]
+    UnexpectedTls,
+    #[error("{0} is not in super.users, which a node without corelog.peer.secret must be")]
+    NotSuperUser(String),
     #[error("the other side does not use Corelog's peer protocol; clients and nodes need separate ports")]
     NotAPeer,
     #[error("authentication failed: the nodes do not have the same peer secret")]
@@ -79,6 +90,12 @@ pub(super) enum HandshakeError {
     Starting(BrokerId),
     #[error("node {0} has no shard {1}")]
     NoSuchShard(BrokerId, u16),
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        error.downcast().map_or_else(Self::Io, Self::Tls)
+    }
 }
 
 impl Hello {
@@ -129,22 +146,22 @@ impl Hello {
 
 /// Exchanges hellos and proofs, and returns the other side's authenticated hello. Reads nothing beyond the handshake.
 pub(super) async fn authenticate(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    stream: &mut impl Channel,
     role: Role,
     local: &Hello,
     secret: &[u8],
 ) -> Result<Hello, HandshakeError> {
     let (sent, mut received) = (local.encode(), [0; HELLO_BYTES]);
     if role == Role::Initiator {
-        stream.write_all(&sent).await?;
+        stream.send(&sent).await?;
     }
     // The magic is checked first, because a Kafka request may be shorter than a hello.
     let (magic, rest) = received.split_at_mut(MAGIC.len());
-    stream.read_exact(magic).await?;
+    stream.receive(magic).await?;
     if magic != MAGIC {
-        return Err(HandshakeError::NotAPeer);
+        return Err(if magic.starts_with(&[22, 3]) { HandshakeError::UnexpectedTls } else { HandshakeError::NotAPeer });
     }
-    stream.read_exact(rest).await?;
+    stream.receive(rest).await?;
     let remote = Hello::decode(&received).ok_or(HandshakeError::NotAPeer)?;
     let mac = |sender: Role, first: &[u8], second: &[u8]| {
         let mut mac = HMAC::new(secret);
@@ -154,16 +171,16 @@ pub(super) async fn authenticate(
     let mut proof = [0; PROOF_BYTES];
     let is_authentic = match role {
         Role::Initiator => {
-            stream.write_all(&mac(Role::Initiator, &sent, &received).finalize()).await?;
-            stream.read_exact(&mut proof).await?;
+            stream.send(&mac(Role::Initiator, &sent, &received).finalize()).await?;
+            stream.receive(&mut proof).await?;
             mac(Role::Responder, &sent, &received).finalize_verify(&proof)
         }
         Role::Responder => {
-            stream.write_all(&sent).await?;
-            stream.read_exact(&mut proof).await?;
+            stream.send(&sent).await?;
+            stream.receive(&mut proof).await?;
             let is_authentic = mac(Role::Initiator, &received, &sent).finalize_verify(&proof);
             let own = mac(Role::Responder, &received, &sent).finalize();
-            stream.write_all(if is_authentic { &own } else { &[0; PROOF_BYTES] }).await?;
+            stream.send(if is_authentic { &own } else { &[0; PROOF_BYTES] }).await?;
             is_authentic
         }
     };

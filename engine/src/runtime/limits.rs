@@ -1,5 +1,6 @@
 //! Process resource limits.
 
+use nix::libc;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Tries to raise the soft `RLIMIT_NOFILE` to the hard limit and returns the effective value.
@@ -18,6 +19,17 @@ pub fn raise_locked_memory() -> u64 {
         return hard;
     }
     soft
+}
+
+/// Tries to give the calling thread a quarter of a CPU that it shares with a busy reactor, and to keep it from preempting
+/// that reactor on wake-up.
+pub(crate) fn lower_thread_priority() {
+    const NICE: i32 = 5;
+    // SAFETY: `sched_param` is valid when zeroed and outlives the call. On Linux, both calls affect only this thread.
+    unsafe {
+        libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
+        libc::nice(NICE);
+    }
 }
 
 #[cfg(test)]

@@ -88,6 +88,8 @@ pub(crate) enum Token {
     Receive(u32),
     /// A send on the connection with this slab key.
     Send(u32),
+    /// A result of the TLS handshake thread.
+    Tls,
     /// A metrics request.
     Scrape,
     /// The current step of the file chain with this slab key.
@@ -99,6 +101,7 @@ impl Token {
         let (kind, key) = match self {
             Self::Accept(key) => (1, key),
             Self::Stop => (2, 0),
+            Self::Tls => (3, 0),
             Self::Ignored => (4, 0),
             Self::Receive(key) => (5, key),
             Self::Send(key) => (6, key),
@@ -114,6 +117,7 @@ impl Token {
         match value >> 32 {
             1 => Self::Accept(key),
             2 => Self::Stop,
+            3 => Self::Tls,
             5 => Self::Receive(key),
             6 => Self::Send(key),
             7 => Self::File(key),

@@ -13,6 +13,7 @@ use corelog_shard::io::FileId;
 use corelog_wire::encoder::Segments;
 use nix::errno::Errno;
 use nix::libc;
+use nix::sys::socket::{MsgFlags, recv, send};
 
 use super::frame_memory::FrameBuffer;
 use super::ring::{Completion, Op, Quiesced, Ring, Token};
@@ -209,6 +210,23 @@ impl Socket {
         let _ = self.stream.shutdown(Shutdown::Write);
     }
 
+    /// Shuts down the read side, so that receives report the end of the stream.
+    pub(crate) fn shut_down_receiving(&self) {
+        let _ = self.stream.shutdown(Shutdown::Read);
+    }
+
+    /// Reads data that is already queued, without the ring. Returns 0 on any failure, and leaves the end of the stream
+    /// for the next receive.
+    pub(crate) fn receive_now(&self, buffer: &mut [u8]) -> usize {
+        assert!(!self.is_receiving(), "a receive is already in flight");
+        recv(self.descriptor(), buffer, MsgFlags::MSG_DONTWAIT).unwrap_or(0)
+    }
+
+    /// Sends the last bytes of a connection if they fit the socket, without the ring.
+    pub(crate) fn send_now(&self, bytes: &[u8]) {
+        let _ = send(self.descriptor(), bytes, MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);
+    }
+
     /// Receives into a provided buffer. `expected` hints that data is already queued.
     pub(crate) fn receive_chunk(&mut self, ring: &mut Ring, expected: bool) {
         self.start_receive(ring, Op::RecvProvided { fd: self.descriptor(), expected }, Receiving::Chunk);
@@ -308,6 +326,13 @@ impl Socket {
             self.pipe = Some(pipes.take()?);
         }
         Ok(())
+    }
+
+    /// Appends one segment, which is not empty, to the outbox.
+    pub(crate) fn queue_memory(&mut self, bytes: Bytes) {
+        self.outbox_memory += bytes.len();
+        self.outbox_bytes += bytes.len();
+        self.outbox.push_back(Outgoing::Memory(bytes));
     }
 
     /// Starts sending the outbox, unless a send is in flight.

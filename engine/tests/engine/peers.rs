@@ -118,7 +118,7 @@ impl Node {
             is_controller: true,
             secret: None,
         };
-        let peers = PeerTransport::start(listener, BrokerId(id), &cluster_config, None).unwrap();
+        let peers = PeerTransport::start(listener, BrokerId(id), &cluster_config, None, None).unwrap();
         peers.set_identity(ClusterId([cluster; 16]), DirectoryId([id as u8; 16]));
         let data = tempfile::tempdir().unwrap();
         let mut files = DirectDisk::open(data.path()).unwrap().into_files().split(2).unwrap();

@@ -12,6 +12,7 @@ use std::time::Duration;
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
+use corelog_client::security::Security;
 
 use crate::server::{self, Server};
 use crate::{Error, Result};
@@ -63,7 +64,10 @@ impl Side {
     }
 
     /// Starts the broker and returns it with a connected client. A startup error includes the broker's output.
-    pub fn start(&self, placement: &Placement) -> Result<(Broker, Driver)> {
+    pub fn start(&self, placement: &Placement, security: &Security) -> Result<(Broker, Driver)> {
+        if security.tls.is_some() && !self.command.contains("{port}") {
+            return Err(Error::Options(format!("--{}: with TLS, give a command containing {{port}}", self.name)));
+        }
         let failed = |error: std::io::Error| Error::context(placement.dir.display(), error);
         let dir = placement.dir.join(format!("corelog-compare-{}", std::process::id()));
         fs::create_dir_all(&dir).map_err(failed)?;
@@ -74,7 +78,8 @@ impl Side {
         let mut server = Server::start(command.args(["-c", &format!("exec {command_line}")]), &dir.0.join("output"))?;
         let address = Address::new(Ipv4Addr::LOCALHOST.to_string(), port);
         let driver = server.wait_until(&AtomicBool::new(false), || {
-            let mut driver = Driver::new(ClientConfig::new(vec![address.clone()]));
+            let mut driver =
+                Driver::new(ClientConfig { security: security.clone(), ..ClientConfig::new(vec![address.clone()]) });
             driver.connect(Duration::from_secs(1)).is_ok().then_some(driver)
         });
         let driver = driver.map_err(|error| Error::context(format!("cannot start the {} broker", self.name), error))?;

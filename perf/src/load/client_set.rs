@@ -5,18 +5,21 @@
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use corelog_client::address::Address;
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::cluster::{Action, ConnectionId};
 use corelog_client::connection::ConnectionError;
+use corelog_client::security::{Security, Stream};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
+use super::endpoint::Endpoint;
 use crate::{Error, Result};
 
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Index of a client in a [`ClientSet`].
 pub type ClientIndex = usize;
@@ -25,7 +28,7 @@ pub type ClientIndex = usize;
 struct Socket {
     member: ClientIndex,
     id: ConnectionId,
-    stream: TcpStream,
+    stream: Stream,
     output: VecDeque<Bytes>,
 }
 
@@ -35,6 +38,8 @@ pub struct ClientSet {
     epoll: Epoll,
     started: Instant,
     clients: Vec<Client>,
+    /// The settings of each client.
+    security: Vec<Security>,
     /// Indexed by epoll token; slots are reused.
     sockets: Vec<Option<Socket>>,
     free: Vec<usize>,
@@ -52,6 +57,7 @@ impl ClientSet {
             epoll,
             started: Instant::now(),
             clients: Vec::new(),
+            security: Vec::new(),
             sockets: Vec::new(),
             free: Vec::new(),
             scheduled: VecDeque::new(),
@@ -62,6 +68,7 @@ impl ClientSet {
 
     /// Adds a client.
     pub fn add(&mut self, config: ClientConfig) -> ClientIndex {
+        self.security.push(config.security.clone());
         self.clients.push(Client::new(config));
         self.is_scheduled.push(false);
         self.schedule(self.clients.len() - 1);
@@ -132,7 +139,7 @@ impl ClientSet {
             self.clients[index].poll(now, &mut actions);
             for action in actions.drain(..) {
                 match action {
-                    Action::Connect(id, address) => self.open(index, id, &address.to_string())?,
+                    Action::Connect(id, address) => self.open(index, id, &address)?,
                     Action::Send(id, segments) => {
                         let Some(token) = self.find(index, id) else { continue };
                         let socket = self.sockets[token].as_mut().expect("slot is occupied");
@@ -159,17 +166,18 @@ impl ClientSet {
     }
 
     /// Connects synchronously, which is fast for a local broker and paces new connections.
-    fn open(&mut self, member: ClientIndex, id: ConnectionId, address: &str) -> Result<()> {
+    fn open(&mut self, member: ClientIndex, id: ConnectionId, address: &Address) -> Result<()> {
         let failed = |error: std::io::Error| Error::context(format!("cannot connect to {address}"), error);
-        let stream = TcpStream::connect(address).map_err(failed)?;
-        stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true)).map_err(failed)?;
+        let mut stream =
+            Endpoint::resolve(&address.host, address.port, &self.security[member])?.open(CONNECT_TIMEOUT)?;
+        stream.handshake().and_then(|()| stream.socket().set_nonblocking(true)).map_err(failed)?;
         let token = self.free.pop().unwrap_or_else(|| {
             self.sockets.push(None);
             self.sockets.len() - 1
         });
         let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET;
         self.epoll
-            .add(&stream, EpollEvent::new(flags, token as u64))
+            .add(stream.socket(), EpollEvent::new(flags, token as u64))
             .map_err(|error| Error::context("epoll", error))?;
         self.sockets[token] = Some(Socket { member, id, stream, output: VecDeque::new() });
         let now = self.now();

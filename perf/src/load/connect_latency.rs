@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use corelog_client::wire::api::api_versions::ApiVersionsRequest;
@@ -15,6 +14,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::CLIENT_ID;
+use super::endpoint::Endpoint;
 use super::interval_stats::histogram;
 use super::socket::{ReadProgress, SCRATCH_BYTES, Socket};
 use crate::{Error, Result};
@@ -26,18 +26,18 @@ const REQUEST_TIMEOUT_MS: u16 = 30_000;
 
 /// Pool of open connections by broker address.
 #[derive(Debug, Default)]
-pub struct SocketPool(BTreeMap<SocketAddr, Vec<Socket>>);
+pub struct SocketPool(BTreeMap<Endpoint, Vec<Socket>>);
 
 impl SocketPool {
     /// Takes a pooled connection to `broker`, or opens a new one.
-    pub fn take(&mut self, broker: SocketAddr) -> Result<Socket> {
-        self.0.get_mut(&broker).and_then(Vec::pop).map_or_else(|| Socket::connect(broker), Ok)
+    pub fn take(&mut self, broker: &Endpoint) -> Result<Socket> {
+        self.0.get_mut(broker).and_then(Vec::pop).map_or_else(|| Socket::connect(broker), Ok)
     }
 }
 
 /// Opens one connection per entry of `brokers` and sends ApiVersions on it. Returns the connections and their
 /// connect-to-response latencies.
-pub fn open(brokers: &[SocketAddr]) -> Result<(SocketPool, Histogram<u64>)> {
+pub fn open(brokers: &[Endpoint]) -> Result<(SocketPool, Histogram<u64>)> {
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
     let header = RequestHeader {
@@ -49,7 +49,7 @@ pub fn open(brokers: &[SocketAddr]) -> Result<(SocketPool, Histogram<u64>)> {
     let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); CONCURRENCY_MAX];
-    let mut waiting: BTreeMap<usize, (Socket, Instant)> = BTreeMap::new();
+    let mut waiting: BTreeMap<usize, (Socket, Instant, &Endpoint)> = BTreeMap::new();
     let (mut open, mut times) = (SocketPool::default(), histogram());
     let mut brokers = brokers.iter().enumerate();
     loop {
@@ -57,11 +57,11 @@ pub fn open(brokers: &[SocketAddr]) -> Result<(SocketPool, Histogram<u64>)> {
             && let Some((number, broker)) = brokers.next()
         {
             let start_time = Instant::now();
-            let mut socket = Socket::connect(*broker)
-                .map_err(|error| Error::context(format!("connection {}", number + 1), error))?;
+            let mut socket =
+                Socket::connect(broker).map_err(|error| Error::context(format!("connection {}", number + 1), error))?;
             socket.write(&[IoSlice::new(&request)])?;
             epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
-            waiting.insert(number, (socket, start_time));
+            waiting.insert(number, (socket, start_time, broker));
         }
         if waiting.is_empty() {
             return Ok((open, times));
@@ -78,7 +78,7 @@ pub fn open(brokers: &[SocketAddr]) -> Result<(SocketPool, Histogram<u64>)> {
         };
         for event in &events[..count] {
             let number = event.data() as usize;
-            let Some((socket, start_time)) = waiting.get_mut(&number) else { continue };
+            let Some((socket, start_time, _)) = waiting.get_mut(&number) else { continue };
             let mut is_complete = false;
             socket.read(&mut scratch, |bytes| {
                 let length = bytes.first_chunk().map_or(usize::MAX - 4, |length| u32::from_be_bytes(*length) as usize);
@@ -88,8 +88,8 @@ pub fn open(brokers: &[SocketAddr]) -> Result<(SocketPool, Histogram<u64>)> {
             if is_complete {
                 times.saturating_record(start_time.elapsed().as_nanos() as u64);
                 epoll.delete(&*socket)?;
-                let (socket, _) = waiting.remove(&number).expect("entry exists");
-                open.0.entry(socket.address()).or_default().push(socket);
+                let (socket, _, broker) = waiting.remove(&number).expect("entry exists");
+                open.0.entry(broker.clone()).or_default().push(socket);
             }
         }
     }

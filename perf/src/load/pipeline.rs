@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_client::security::Stream;
 use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::decoder::Decoder;
 use corelog_client::wire::frame::encode_request;
@@ -14,6 +15,7 @@ use corelog_client::wire::message::{Message, Request};
 use hdrhistogram::Histogram;
 
 use super::CLIENT_ID;
+use super::endpoint::Endpoint;
 use crate::{Error, Result};
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -25,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Pipeline<'a> {
     address: SocketAddr,
-    stream: TcpStream,
+    stream: Stream,
     response_bytes: Vec<u8>,
     timeout: Duration,
     stop: &'a AtomicBool,
@@ -51,13 +53,12 @@ pub fn read<'a, M: Message<'a>>(response_bytes: &'a [u8], api: ApiKey, version: 
 
 impl<'a> Pipeline<'a> {
     /// Connects. `timeout` applies to connecting and to each response.
-    pub fn open(address: SocketAddr, timeout: Duration, stop: &'a AtomicBool) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, timeout).and_then(|stream| {
-            stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(POLL_INTERVAL))?;
-            Ok(stream)
-        });
-        let stream = stream.map_err(|error| Error::context(format!("cannot connect to {address}"), error))?;
+    pub fn open(broker: &Endpoint, timeout: Duration, stop: &'a AtomicBool) -> Result<Self> {
+        let (address, stream) = (broker.address, broker.connect(timeout)?);
+        stream
+            .socket()
+            .set_read_timeout(Some(POLL_INTERVAL))
+            .map_err(|source| Error::Connection { address, source })?;
         Ok(Self { address, stream, response_bytes: Vec::new(), timeout, stop })
     }
 
@@ -159,7 +160,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let stop = AtomicBool::new(false);
         let timeout = Duration::from_secs(3600);
-        let mut pipeline = Pipeline::open(listener.local_addr().unwrap(), timeout, &stop).unwrap();
+        let mut pipeline =
+            Pipeline::open(&Endpoint::plaintext(listener.local_addr().unwrap()), timeout, &stop).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         // Send seven two-byte responses, then stall.
         server.write_all(&[0, 0, 0, 2, 8, 9].repeat(7)).unwrap();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use corelog_client::security::Stream;
 use corelog_client::wire::api::produce::{PartitionProduceResponse, ProduceResponse, TopicProduceResponse};
 use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::frame::encode_response;
@@ -72,7 +73,7 @@ fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
         for event in &events[..count] {
             if event.data() == u64::MAX {
                 while let Ok((stream, address)) = listener.accept() {
-                    let socket = Socket::new(stream, address)?;
+                    let socket = Socket::new(Stream::new(stream, None), address)?;
                     epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, sockets.len() as u64))?;
                     sockets.push(Some(socket));
                 }

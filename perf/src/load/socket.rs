@@ -1,16 +1,17 @@
 //! Non-blocking TCP connection that reads through a per-thread buffer, keeping idle connections small.
 //!
 //! Unparsed bytes are carried over to the next read. Skipped bytes are discarded in the kernel without a copy
-//! (`MSG_TRUNC`, see tcp(7)).
+//! (`MSG_TRUNC`, see tcp(7)), unless they must be decrypted.
 
-use std::io::{ErrorKind, IoSlice, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{ErrorKind, IoSlice, Read, Write};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-use nix::errno::Errno;
+use corelog_client::security::Stream;
 use nix::sys::socket::{MsgFlags, recv};
 
+use super::endpoint::Endpoint;
 use crate::{Error, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +36,7 @@ pub struct ReadProgress {
 /// An open connection.
 #[derive(Debug)]
 pub struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     /// Remote address.
     address: SocketAddr,
     /// Unparsed bytes from the previous read.
@@ -46,19 +47,13 @@ pub struct Socket {
 
 impl Socket {
     /// Opens a connection, blocking until it is established.
-    pub fn connect(address: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-        let stream = stream.map_err(|error| {
-            let is_out_of_ports = error.kind() == ErrorKind::AddrNotAvailable;
-            let hint = if is_out_of_ports { " (check net.ipv4.ip_local_port_range)" } else { "" };
-            Error::context(format!("cannot connect to {address}{hint}"), error)
-        })?;
-        Self::new(stream, address)
+    pub fn connect(broker: &Endpoint) -> Result<Self> {
+        Self::new(broker.connect(CONNECT_TIMEOUT)?, broker.address)
     }
 
     /// Wraps an established connection whose remote end is `address`.
-    pub fn new(stream: TcpStream, address: SocketAddr) -> Result<Self> {
-        let ready = stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true));
+    pub fn new(stream: Stream, address: SocketAddr) -> Result<Self> {
+        let ready = stream.socket().set_nodelay(true).and_then(|()| stream.socket().set_nonblocking(true));
         ready.map_err(|source| Error::Connection { address, source })?;
         Ok(Self { stream, address, rest: Vec::new(), skip: 0, needed: 1 })
     }
@@ -83,7 +78,11 @@ impl Socket {
     /// Reads available bytes and passes them to `take`, preceded by those it left unparsed. Fails if the connection
     /// closes or `take` fails.
     pub fn read(&mut self, scratch: &mut Vec<u8>, mut take: impl FnMut(&[u8]) -> Result<ReadProgress>) -> Result<()> {
-        for _ in 0..READS_MAX {
+        // Decrypted input does not make the socket readable, so it is never left behind.
+        for reads in 0.. {
+            if reads >= READS_MAX && !self.stream.has_buffered_input() {
+                break;
+            }
             if self.skip > 0 {
                 let most = self.skip.min(scratch.len());
                 let dropped = self.receive(&mut scratch[..most], MsgFlags::MSG_TRUNC)?;
@@ -122,14 +121,18 @@ impl Socket {
     }
 
     /// Returns 0 if the read would block.
-    fn receive(&self, buffer: &mut [u8], flags: MsgFlags) -> Result<usize> {
+    fn receive(&mut self, buffer: &mut [u8], flags: MsgFlags) -> Result<usize> {
         loop {
-            match recv(self.stream.as_raw_fd(), buffer, flags) {
+            let received = match self.stream.is_encrypted() {
+                true => self.stream.read(buffer),
+                false => recv(self.stream.socket().as_raw_fd(), buffer, flags).map_err(Into::into),
+            };
+            match received {
                 Ok(0) => return Err(Error::Closed(self.address)),
                 Ok(count) => return Ok(count),
-                Err(Errno::EAGAIN) => return Ok(0),
-                Err(Errno::EINTR) => {}
-                Err(error) => return Err(Error::Connection { address: self.address, source: error.into() }),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(source) => return Err(Error::Connection { address: self.address, source }),
             }
         }
     }
@@ -137,7 +140,7 @@ impl Socket {
 
 impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.stream.as_fd()
+        self.stream.socket().as_fd()
     }
 }
 
@@ -150,7 +153,7 @@ mod tests {
     #[test]
     fn discards_skipped_bytes_and_keeps_unparsed_ones() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut socket = Socket::connect(listener.local_addr().unwrap()).unwrap();
+        let mut socket = Socket::connect(&Endpoint::plaintext(listener.local_addr().unwrap())).unwrap();
         let (mut server, _) = listener.accept().unwrap();
         let writing = std::thread::spawn(move || {
             // Ten length-prefixed frames.

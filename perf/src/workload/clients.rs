@@ -4,7 +4,6 @@
 //! A partition has several producers or consumers only if they outnumber the partitions.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use corelog_client::call::Call;
@@ -20,6 +19,7 @@ use super::options::SendOptions;
 use super::topic::{Topic, call, wait_until};
 use crate::load::connect_latency::SocketPool;
 use crate::load::consumer::{Consumer, ConsumerConfig, FetchCursor, ReadMode};
+use crate::load::endpoint::Endpoint;
 use crate::load::producer::{Producer, ProducerConfig};
 use crate::load::schedule::Schedule;
 use crate::load::verify::Verifier;
@@ -31,16 +31,16 @@ use crate::{Error, Result};
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Assignment {
     thread: usize,
-    leader: SocketAddr,
+    leader: Endpoint,
     partitions: Vec<i32>,
 }
 
 /// Gives each (worker, leader) pair one client, then adds the remaining clients where the partitions per client are
 /// highest.
-fn assign(leaders: &[SocketAddr], threads: usize, clients: usize) -> Vec<Assignment> {
-    let mut groups: BTreeMap<(usize, SocketAddr), Vec<i32>> = BTreeMap::new();
+fn assign(leaders: &[Endpoint], threads: usize, clients: usize) -> Vec<Assignment> {
+    let mut groups: BTreeMap<(usize, Endpoint), Vec<i32>> = BTreeMap::new();
     for (partition, leader) in leaders.iter().enumerate() {
-        groups.entry((partition % threads, *leader)).or_default().push(partition as i32);
+        groups.entry((partition % threads, leader.clone())).or_default().push(partition as i32);
     }
     let count = groups.len();
     let clients = clients.max(count);
@@ -59,7 +59,7 @@ fn assign(leaders: &[SocketAddr], threads: usize, clients: usize) -> Vec<Assignm
                 true => partitions.iter().copied().skip(client).step_by(group_clients).collect(),
                 false => vec![partitions[client % partitions.len()]],
             };
-            assignments.push(Assignment { thread, leader, partitions: assigned });
+            assignments.push(Assignment { thread, leader: leader.clone(), partitions: assigned });
         }
     }
     assignments
@@ -85,7 +85,7 @@ pub fn add_producers(
     for (client, assignment) in (0..).zip(assignments) {
         let schedule =
             options.rate.map(|rate| Schedule { rate, clients, client, begins: 0, linger: options.linger(), taken: 0 });
-        let socket = sockets.take(assignment.leader)?;
+        let socket = sockets.take(&assignment.leader)?;
         let mut producer = Producer::new(
             socket,
             (client as u32, clients as u32),
@@ -172,7 +172,7 @@ pub fn add_consumers(
                 spec.verifiers.insert(partition, if is_tail { Verifier::default() } else { Verifier::from_anywhere() });
             }
         }
-        let socket = sockets.take(assignment.leader)?;
+        let socket = sockets.take(&assignment.leader)?;
         let mut consumer = Consumer::new(socket, consumer_config.clone(), reader.mode, cursors);
         if reader.is_verified {
             consumer = consumer.with_verification();
@@ -189,8 +189,8 @@ pub fn add_consumers(
 mod tests {
     use super::*;
 
-    fn brokers(of_partitions: &[u16]) -> Vec<SocketAddr> {
-        of_partitions.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect()
+    fn brokers(of_partitions: &[u16]) -> Vec<Endpoint> {
+        of_partitions.iter().map(|port| Endpoint::plaintext(([127, 0, 0, 1], *port).into())).collect()
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
                 for partition in &assignment.partitions {
                     let partition = *partition as usize;
                     seen[partition] += 1;
-                    assert_eq!((partition % threads, leaders[partition]), (assignment.thread, assignment.leader));
+                    assert_eq!((partition % threads, &leaders[partition]), (assignment.thread, &assignment.leader));
                 }
             }
             assert!(seen.iter().all(|count| *count > 0), "{seen:?}");

@@ -1,6 +1,5 @@
 //! OffsetCommit workload, with one offset per request.
 
-use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
@@ -13,9 +12,10 @@ use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::error_code::ErrorCode;
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
-use super::topic::{Topic, resolve};
+use super::topic::Topic;
 use super::{Bench, outcome, with_topic};
 use crate::cost::Sample;
+use crate::load::endpoint::Endpoint;
 use crate::load::interval_stats::histogram;
 use crate::load::pipeline::{Pipeline, frame, read};
 use crate::load::worker_pool::Measurement;
@@ -54,12 +54,12 @@ impl Commits {
         let pid = self.run.process()?;
         self.run.pin_thread()?;
         with_topic(bench, &self.topic, |bench, topic| {
-            let (coordinator, groups) = self.groups(topic.leaders[0], bench.stop)?;
+            let (coordinator, groups) = self.groups(&topic.leaders[0], bench.stop)?;
             let partitions = 0..topic.leaders.len() as i32;
             let pairs = partitions.flat_map(|partition| groups.iter().map(move |group| (group, partition)));
             let frames = pairs.map(|(group, partition)| commit(topic, group, partition));
             let frames = frames.collect::<Result<Vec<_>, _>>()?;
-            let mut pipeline = Pipeline::open(coordinator, REQUEST_TIMEOUT, bench.stop)?;
+            let mut pipeline = Pipeline::open(&coordinator, REQUEST_TIMEOUT, bench.stop)?;
             let mut times = histogram();
             let before = pid.map(Sample::take).transpose()?;
             let start_time = Instant::now();
@@ -93,10 +93,10 @@ impl Commits {
     }
 
     /// Finds group ids that map to the same coordinator, and that coordinator's address.
-    fn groups(&self, broker: SocketAddr, stop: &AtomicBool) -> Result<(SocketAddr, Vec<String>)> {
+    fn groups(&self, broker: &Endpoint, stop: &AtomicBool) -> Result<(Endpoint, Vec<String>)> {
         let mut pipeline = Pipeline::open(broker, REQUEST_TIMEOUT, stop)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let (mut found, mut groups): (Option<(i32, SocketAddr)>, Vec<String>) = (None, Vec::new());
+        let (mut found, mut groups): (Option<(i32, Endpoint)>, Vec<String>) = (None, Vec::new());
         let mut number = 0_u64;
         while groups.len() < self.groups as usize {
             let names: Vec<String> = (number..number + 100).map(|number| format!("commits-{number}")).collect();
@@ -114,12 +114,9 @@ impl Commits {
                 None => number += 100,
             }
             for coordinator in response.coordinators.iter() {
-                let (id, _) = match found {
-                    Some(found) => found,
-                    None => {
-                        let address = resolve(coordinator.host, u16::try_from(coordinator.port).unwrap_or(0))?;
-                        *found.insert((coordinator.node_id, address))
-                    }
+                let id = match &found {
+                    Some((id, _)) => *id,
+                    None => found.insert((coordinator.node_id, broker.sibling(coordinator.host, coordinator.port)?)).0,
                 };
                 if coordinator.node_id == id {
                     groups.push(coordinator.key.to_owned());

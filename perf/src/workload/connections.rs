@@ -1,6 +1,7 @@
 //! Connection scaling workload: connect rate, memory per connection and fairness.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -9,9 +10,9 @@ use corelog_client::wire::compression::Compression;
 use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
 use super::options::{FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
-use crate::load::connect_latency;
 use crate::load::consumer::ReadMode;
 use crate::load::distribution::{Keys, Sizes};
+use crate::load::{connect_latency, storm};
 use crate::outcome::Outcome;
 use crate::{Error, Result};
 
@@ -30,6 +31,9 @@ pub struct Connections {
     /// Total records per second [default: closed loop, one record in flight per producer]
     #[arg(long, value_name = "RECORDS", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
+    /// Meanwhile, repeatedly open this many further connections at once, with their TLS handshakes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    storm: Option<u32>,
     /// Value size, as for produce
     #[arg(long, value_name = "BYTES", default_value = "200")]
     record_size: Sizes,
@@ -55,7 +59,7 @@ impl Connections {
         with_topic(bench, &self.topic, |bench, topic| {
             let before = self.run.resident()?;
             let start_time = Instant::now();
-            let brokers: Vec<_> = topic.leaders.iter().copied().cycle().take(self.connections as usize).collect();
+            let brokers: Vec<_> = topic.leaders.iter().cloned().cycle().take(self.connections as usize).collect();
             let (mut sockets, times) = connect_latency::open(&brokers)?;
             let seconds = start_time.elapsed().as_secs_f64();
             std::thread::sleep(SETTLE_DELAY);
@@ -78,19 +82,33 @@ impl Connections {
                 add_consumers(&mut workers, topic, &mut sockets, &consumer_config, &reader)?;
                 add_producers(&mut workers, &mut bench.driver, topic, &mut sockets, &sending, &producer_config, None)?;
             }
-            let mut measured = bench.measure(workers, &timing)?;
+            let (is_done, storm_start) = (&AtomicBool::new(false), Instant::now());
+            let (measured, storm) = std::thread::scope(|scope| {
+                let storm =
+                    self.storm.map(|size| scope.spawn(move || storm::run(&topic.leaders, size as usize, is_done)));
+                let measured = bench.measure(workers, &timing);
+                is_done.store(true, Ordering::Relaxed);
+                (measured, storm.map(|thread| thread.join().expect("the storm does not panic")))
+            });
+            let (mut measured, storm) = (measured?, storm.transpose()?);
+            let storm_rate = storm.as_ref().map(|times| times.len() as f64 / storm_start.elapsed().as_secs_f64());
+            measured.stats.times.extend(storm.map(|times| ("storm connect", times)));
             let under_load = measured.cost.map(|cost| cost.resident as f64);
             measured.stats.times.insert("connect", times);
             let served = std::mem::take(&mut measured.served);
             let recorded = RecordedOptions::default()
                 .with("connections", self.connections)
                 .with("idle", self.idle)
+                .with("storm", self.storm.unwrap_or(0))
                 .with("rate", self.rate.map_or("one at a time".to_owned(), |rate| rate.to_string()))
                 .with("record-size", &self.record_size)
                 .with("partitions", topic.leaders.len());
             let mut outcome = outcome("connections", &self.run, recorded, measured);
             let mut add = |name: &str, value: f64| outcome.metrics.insert(name.to_owned(), value);
             add("connections opened/s", f64::from(self.connections) / seconds);
+            if let Some(rate) = storm_rate {
+                add("storm connections/s", rate);
+            }
             for (name, now) in [("KB per idle connection", idle), ("KB per connection at the end", under_load)] {
                 if let (Some(before), Some(now)) = (before, now) {
                     add(name, (now - before).max(0.0) / 1000.0 / f64::from(self.connections));

@@ -8,8 +8,6 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use corelog_client::address::Address;
-use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_client::producer::Delivery;
 use corelog_client::wire::record_batch::NewRecord;
@@ -80,7 +78,7 @@ impl Failover {
             return Err(Error::Options("--fault-at must be less than --duration".to_owned()));
         }
         with_topic(bench, &self.topic, |bench, topic| {
-            let driver = connect(&bench.bootstrap, topic)?;
+            let driver = connect(bench, topic)?;
             let (is_fault_over, is_run_over) = (&AtomicBool::new(false), AtomicBool::new(false));
             let (measured, fault_result) = std::thread::scope(|scope| {
                 let injector = scope.spawn(|| {
@@ -116,8 +114,8 @@ impl Failover {
 }
 
 /// Connects a producer that does not linger and knows the topic's partitions.
-fn connect(bootstrap: &[Address], topic: &Topic) -> Result<Driver> {
-    let mut config = ClientConfig::new(bootstrap.to_vec());
+fn connect(bench: &Bench<'_>, topic: &Topic) -> Result<Driver> {
+    let mut config = bench.client_config();
     CLIENT_ID.clone_into(&mut config.client_id);
     (config.producer.linger, config.producer.delivery_timeout) = (Duration::ZERO, DELIVERY_TIMEOUT);
     let mut driver = Driver::new(config);
@@ -142,7 +140,7 @@ fn base_offset(delivery: &Delivery) -> Result<i64> {
 
 /// Calls `start`, writes one record to every partition, and returns the time until all are acknowledged.
 pub(crate) fn write_to_all(bench: &Bench<'_>, topic: &Topic, start: impl FnOnce()) -> Result<Duration> {
-    let mut driver = connect(&bench.bootstrap, topic)?;
+    let mut driver = connect(bench, topic)?;
     let clock = Clock::start();
     start();
     let mut queued = 0;

@@ -7,6 +7,7 @@ use super::options::{RecordOptions, RecordedOptions, RunOptions, SendOptions};
 use super::topic::Topic;
 use super::{Bench, outcome};
 use crate::load::connect_latency::SocketPool;
+use crate::load::endpoint::Endpoint;
 use crate::load::sink::Sink;
 use crate::load::worker::GENERATOR_CPU;
 use crate::outcome::Outcome;
@@ -33,7 +34,11 @@ impl Generator {
             return Err(Error::Options("the generator workload does not support --idempotent or --acks 0".to_owned()));
         }
         let sink = Sink::start()?;
-        let topic = Topic { name: "nothing".into(), leaders: vec![sink.address; PARTITIONS], is_new: false };
+        let topic = Topic {
+            name: "nothing".into(),
+            leaders: vec![Endpoint::plaintext(sink.address); PARTITIONS],
+            is_new: false,
+        };
         let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
         let mut workers = worker_specs(&topic, self.run.threads());
         add_producers(

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Args;
-use corelog_client::client::ClientConfig;
 use corelog_client::group_member::{GroupConfig, GroupEvent};
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
@@ -124,7 +123,7 @@ impl Groups {
     }
 
     fn join(&self, group: &mut Group<'_>, bench: &Bench<'_>) {
-        let mut config = ClientConfig::new(bench.bootstrap.clone());
+        let mut config = bench.client_config();
         config.client_id = format!("{}-{}", crate::load::CLIENT_ID, group.members.len());
         let index = group.client_set.add(config);
         let mut member = GroupConfig::new(&group.id, vec![group.topic.name.to_string()]);

@@ -164,7 +164,7 @@ impl Probe<'_> {
     fn send(&mut self) -> Result<()> {
         let mut pipeline = match self.pipeline.take() {
             Some(pipeline) => pipeline,
-            None => Pipeline::open(self.topic.leaders[0], REQUEST_TIMEOUT, self.stop)?,
+            None => Pipeline::open(&self.topic.leaders[0], REQUEST_TIMEOUT, self.stop)?,
         };
         let offset = self.call(&mut pipeline)?;
         self.pipeline = Some(pipeline);

@@ -1,7 +1,6 @@
 //! Benchmark topic setup, leader lookup and cleanup.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use corelog_client::wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_client::wire::error_code::ErrorCode;
 
 use super::options::TopicOptions;
+use crate::load::endpoint::Endpoint;
 use crate::{Error, Result};
 
 /// Default partition count.
@@ -29,8 +29,6 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for reaching the broker during cleanup.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A topic whose partitions all have leaders.
@@ -39,7 +37,7 @@ pub struct Topic {
     /// Topic name.
     pub name: Arc<str>,
     /// Leader addresses, indexed by partition.
-    pub leaders: Vec<SocketAddr>,
+    pub leaders: Vec<Endpoint>,
     /// Whether this run created the topic.
     pub is_new: bool,
 }
@@ -221,7 +219,7 @@ fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     gone.ok_or_else(|| Error::Timeout(format!("topic {name} still exists {METADATA_TIMEOUT:?} after deletion")))
 }
 
-fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<SocketAddr>> {
+fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<Endpoint>> {
     let found = wait_until(driver, |driver| {
         let topic = describe(driver, name)?;
         let leaders: Option<Vec<i32>> = topic.partitions.iter().map(|partition| partition.leader).collect();
@@ -230,22 +228,11 @@ fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<SocketAddr>> {
     let leaders = found.ok_or_else(|| Error::Timeout(format!("not all partitions of topic {name} have a leader")))?;
     let mut addresses = BTreeMap::new();
     for broker in cluster(driver)?.brokers {
-        addresses.insert(broker.id, resolve(&broker.address.host, broker.address.port)?);
+        addresses.insert(broker.id, Endpoint::resolve(&broker.address.host, broker.address.port, driver.security())?);
     }
     let address =
-        |leader| addresses.get(leader).copied().ok_or_else(|| Error::Broker(format!("broker {leader} has no address")));
+        |leader| addresses.get(leader).cloned().ok_or_else(|| Error::Broker(format!("broker {leader} has no address")));
     leaders.iter().map(address).collect()
-}
-
-/// Resolves a broker's host name, preferring the first address that accepts connections.
-pub(crate) fn resolve(host: &str, port: u16) -> Result<SocketAddr> {
-    let found = (host, port)
-        .to_socket_addrs()
-        .map_err(|error| Error::context(format!("cannot resolve {host}:{port}"), error))?;
-    let found: Vec<SocketAddr> = found.collect();
-    let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-    let first = if found.len() > 1 { found.iter().find(listens) } else { None };
-    first.or(found.first()).copied().ok_or_else(|| Error::Broker(format!("no address found for {host}")))
 }
 
 /// Polls until the callback returns `Some`. Returns `None` on timeout.

@@ -99,7 +99,7 @@ impl Transactions {
         self.run.process()?;
         let timing = self.run.timing()?;
         with_topic(bench, &self.topic, |bench, topic| {
-            let version = match (self.transaction_version, broker_version(topic.leaders[0], bench.stop)?) {
+            let version = match (self.transaction_version, broker_version(&topic.leaders[0], bench.stop)?) {
                 (Some(wanted), offered) if wanted > offered => {
                     return Err(Error::Options(format!("the broker does not offer transaction version {wanted}")));
                 }

@@ -236,7 +236,7 @@ impl<D: NodeDisk> Node<D> {
                     return;
                 }
                 Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
-                Action::LimitConnections(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) => {}
                 Action::Stopped => {
                     self.stopped.insert(from);
                 }

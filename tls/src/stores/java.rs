@@ -19,7 +19,8 @@ const TIMESTAMP_BYTES: usize = 8;
 pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&str>) -> Result<Store, StoreError> {
     let (contents, checksum) = bytes.split_last_chunk::<SHA1_OUTPUT_LEN>().ok_or(StoreError::Malformed)?;
     if let Some(password) = password
-        && digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&utf16(password), WHITENER_MESSAGE, contents].concat()).as_ref() != checksum
+        && digest(&SHA1_FOR_LEGACY_USE_ONLY, &[&utf16(password), WHITENER_MESSAGE, contents].concat()).as_ref()
+            != checksum
     {
         return Err(StoreError::StorePassword);
     }
@@ -51,7 +52,8 @@ pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&
 
 fn decrypt_key(der: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, StoreError> {
     // The crate expects a well-formed structure.
-    let is_well_formed = <[AnyRef<'_>; 2]>::from_der(der).is_ok_and(|[algorithm, data]| {
+    let is_well_formed = Vec::<AnyRef<'_>>::from_der(der).is_ok_and(|fields| {
+        let [algorithm, data] = fields[..] else { return false };
         algorithm.tag() == Tag::Sequence
             && algorithm.decode_as::<AlgorithmIdentifierRef<'_>>().is_ok_and(|it| it.oid == KEY_PROTECTOR)
             && data.decode_as::<&OctetStringRef>().is_ok()

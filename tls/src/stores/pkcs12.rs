@@ -13,11 +13,12 @@ const SHROUDED_KEY_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840
 const CHAIN_LENGTH_MAX: usize = 10;
 
 pub(super) fn parse(bytes: &[u8], password: &str) -> Result<Store, StoreError> {
-    let Pkcs12Archive { keys, certs, .. } = Pkcs12Archive::from_pkcs12(bytes, password).map_err(|error| match error {
-        Error::DerError(_) | Error::InvalidVersion => StoreError::Malformed,
-        Error::UnsupportedEncryptionScheme => StoreError::Encryption,
-        _ => StoreError::StorePassword,
-    })?;
+    let Pkcs12Archive { keys, certs, .. } =
+        Pkcs12Archive::from_pkcs12(bytes, password).map_err(|error| match error {
+            Error::DerError(_) | Error::InvalidVersion => StoreError::Malformed,
+            Error::UnsupportedEncryptionScheme => StoreError::Encryption,
+            _ => StoreError::StorePassword,
+        })?;
     let der = |bag: &CertificateBag| bag.cert.as_der().to_vec();
     let issuer = |bag: &&CertificateBag| {
         certs.iter().find(|it| it.cert.subject() == bag.cert.issuer() && bag.cert.subject() != bag.cert.issuer())

@@ -34,8 +34,11 @@ pub enum ConnectionError {
     #[error("{0} at the first request; the listener may require SASL, which is not supported")]
     ClosedAfterHandshake(String),
     /// The server sent a TLS alert.
-    #[error("the listener requires TLS, which is not supported")]
+    #[error("the listener requires TLS; set security.protocol to SSL or SASL_SSL")]
     TlsRequired,
+    /// The TLS handshake or session failed.
+    #[error("TLS failed: {0}")]
+    Tls(String),
     /// The server violated the Kafka protocol.
     #[error("not a Kafka broker: {0}")]
     NotKafka(String),
@@ -48,6 +51,15 @@ pub enum ConnectionError {
     /// The client closed the connection.
     #[error("the connection was closed")]
     Closed,
+}
+
+impl From<std::io::Error> for ConnectionError {
+    fn from(error: std::io::Error) -> Self {
+        match error.downcast::<corelog_tls::SessionError>() {
+            Ok(error) => Self::Tls(error.to_string()),
+            Err(error) => Self::Broken(error.to_string()),
+        }
+    }
 }
 
 /// The reason that a request cannot be sent to a broker.

@@ -25,6 +25,7 @@ use crate::client::{Client, ClientConfig};
 use crate::cluster::{Action, ConnectionId};
 use crate::connection::{ConnectionError, Response};
 use crate::limits::NEXT_ADDRESS_AFTER;
+use crate::security::{Security, Stream};
 
 /// After this long without a poll, sockets are read before timeouts are checked, since responses may be waiting.
 const POLL_GAP_MAX: Duration = Duration::from_secs(1);
@@ -49,7 +50,9 @@ impl std::error::Error for Unreachable {}
 
 #[derive(Debug)]
 struct Socket {
-    stream: TcpStream,
+    stream: Stream,
+    /// The name that the broker's certificate must have.
+    host: String,
     is_open: bool,
     /// Start of the connection attempt.
     since: Duration,
@@ -78,6 +81,7 @@ pub struct Driver {
     output: Option<OwnedFd>,
     is_reader_closed: bool,
     client: Client,
+    security: Security,
     sockets: BTreeMap<ConnectionId, Socket>,
     started: Instant,
     /// End of the previous poll.
@@ -88,6 +92,7 @@ pub struct Driver {
 impl Driver {
     /// Creates a driver. Connections are opened on demand.
     pub fn new(config: ClientConfig) -> Self {
+        let security = config.security.clone();
         let mut client = Client::new(config);
         client.expect_writes();
         Self {
@@ -95,6 +100,7 @@ impl Driver {
             output: None,
             is_reader_closed: false,
             client,
+            security,
             sockets: BTreeMap::new(),
             started: Instant::now(),
             last_poll: Duration::ZERO,
@@ -122,6 +128,11 @@ impl Driver {
     /// Returns whether the reader watched by [`Self::watch_reader`] has closed.
     pub fn is_reader_closed(&self) -> bool {
         self.is_reader_closed
+    }
+
+    /// Returns the security settings of its connections.
+    pub fn security(&self) -> &Security {
+        &self.security
     }
 
     /// Returns the client.
@@ -246,9 +257,12 @@ impl Driver {
         for (id, socket) in &self.sockets {
             let mut flags = PollFlags::empty();
             flags.set(PollFlags::POLLIN, socket.is_open);
-            flags.set(PollFlags::POLLOUT, !socket.is_open || !socket.output.is_empty());
+            flags.set(
+                PollFlags::POLLOUT,
+                !socket.is_open || !socket.output.is_empty() && !socket.stream.awaits_handshake(),
+            );
             ids.push(*id);
-            fds.push(PollFd::new(socket.stream.as_fd(), flags));
+            fds.push(PollFd::new(socket.stream.socket().as_fd(), flags));
         }
         if let Some(waker) = &self.waker {
             fds.push(PollFd::new(waker.0.as_fd(), PollFlags::POLLIN));
@@ -272,18 +286,23 @@ impl Driver {
 
     fn open(&mut self, id: ConnectionId, address: &Address) {
         match (address.host.as_str(), address.port).to_socket_addrs() {
-            Ok(found) => self.open_next(id, found.collect(), "the host has no addresses".to_owned()),
+            Ok(found) => self.open_next(id, &address.host, found.collect(), "the host has no addresses".to_owned()),
             Err(error) => self.fail(id, format!("cannot resolve host ({error})")),
         }
     }
 
     /// Connects to the next resolved address, or fails with the last error if none is left.
-    fn open_next(&mut self, id: ConnectionId, mut addresses: VecDeque<SocketAddr>, mut reason: String) {
+    fn open_next(&mut self, id: ConnectionId, host: &str, mut addresses: VecDeque<SocketAddr>, mut reason: String) {
         while let Some(address) = addresses.pop_front() {
             match begin_connect(address) {
-                Ok(stream) => {
+                Ok(socket) => {
+                    let stream = match self.security.wrap(socket, host) {
+                        Ok(stream) => stream,
+                        Err(error) => return self.close(id, error.into()),
+                    };
                     let (since, output) = (self.started.elapsed(), VecDeque::new());
-                    let socket = Socket { stream, is_open: false, since, fallbacks: addresses, output };
+                    let socket =
+                        Socket { stream, host: host.to_owned(), is_open: false, since, fallbacks: addresses, output };
                     self.sockets.insert(id, socket);
                     return;
                 }
@@ -305,7 +324,7 @@ impl Driver {
             !socket.is_open && !socket.fallbacks.is_empty() && socket.since + NEXT_ADDRESS_AFTER <= now
         };
         for (id, socket) in self.sockets.extract_if(.., is_timed_out).collect::<Vec<_>>() {
-            self.open_next(id, socket.fallbacks, "connection attempt timed out".to_owned());
+            self.open_next(id, &socket.host, socket.fallbacks, "connection attempt timed out".to_owned());
         }
     }
 
@@ -315,7 +334,7 @@ impl Driver {
             self.write(id);
             return;
         }
-        match getsockopt(&socket.stream, SocketError) {
+        match getsockopt(socket.stream.socket(), SocketError) {
             Ok(0) => {
                 socket.is_open = true;
                 let now = self.started.elapsed();
@@ -323,7 +342,7 @@ impl Driver {
             }
             Ok(code) => {
                 let socket = self.sockets.remove(&id).expect("checked above");
-                self.open_next(id, socket.fallbacks, describe_errno(Errno::from_raw(code)));
+                self.open_next(id, &socket.host, socket.fallbacks, describe_errno(Errno::from_raw(code)));
             }
             Err(error) => self.fail(id, describe_errno(error)),
         }
@@ -347,10 +366,7 @@ impl Driver {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.fail(id, error.to_string());
-                    return;
-                }
+                Err(error) => return self.close(id, error.into()),
             }
         }
     }
@@ -364,20 +380,24 @@ impl Driver {
                 Ok(0) => return self.fail(id, "the broker closed the connection".to_owned()),
                 Ok(count) => {
                     self.client.handle_read(self.started.elapsed(), id, count);
-                    if count < size {
+                    if count < size && !socket.stream.has_buffered_input() {
                         return;
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return self.fail(id, error.to_string()),
+                Err(error) => return self.close(id, error.into()),
             }
         }
     }
 
     fn fail(&mut self, id: ConnectionId, reason: String) {
+        self.close(id, ConnectionError::Broken(reason));
+    }
+
+    fn close(&mut self, id: ConnectionId, error: ConnectionError) {
         self.sockets.remove(&id);
-        self.client.handle_closed(self.started.elapsed(), id, ConnectionError::Broken(reason));
+        self.client.handle_closed(self.started.elapsed(), id, error);
     }
 }
 
@@ -411,8 +431,8 @@ mod tests {
         let [silent, next] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let mut driver = Driver::new(ClientConfig::new(vec!["127.0.0.1:1".parse().unwrap()]));
         let id = ConnectionId(0);
-        driver.open_next(id, [silent, next].into(), String::new());
-        let tried = |driver: &Driver| driver.sockets[&id].stream.peer_addr().unwrap();
+        driver.open_next(id, "localhost", [silent, next].into(), String::new());
+        let tried = |driver: &Driver| driver.sockets[&id].stream.socket().peer_addr().unwrap();
         let began = driver.sockets[&id].since;
         assert_eq!(driver.next_address_at(), Some(began + NEXT_ADDRESS_AFTER));
         driver.try_fallback_addresses(began);

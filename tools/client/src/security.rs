@@ -1,6 +1,10 @@
 //! Security settings of a client, from Kafka's client properties.
 
 use std::collections::BTreeMap;
+use std::net::TcpStream;
+
+use corelog_tls::ClientTls;
+pub use corelog_tls::Stream;
 
 /// Kafka client properties, by key.
 pub type Properties = BTreeMap<String, String>;
@@ -24,7 +28,10 @@ impl SecurityError {
 
 /// How connections are encrypted and authenticated. The default is `PLAINTEXT`. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
-pub struct Security {}
+pub struct Security {
+    /// The TLS settings, if connections are encrypted.
+    pub tls: Option<ClientTls>,
+}
 
 impl Security {
     /// Reads `security.protocol` and the keys that it requires. Other properties are ignored.
@@ -41,13 +48,37 @@ impl Security {
             "SASL_SSL" => (true, true),
             _ => return Err(SecurityError::new(KEY, "must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")),
         };
-        if is_tls {
-            return Err(SecurityError::new(KEY, "TLS is not supported"));
+        if let Some(key) = properties.keys().find(|key| is_tls && is_librdkafka_key(key)) {
+            return Err(SecurityError::new(key, "is a librdkafka property; use ssl.truststore.* and ssl.keystore.*"));
+        }
+        let tls = is_tls.then(|| ClientTls::new(&properties.iter().collect())).transpose();
+        let tls = tls.map_err(|error| SecurityError::new(error.key, error.reason))?;
+        if !properties.contains_key(KEY)
+            && properties.keys().any(|it| it.starts_with("ssl.") || it.starts_with("sasl."))
+        {
+            return Err(SecurityError::new(
+                KEY,
+                "must be set, because the other security settings have no effect without it",
+            ));
         }
 
         if is_sasl {
             return Err(SecurityError::new(KEY, "SASL is not supported"));
         }
-        Ok(Self {})
+        Ok(Self { tls })
     }
+
+    /// Adds TLS, if it is configured, to a new connection to `host`. The handshake runs on first use.
+    ///
+    /// # Errors
+    /// If `host` is neither a DNS name nor an IP address.
+    pub fn wrap(&self, socket: TcpStream, host: &str) -> std::io::Result<Stream> {
+        let session = self.tls.as_ref().map(|tls| tls.connect(host)).transpose();
+        Ok(Stream::new(socket, session.map_err(std::io::Error::other)?))
+    }
+}
+
+/// Whether `key` is one of librdkafka's, without which a connection would trust or present other certificates.
+fn is_librdkafka_key(key: &str) -> bool {
+    ["ssl.ca.", "ssl.certificate.", "ssl.crl.", "ssl.key.location", "ssl.key.pem"].iter().any(|it| key.starts_with(it))
 }

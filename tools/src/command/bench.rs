@@ -94,6 +94,14 @@ impl Bench {
         // `bench report` has its own `--output`.
         let output = self.output.as_deref().filter(|_| !matches!(self.verb, BenchCommand::Report(_)));
         output.map_or(Ok(()), check_writable).map_err(Failure::new)?;
+        match &self.verb {
+            BenchCommand::Cluster(_) => self.connect.reject_command_config("bench cluster")?,
+            BenchCommand::Machine(_) => self.connect.reject_command_config("bench machine")?,
+            BenchCommand::Load(it) if matches!(**it, Workload::Generator(_)) => {
+                self.connect.reject_command_config("bench generator")?;
+            }
+            BenchCommand::Load(_) | BenchCommand::Compare(_) | BenchCommand::Report(_) => {}
+        }
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
@@ -104,7 +112,9 @@ impl Bench {
                 let announce = |name: &str| drop(writeln!(std::io::stderr(), "measuring: {name}"));
                 limits.run(&stop, announce, &mut outcomes).map_err(Failure::new)
             }
-            BenchCommand::Compare(compare) => return compare::run(compare, &stop, self.json, output),
+            BenchCommand::Compare(compare) => {
+                return compare::run(compare, &self.connect.config().security, &stop, self.json, output);
+            }
             BenchCommand::Cluster(cluster) => return compare_clusters(cluster, &stop, self.json, output),
             BenchCommand::Report(report) => return report.run(self.json),
         };

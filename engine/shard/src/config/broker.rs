@@ -6,6 +6,7 @@ mod groups;
 mod keys;
 mod listeners;
 mod per_listener;
+mod tls;
 mod transactions;
 mod values;
 
@@ -14,6 +15,8 @@ pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
+pub(super) use tls::is_reloadable;
+pub use tls::{TlsRole, TlsSettings};
 pub use transactions::TransactionsConfig;
 
 use super::dynamic::{Dynamic, Values};
@@ -38,6 +41,7 @@ use core::fmt;
 use core::net::IpAddr;
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
+use tls::TLS_KEYS;
 use transactions::TRANSACTION_KEYS;
 
 /// A host and a port.
@@ -218,7 +222,7 @@ pub struct BrokerConfig {
     /// Static values, set at startup.
     explicit: Values,
     /// Static values of keys with a listener prefix, by lower-case name.
-    per_listener: BTreeMap<String, Value>,
+    pub(super) per_listener: BTreeMap<String, Value>,
     pub(super) dynamic: Dynamic,
     unused: BTreeSet<String>,
 }
@@ -461,7 +465,7 @@ impl BrokerConfig {
 
     /// Returns the highest-precedence value set for a key, not counting its default.
     pub(super) fn effective_value(&self, name: &str) -> Option<&Value> {
-        let Dynamic { per_broker: own, cluster } = &self.dynamic;
+        let Dynamic { per_broker: own, cluster, .. } = &self.dynamic;
         own.get(name).or_else(|| cluster.get(name)).or_else(|| self.explicit.get(name))
     }
 
@@ -551,6 +555,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(TRANSACTION_KEYS)
         .chain(AUTHORIZER_KEYS)
         .chain(groups)
+        .chain(TLS_KEYS)
         .chain(ignored::keys())
 }
 

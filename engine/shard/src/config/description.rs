@@ -5,12 +5,12 @@
 //! from the first entry with the primary name: if only `log.retention.hours` is set, `retention.ms` is reported as a
 //! default.
 
-use super::broker::{BrokerConfig, row, rows};
+use super::broker::{BrokerConfig, ListenerKey, is_reloadable, row, rows};
 use super::dynamic::{Values, is_dynamic};
 use super::key::{ConfigKey, Effect, Kind, Value};
 use super::topic::{TOPIC_KEYS, TopicConfig};
 use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ use corelog_wire::api::describe_configs::{
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigDescription {
     /// Key name.
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
     /// Effective value; `None` if null or sensitive.
     pub value: Option<String>,
     /// Protocol id of the value's config source.
@@ -49,7 +49,7 @@ impl ConfigDescription {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigSynonym {
     /// Key name at that source.
-    pub name: &'static str,
+    pub name: Cow<'static, str>,
     /// `None` if sensitive.
     pub value: Option<String>,
     /// Protocol id of the config source.
@@ -75,7 +75,7 @@ pub fn describe_topic(
         let mut synonyms = Vec::new();
         if let Some(text) = valid_override(row.name) {
             let value = row.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
-            synonyms.push(ConfigSynonym { name: row.name, value: Some(value), source: TOPIC_SOURCE });
+            synonyms.push(ConfigSynonym { name: row.name.into(), value: Some(value), source: TOPIC_SOURCE });
         }
         let own_value = synonyms.first().and_then(|synonym| synonym.value.clone());
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
@@ -83,7 +83,7 @@ pub fn describe_topic(
             synonyms.extend(broker_synonyms(broker, &names, first));
         }
         ConfigDescription {
-            name: row.name,
+            name: row.name.into(),
             value: own_value.or_else(|| topic_default(broker, row)),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
@@ -109,7 +109,7 @@ pub(super) fn describe_resource<C>(
             overrides.get(row.name).map(|text| row.parse(text).map_or(text.clone(), |value| value.to_string()));
         let mut synonyms: Vec<ConfigSynonym> = Vec::new();
         synonyms.extend(own_value.clone().map(|value| ConfigSynonym {
-            name: row.name,
+            name: row.name.into(),
             value: Some(value),
             source: own_source,
         }));
@@ -119,7 +119,7 @@ pub(super) fn describe_resource<C>(
         }
         let broker_value = names.iter().find_map(|name| broker.effective_value(name)).map(ToString::to_string);
         ConfigDescription {
-            name: row.name,
+            name: row.name.into(),
             value: own_value.or(broker_value).or_else(|| row.default.map(ToString::to_string)),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
@@ -159,17 +159,33 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
             }
         };
         ConfigDescription {
-            name: row.name,
+            name: row.name.into(),
             value: visible_value(row.kind, value),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
-            read_only: !is_dynamic(row.name),
+            read_only: !is_dynamic(row.name) && !is_reloadable(row.name),
             synonyms,
         }
     };
     let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
-    rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect()
+    let prefixed: BTreeSet<_> = broker.dynamic.per_listener.keys().chain(broker.per_listener.keys()).collect();
+    let prefixed = prefixed.into_iter().filter(|name| is_requested(name)).map(|name| describe_prefixed(broker, name));
+    rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).chain(prefixed).collect()
+}
+
+/// Describes a key that is set with a listener prefix.
+fn describe_prefixed(broker: &BrokerConfig, name: &str) -> ConfigDescription {
+    let ListenerKey { name, row } = ListenerKey::parse(name).expect("stored keys are known");
+    let levels = [(&broker.dynamic.per_listener, DYNAMIC_BROKER_SOURCE), (&broker.per_listener, STATIC_BROKER_SOURCE)];
+    let own = levels.into_iter().filter_map(|(values, source)| {
+        let value = visible_value(row.kind, Some(values.get(&name)?.to_string()));
+        Some(ConfigSynonym { name: name.clone().into(), value, source })
+    });
+    let synonyms: Vec<_> = own.chain(broker_synonyms(broker, &[row.name], row.name)).collect();
+    let ConfigSynonym { name, value, source } = synonyms[0].clone();
+    let (doc, read_only) = (documentation(row), !is_reloadable(row.name));
+    ConfigDescription { name, value, source, kind: row.kind, doc, read_only, synonyms }
 }
 
 /// Describes the requested dynamic cluster-wide defaults.
@@ -179,7 +195,7 @@ pub fn describe_cluster(broker: &BrokerConfig, is_requested: impl Fn(&str) -> bo
         let mut synonyms = broker_synonyms(broker, &names_of(name), name);
         synonyms.retain(|synonym| synonym.source == DYNAMIC_DEFAULT_BROKER_SOURCE);
         ConfigDescription {
-            name,
+            name: name.into(),
             value: visible_value(row.kind, Some(value.to_string())),
             source: DYNAMIC_DEFAULT_BROKER_SOURCE,
             kind: row.kind,
@@ -225,7 +241,7 @@ fn topic_default(broker: &BrokerConfig, row: &ConfigKey<TopicConfig>) -> Option<
 fn broker_synonyms(broker: &BrokerConfig, names: &[&'static str], from: &str) -> Vec<ConfigSynonym> {
     let synonym = |name: &'static str, value: String, source: i8| {
         let kind = row(name).map_or(Kind::Text, |row| row.kind);
-        ConfigSynonym { name, value: visible_value(kind, Some(value)), source }
+        ConfigSynonym { name: name.into(), value: visible_value(kind, Some(value)), source }
     };
     [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, DEFAULT_SOURCE]
         .into_iter()
@@ -260,7 +276,8 @@ mod tests {
         assert_eq!(described.len(), 1);
         let config = described.remove(0);
         let value = |synonym: &ConfigSynonym| synonym.value.clone().unwrap();
-        let synonyms = config.synonyms.iter().map(|synonym| (synonym.name, value(synonym), synonym.source)).collect();
+        let name = |synonym: &ConfigSynonym| &*synonym.name.to_string().leak();
+        let synonyms = config.synonyms.iter().map(|synonym| (name(synonym), value(synonym), synonym.source)).collect();
         (config.value, config.source, synonyms)
     }
 
@@ -333,12 +350,12 @@ mod tests {
     fn all_keys_are_described() {
         let config = broker(&[("broker.id", "7"), ("log.message.timestamp.type", "LogAppendTime")]);
         let all = describe_topic(&config, &BTreeMap::new(), |_| true);
-        assert!(all.iter().map(|config| config.name).eq(TOPIC_KEYS.iter().map(|row| row.name)));
+        assert!(all.iter().map(|config| &*config.name).eq(TOPIC_KEYS.iter().map(|row| row.name)));
         assert_eq!(config.topic_defaults.timestamp_type(), TimestampType::LogAppendTime);
         assert_eq!(of_topic(&config, &[], "message.timestamp.type").0, some("LogAppendTime"));
         let all = describe_broker(&config, |_| true);
         let rows = rows().map(|row| row.name);
-        assert!(all.iter().map(|config| config.name).eq(rows.filter(|name| !SHOWN_WHEN_SET.contains(name))));
+        assert!(all.iter().map(|config| &*config.name).eq(rows.filter(|name| !SHOWN_WHEN_SET.contains(name))));
         assert_eq!(only(describe_broker(&config, |name| name == "node.id")).0, some("7"));
     }
 }

@@ -3,9 +3,9 @@
 //! Precedence is per-broker, cluster-wide, static, default. Dynamic values are stored in the metadata log. Any that
 //! have become invalid are skipped and reported, so that they cannot prevent startup.
 //!
-//! Unlike in Kafka, listener and security keys are static.
+//! Of the listener and security keys, only key stores and trust stores are dynamic.
 
-use super::broker::{BrokerConfig, row};
+use super::broker::{BrokerConfig, ListenerKey, is_reloadable, row};
 use super::error::{ConfigError, ConfigErrorKind};
 use super::key::{ConfigKey, Effect, Kind, Value};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,8 @@ pub(super) struct Dynamic {
     pub(super) per_broker: Values,
     /// For all brokers.
     pub(super) cluster: Values,
+    /// For this broker, by name with a listener prefix.
+    pub(super) per_listener: BTreeMap<String, Value>,
 }
 
 impl Dynamic {
@@ -36,10 +38,26 @@ pub(super) fn is_dynamic(name: &str) -> bool {
     DYNAMIC.binary_search(&name).is_ok()
 }
 
+/// Returns the key if it names the key store or trust store of one listener.
+fn tls_store_key(name: &str) -> Option<ListenerKey> {
+    ListenerKey::parse(name).filter(|key| key.name == name && is_reloadable(key.row.name))
+}
+
+/// Whether `name` is a dynamic key such as `listener.name.ssl.ssl.keystore.location`.
+#[must_use]
+pub fn is_tls_store_key(name: &str) -> bool {
+    tls_store_key(name).is_some()
+}
+
 /// Parses the value of a dynamically updatable key.
 pub(super) fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
     match row(name) {
         Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
+        Some(_) if is_reloadable(name) => {
+            Err(ConfigError::new(name, "can be updated only per listener, with the prefix listener.name.<name>."))
+        }
+        None if is_tls_store_key(name) => Err(ConfigError::new(name, "can be updated only for a single broker")),
+        None if ListenerKey::parse(name).is_some() => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
         Some(_) => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
         None => Err(ConfigError::unknown(name, "broker", DYNAMIC.iter().copied())),
     }
@@ -77,7 +95,11 @@ impl BrokerConfig {
             };
             settings.iter().filter_map(one).collect()
         };
-        let after = Dynamic { cluster: parse_all(cluster), per_broker: parse_all(per_broker) };
+        let store = |(name, text): (&String, &String)| Some((name.clone(), tls_store_key(name)?.value(text).ok()?));
+        let per_listener: BTreeMap<_, _> = per_broker.iter().filter_map(store).collect();
+        let mut per_broker = per_broker.clone();
+        per_broker.retain(|name, _| !per_listener.contains_key(name));
+        let after = Dynamic { cluster: parse_all(cluster), per_broker: parse_all(&per_broker), per_listener };
         let names =
             |layers: &Dynamic| layers.per_broker.keys().chain(layers.cluster.keys()).copied().collect::<Vec<_>>();
         let touched: BTreeSet<&'static str> = names(&self.dynamic).into_iter().chain(names(&after)).collect();
@@ -311,7 +333,9 @@ mod tests {
     fn errors_suggest_a_fix() {
         let message = |name: &str| parse(name, "1").err().unwrap().to_string();
         assert!(message("num.partitions").contains("cannot be updated dynamically"));
-        assert!(message("ssl.keystore.location").contains("set it at startup"));
+        assert!(message("listener.name.a.ssl.client.auth").contains("set it at startup"));
+        assert!(message("ssl.keystore.location").contains("only per listener"));
+        assert!(message("listener.name.a.ssl.keystore.location").contains("only for a single broker"));
         assert_eq!(
             message("log.retension.ms"),
             "log.retension.ms: unknown broker config name; did you mean log.retention.ms?"

@@ -162,9 +162,9 @@ fn client_messages_use_kafka_terms() {
         message("retention.ms", "x")
             .starts_with("Invalid value x for configuration retention.ms: Not a number of type LONG")
     );
-    let configs = overrides(&[("ssl.key.password", "secret")]);
+    let configs = overrides(&[("corelog.peer.secret", "secret")]);
     let errors = BrokerConfig::default().set_dynamic(&BTreeMap::new(), &configs);
-    assert_eq!(errors[0].client_message(&configs), "Cannot update these configs dynamically: [ssl.key.password]");
+    assert_eq!(errors[0].client_message(&configs), "Cannot update these configs dynamically: [corelog.peer.secret]");
 }
 
 #[test]
@@ -285,13 +285,13 @@ fn ignored_keys_are_accepted_and_listed() {
     let config = configured(&[
         ("process.roles", "broker,controller"),
         ("num.network.threads", "3"),
-        ("listener.name.internal.ssl.keystore.location", "/x"),
+        ("listener.name.internal.max.connections", "1"),
         ("zookeeper.connect", "localhost:2181"),
         ("num.partitions", "4"),
     ])
     .unwrap();
     let unused: Vec<_> = config.unused().collect();
-    let expected = ["listener.name.internal.ssl.keystore.location", "num.network.threads", "zookeeper.connect"];
+    let expected = ["listener.name.internal.max.connections", "num.network.threads", "zookeeper.connect"];
     assert_eq!(unused, expected);
     assert_eq!(config.explicit("num.partitions").as_deref(), Some("4"));
     assert_eq!(config.explicit("node.id"), None);
@@ -363,7 +363,6 @@ fn combined_mode_listeners_are_accepted() {
 
 #[test]
 fn unsupported_listeners_are_rejected() {
-    assert!(rejection(&[("listeners", "SSL://:9092")]).contains("uses SSL, but only PLAINTEXT is supported"));
     let mapped = [("listeners", "SECRET://:9092"), ("listener.security.protocol.map", "SECRET:SASL_SSL")];
     assert!(rejection(&mapped).contains("uses SASL_SSL"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];

@@ -282,7 +282,7 @@ impl TestCluster {
                     self.kill(host);
                 }
             }
-            Action::PauseInput(_) | Action::ResumeInput(_) | Action::LimitConnections(_) => {}
+            Action::PauseInput(_) | Action::ResumeInput(_) | Action::LimitConnections(_) | Action::LoadTls(_) => {}
         }
     }
 

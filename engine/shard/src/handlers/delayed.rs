@@ -6,6 +6,7 @@
 //! Omissions fail to compile: registering for an event with [`Wait`] requires the `TryComplete` implementation, and the
 //! implementation and the table entry require each other.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
@@ -131,6 +132,8 @@ pub(crate) struct Decided(pub(crate) ProposalId, pub(crate) Result<(), Rejection
 pub(crate) struct Gathered<T: Gather>(pub(crate) ShardId, pub(crate) T::Results);
 /// The timestamp lookup for the entry with this index finished.
 pub(crate) struct LookupDone(pub(crate) usize, pub(crate) Result<Option<FoundOffset>, ErrorCode>);
+/// The engine loaded new key stores and trust stores, or failed with this message.
+pub(crate) struct TlsChecked(pub(crate) Result<(), String>);
 /// The join phase of a rebalance ended.
 pub(crate) struct GroupJoined(pub(crate) JoinResponse);
 /// The sync phase of a rebalance ended.
@@ -168,6 +171,7 @@ pub(crate) enum Trigger {
     Decided(Decided),
     Gathered(ShardId, SubResponse),
     LookupDone(LookupDone),
+    TlsChecked(TlsChecked),
     GroupJoined(GroupJoined),
     GroupSynced(GroupSynced),
     GroupWritten(GroupWritten),

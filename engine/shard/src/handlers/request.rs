@@ -54,7 +54,7 @@ pub(crate) struct Attempt {
     pub(crate) permit: WritePermit,
     /// Monotonic time of the first invocation.
     pub(crate) since: Instant,
-    /// Whether the request has already waited for earlier writes to become durable.
+    /// Whether the request has already waited for earlier writes to become durable, or for a check of its key stores.
     pub(crate) has_waited: bool,
 }
 

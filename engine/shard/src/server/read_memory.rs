@@ -37,8 +37,8 @@ impl ReadMemory {
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
             is_splicing: connection.is_some_and(Connection::is_splicing),
-            may_splice: connection.is_some()
-                && cx.config.segment_reads == SegmentReads::Splice
+            may_splice: cx.config.segment_reads == SegmentReads::Splice
+                && connection.is_some_and(|it| !cx.config.listeners.protocol(it.session().listener).is_tls())
                 && self.splicing < limits::SPLICING_CONNECTIONS_MAX,
         }
     }

@@ -72,6 +72,7 @@ pub(crate) struct TestBroker {
     pub(crate) spliced_bytes: usize,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
+    pub(crate) tls_updates: Vec<crate::io::TlsUpdate>,
 }
 
 impl TestBroker {
@@ -135,6 +136,7 @@ impl TestBroker {
             slow: BTreeSet::new(),
             spliced_bytes: 0,
             bounds: ConnectionBounds::default(),
+            tls_updates: Vec::new(),
         };
         host.tick();
         host
@@ -321,6 +323,7 @@ impl TestBroker {
                 Action::Connect { .. } => {}
                 Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
+                Action::LoadTls(update) => self.tls_updates.push(*update),
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),
                 Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),

@@ -11,7 +11,7 @@ type Accessor = fn(&ReactorSnapshot) -> u64;
 /// Name, help text and accessor of a per-shard metric.
 type ShardFamily = (&'static str, &'static str, Accessor);
 
-const COUNTERS: [ShardFamily; 17] = [
+const COUNTERS: [ShardFamily; 19] = [
     ("corelog_shard_iterations", "Event loop iterations.", |reactor| reactor.counts.iterations),
     ("corelog_shard_slow_iterations", "Event loop iterations longer than 1 ms.", |reactor| {
         reactor.counts.slow_iterations
@@ -26,6 +26,8 @@ const COUNTERS: [ShardFamily; 17] = [
     ("corelog_shard_connection_errors", "Connections closed due to a client error.", |reactor| {
         reactor.counts.connections.faulty
     }),
+    ("corelog_shard_tls_handshakes", "Completed TLS handshakes.", |reactor| reactor.counts.connections.tls_handshakes),
+    ("corelog_shard_tls_handshake_errors", "Failed TLS handshakes.", |reactor| reactor.counts.connections.tls_failures),
     ("corelog_shard_request_frames", "Request frames received.", |reactor| reactor.counts.connections.frames),
     ("corelog_shard_commits", "Journal commits.", |reactor| reactor.shard.commits.count()),
     ("corelog_shard_journal_written_bytes", "Bytes submitted to disk by journal commits.", |reactor| {

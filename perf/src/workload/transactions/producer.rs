@@ -1,7 +1,6 @@
 //! Blocking transactional producer for both transaction versions. It does not follow leader changes.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,8 +19,9 @@ use corelog_client::wire::record_batch::{
 };
 
 use crate::load::CLIENT_ID;
+use crate::load::endpoint::Endpoint;
 use crate::load::pipeline::{Pipeline, frame, read};
-use crate::workload::topic::{Topic, resolve};
+use crate::workload::topic::Topic;
 use crate::{Error, Result};
 
 /// The version of ApiVersions, FindCoordinator, InitProducerId and AddPartitionsToTxn.
@@ -43,7 +43,7 @@ pub(super) struct Shape<'a> {
 }
 
 /// Returns the highest transaction version that the broker offers.
-pub(super) fn broker_version(broker: SocketAddr, stop: &AtomicBool) -> Result<i16> {
+pub(super) fn broker_version(broker: &Endpoint, stop: &AtomicBool) -> Result<i16> {
     let request = ApiVersionsRequest {
         client_software_name: CLIENT_ID,
         client_software_version: env!("CARGO_PKG_VERSION"),
@@ -119,7 +119,7 @@ impl<'a> Producer<'a> {
         let transactional_id = format!("{}-{index}", topic.name);
         let deadline = Instant::now() + TIMEOUT;
         let (coordinator, response) = loop {
-            match initialize(topic.leaders[0], &transactional_id, stop) {
+            match initialize(&topic.leaders[0], &transactional_id, stop) {
                 // The first request triggers creation of the transaction state topic.
                 Err(Error::Rejected { code, .. })
                     if (code.is_retriable() || code == ErrorCode::CONCURRENT_TRANSACTIONS)
@@ -131,9 +131,9 @@ impl<'a> Producer<'a> {
             }
         };
         let records = usize::from(shape.records);
-        let mut counts: BTreeMap<SocketAddr, BTreeMap<i32, i32>> = BTreeMap::new();
+        let mut counts: BTreeMap<&Endpoint, BTreeMap<i32, i32>> = BTreeMap::new();
         for partition in (index * records..).take(records).map(|record| record % topic.leaders.len()) {
-            *counts.entry(topic.leaders[partition]).or_default().entry(partition as i32).or_default() += 1;
+            *counts.entry(&topic.leaders[partition]).or_default().entry(partition as i32).or_default() += 1;
         }
         let leaders = counts.into_iter().map(|(address, counts)| {
             let partition = |(index, records)| Partition { index, records, sequence: 0, is_pending: false };
@@ -145,7 +145,7 @@ impl<'a> Producer<'a> {
             transactional_id,
             id: response.producer_id,
             epoch: response.producer_epoch,
-            coordinator: Pipeline::open(coordinator, TIMEOUT, abandon)?,
+            coordinator: Pipeline::open(&coordinator, TIMEOUT, abandon)?,
             leaders: leaders.collect::<Result<_>>()?,
             retries: Retries::default(),
         })
@@ -262,7 +262,7 @@ impl<'a> Producer<'a> {
 }
 
 /// Finds the coordinator of a transactional id and sends it InitProducerId.
-fn initialize(broker: SocketAddr, id: &str, stop: &AtomicBool) -> Result<(SocketAddr, InitProducerIdResponse)> {
+fn initialize(broker: &Endpoint, id: &str, stop: &AtomicBool) -> Result<(Endpoint, InitProducerIdResponse)> {
     let check = |api: ApiKey, code: ErrorCode| match code.is_none() {
         true => Ok(()),
         false => Err(Error::Rejected { request: format!("{api:?}"), code }),
@@ -272,7 +272,7 @@ fn initialize(broker: SocketAddr, id: &str, stop: &AtomicBool) -> Result<(Socket
     let found: FindCoordinatorResponse<'_> =
         read(pipeline.call(&frame(REQUEST_VERSION, &request)?)?, ApiKey::FindCoordinator, REQUEST_VERSION)?;
     check(ApiKey::FindCoordinator, found.error_code)?;
-    let coordinator = resolve(found.host, u16::try_from(found.port).unwrap_or(0))?;
+    let coordinator = broker.sibling(found.host, found.port)?;
 
     let request = InitProducerIdRequest {
         transactional_id: Some(id),
@@ -280,7 +280,7 @@ fn initialize(broker: SocketAddr, id: &str, stop: &AtomicBool) -> Result<(Socket
         producer_id: NO_PRODUCER_ID,
         producer_epoch: NO_PRODUCER_EPOCH,
     };
-    let mut pipeline = Pipeline::open(coordinator, TIMEOUT, stop)?;
+    let mut pipeline = Pipeline::open(&coordinator, TIMEOUT, stop)?;
     let response: InitProducerIdResponse =
         read(pipeline.call(&frame(REQUEST_VERSION, &request)?)?, ApiKey::InitProducerId, REQUEST_VERSION)?;
     check(ApiKey::InitProducerId, response.error_code)?;

@@ -335,7 +335,7 @@ impl World {
                     trace::record(self.now_us, || format!("node {node} is ready"));
                     self.process(node, incarnation).into_iter().for_each(|process| process.is_ready = true);
                 }
-                Action::LimitConnections(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) => {}
                 Action::Log { level, message } => {
                     self.report.count_log_line(&message);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
+use corelog_client::security::Security;
 pub(super) use corelog_perf::compare::Compare;
 use corelog_perf::compare::verdict::Comparison;
 
@@ -14,12 +15,13 @@ use crate::output::{Progress, Table, show};
 /// Runs the comparison and fails if a metric regressed. Appends each broker's result to `results_file`.
 pub(super) fn run(
     compare: &Compare,
+    security: &Security,
     stop: &AtomicBool,
     is_json: bool,
     results_file: Option<&Path>,
 ) -> Result<(), Failure> {
     let mut line = Progress::new(true);
-    let pairs = compare.run(stop, &mut |run| line.show(|_| run.to_owned()));
+    let pairs = compare.run(security, stop, &mut |run| line.show(|_| run.to_owned()));
     line.clear();
     let pairs = pairs.map_err(Failure::new)?;
     let shown = print(&pairs.comparison, is_json);

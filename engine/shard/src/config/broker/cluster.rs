@@ -50,7 +50,7 @@ pub struct ClusterConfig {
     pub is_broker: bool,
     /// Whether the node may vote in the metadata quorum.
     pub is_controller: bool,
-    /// The shared secret. Optional only if the peer listener is on loopback.
+    /// The shared secret. Optional only if the peer listener is on loopback or uses mutual TLS.
     pub secret: Option<Secret>,
 }
 
@@ -135,15 +135,8 @@ impl BrokerConfig {
                 _ => Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PEER_PORT },
             },
         };
-        if let Some(listener) = controller.filter(|_| keys.listen.is_none()) {
-            self.listeners.check_controller_protocol(&listener.name)?;
-        }
-        if keys.secret.is_none() && !peer_listen.is_loopback() {
-            let message = format!(
-                "the peer listener {peer_listen} is not on loopback, so all nodes need the same secret; create one with \
-                 `head -c 32 /dev/urandom | base64 > FILE` and pass --peer-secret-file FILE"
-            );
-            return Err(ConfigError::new("corelog.peer.secret", message));
+        if keys.secret.is_none() {
+            self.check_without_peer_secret(&peer_listen)?;
         }
         let advertised = keys.advertised.as_ref().or(controller.and_then(|it| self.listeners.advertised(&it.name)));
         let mut peer_advertised = advertised.or(own_entry).unwrap_or(&peer_listen).clone();
@@ -284,7 +277,8 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.peer.secret",
         Kind::Password,
         None,
-        "Secret shared by all nodes, at least 16 characters. Required unless the peer listener is on loopback.",
+        "Secret shared by all nodes, at least 16 characters. Required unless the peer listener is on loopback or uses \
+         mutual TLS.",
         |config, value| {
             if value.text().len() < SECRET_BYTES_MIN {
                 return Err(format!("must have at least {SECRET_BYTES_MIN} characters").into());
@@ -479,7 +473,6 @@ mod tests {
             (&["controller.quorum.voters=1@a:1,1@b:1"], "appears twice"),
             (&["controller.quorum.voters=a:1"], "ID@HOST:PORT"),
             (&["corelog.peer.seeds=a:0"], "a port other than 0"),
-            (&[KAFKA, SECRET, "corelog.peer.seeds=a:1 listener.security.protocol.map=CONTROLLER:SSL"], "uses SSL"),
             (&["replica.selector.class=com.example.Selector"], "RackAwareReplicaSelector"),
         ] {
             let error = derived(settings).expect_err(expected);

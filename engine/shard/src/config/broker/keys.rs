@@ -115,7 +115,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "listener.security.protocol.map",
         Kind::Text,
         Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
-        "Security protocol of each listener name. Only PLAINTEXT is supported.",
+        "Security protocol of each listener name.",
         |config, value| {
             config.listeners.protocols = parse_protocols(value.text())?;
             Ok(())

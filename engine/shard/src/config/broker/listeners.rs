@@ -118,19 +118,30 @@ impl Listeners {
         (host.into(), if endpoint.port == 0 { bound_port } else { endpoint.port })
     }
 
-    /// Checks the security protocols. Call before overriding `listeners`, so that an override cannot silently disable
-    /// encryption.
+    /// Checks that `listeners` can be overridden without silently disabling encryption or authentication.
     ///
     /// # Errors
     /// Fails if a client listener does not use PLAINTEXT.
-    pub fn check_protocols(&self) -> Result<(), ConfigError> {
+    pub fn check_replaceable(&self) -> Result<(), ConfigError> {
+        self.check_protocols()?;
+        let mut protocols = self.iter().filter_map(|it| Some((&it.name, self.protocol_of(&it.name)?)));
+        match protocols.find(|(_, protocol)| *protocol != SecurityProtocol::Plaintext) {
+            Some((name, protocol)) => {
+                let message = format!("listener {name} uses {}, so --listen cannot replace it", protocol.name());
+                Err(ConfigError::new("listeners", message))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that every client listener has a security protocol.
+    fn check_protocols(&self) -> Result<(), ConfigError> {
         for NamedEndpoint { name, .. } in self.iter() {
             let message = match self.protocol_of(name) {
-                Some(protocol) if protocol.is_tls() => {
-                    format!("listener {name} uses {}, but only PLAINTEXT is supported", protocol.name())
-                }
                 // Unauthenticated clients must not be served on a SASL listener.
-                Some(protocol) if protocol.is_sasl() => format!("listener {name} uses SASL, which is not supported"),
+                Some(protocol) if protocol.is_sasl() => {
+                    format!("listener {name} uses {}, which is not supported", protocol.name())
+                }
                 Some(_) => continue,
                 None => format!(
                     "no security protocol defined for listener {name}; add {name}:PLAINTEXT to \
@@ -155,17 +166,6 @@ impl Listeners {
     /// Whether any listener binds or advertises `host`.
     pub(super) fn has_host(&self, host: &str) -> bool {
         self.configured.iter().chain(&self.advertised).any(|entry| entry.endpoint.host == host)
-    }
-
-    /// Rejects a controller listener that is configured for encryption or SASL, which peer connections do not provide.
-    pub(super) fn check_controller_protocol(&self, name: &str) -> Result<(), ConfigError> {
-        match self.protocols.get(name).filter(|protocol| **protocol != SecurityProtocol::Plaintext) {
-            Some(protocol) => {
-                let message = format!("listener {name} uses {}, but only PLAINTEXT is supported", protocol.name());
-                Err(ConfigError::new("listeners", message))
-            }
-            None => Ok(()),
-        }
     }
 
     /// Checks the constraints between the listener keys. `inter_broker` is the inter-broker listener's name.
@@ -346,7 +346,6 @@ mod tests {
         // Kafka rejects this case and accepts the next two.
         assert_eq!(advertised("A://0.0.0.0:1||A").unwrap(), "A://localhost:1");
         assert_rejected("A://:1|A://[::]:1|A", "use a routable host");
-        assert_rejected("A://:1,SSL://:2||A", "only PLAINTEXT is supported");
     }
 
     #[test]

@@ -63,7 +63,8 @@ impl BrokerConfig {
     /// Returns the value of a key with a listener prefix, without any fallback. Case is ignored.
     #[must_use]
     pub fn prefixed_value(&self, name: &str) -> Option<&Value> {
-        self.per_listener.get(&name.to_ascii_lowercase())
+        let name = name.to_ascii_lowercase();
+        self.dynamic.per_listener.get(&name).or_else(|| self.per_listener.get(&name))
     }
 }
 

@@ -123,50 +123,8 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "The protocol between brokers.";
     "security.providers", Text => None,
         "Security provider classes.";
-    "ssl.allow.dn.changes", Kind::Boolean => Some("false"),
-        "Whether a replacement certificate may change the distinguished name.";
-    "ssl.allow.san.changes", Kind::Boolean => Some("false"),
-        "Whether a new certificate may lack alternative names of the old one.";
-    "ssl.cipher.suites", List(&[]) => Some(""),
-        "The cipher suites that are allowed; empty for all.";
-    "ssl.client.auth", Choice(&["required", "requested", "none"]) => Some("none"),
-        "Whether client certificates are required.";
-    "ssl.enabled.protocols", List(&[]) => Some("TLSv1.2,TLSv1.3"),
-        "The versions of TLS that are allowed.";
-    "ssl.endpoint.identification.algorithm", Text => Some("https"),
-        "Server host name verification algorithm.";
-    "ssl.engine.factory.class", Class => None,
-        "TLS engine factory class.";
-    "ssl.key.password", Password => None,
-        "The password of the private key.";
-    "ssl.keymanager.algorithm", Text => Some("SunX509"),
-        "The algorithm of the key manager.";
-    "ssl.keystore.certificate.chain", Password => None,
-        "The certificates, as PEM text.";
-    "ssl.keystore.key", Password => None,
-        "The private key, as PEM text.";
-    "ssl.keystore.location", Text => None,
-        "Path of the key store.";
-    "ssl.keystore.password", Password => None,
-        "Key store password.";
-    "ssl.keystore.type", Text => Some("JKS"),
-        "Key store format.";
-    "ssl.principal.mapping.rules", Text => Some("DEFAULT"),
-        "Rules that map certificate subjects to user names.";
-    "ssl.protocol", Text => Some("TLSv1.3"),
-        "The version of TLS that is preferred.";
     "ssl.provider", Text => None,
         "The provider of TLS.";
     "ssl.secure.random.implementation", Text => None,
         "The generator of random numbers for TLS.";
-    "ssl.trustmanager.algorithm", Text => Some("PKIX"),
-        "The algorithm of the trust manager.";
-    "ssl.truststore.certificates", Password => None,
-        "The certificates that are trusted, as PEM text.";
-    "ssl.truststore.location", Text => None,
-        "Path of the trust store.";
-    "ssl.truststore.password", Password => None,
-        "Trust store password.";
-    "ssl.truststore.type", Text => Some("JKS"),
-        "Trust store format.";
 };

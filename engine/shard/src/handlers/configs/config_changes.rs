@@ -20,7 +20,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::config::{
     BrokerConfig, ClientMetricsConfig, Kind, TOPIC_KEYS, broker_list_default, check_group, client_metrics_list_default,
-    group_list_default,
+    group_list_default, is_tls_store_key,
 };
 use crate::context::Context;
 use crate::handlers::configs::describe_configs::{authorize, check_broker_id, invalid_request, unknown_resource};
@@ -82,6 +82,9 @@ pub(super) fn alter(
     resources: Vec<Resource<'_>>,
     validate_only: bool,
 ) -> HandlerResult {
+    if let Some(delayed) = super::tls_check::start(cx, request_cx, encode, &resources) {
+        return delayed;
+    }
     let mut occurrences: BTreeMap<(i8, &str), usize> = BTreeMap::new();
     for resource in &resources {
         *occurrences.entry((resource.kind, resource.name)).or_insert(0) += 1;
@@ -143,7 +146,7 @@ fn alter_resource(
         }
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
-            match (change, first_key(change)) {
+            match (change, changed_keys(change).first()) {
                 (ConfigChange::Replacement(_), _) => Err(unknown_resource(resource.kind)),
                 (_, Some(logger)) => Err(invalid_config(format!("Logger {logger} does not exist!"))),
                 (_, None) => Ok(None),
@@ -185,6 +188,16 @@ fn alter_brokers(
     Ok(proposal)
 }
 
+/// Returns this broker's configuration after a change to its own configs, if that is valid.
+pub(super) fn preview(cx: &Context<'_>, change: &ConfigChange<'_>) -> Option<BrokerConfig> {
+    let (node, image) = (BrokerId(cx.config.node_id), cx.metadata.image());
+    let rules = BrokerRules { config: cx.config, other: image.broker_configs().clone(), is_per_broker: true };
+    let altered = controller::alter_broker_configs(Some(node), &image.configs_of_broker(node), change, &rules).ok()?;
+    let mut config = cx.config.clone();
+    config.set_dynamic(&rules.other, &altered.configs);
+    Some(config)
+}
+
 /// Parses the name of a broker resource. Any broker can alter the configs of a registered one.
 fn registered_broker(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
     let registered = name.parse().ok().map(BrokerId).filter(|id| cx.metadata.image().brokers().contains_key(id));
@@ -207,6 +220,12 @@ fn check_scope(cx: &Context<'_>, record: &MetadataRecord) -> Result<(), Rejectio
         }
         MetadataRecord::PerBrokerConfig { broker_id, key, value: Some(dirs) } if key == CORDONED_LOG_DIRS => {
             check_cordoned(cx, *broker_id, dirs.trim())
+        }
+        // Only that broker can check its stores.
+        MetadataRecord::PerBrokerConfig { broker_id, key, value: Some(_) }
+            if is_tls_store_key(key) && broker_id.0 != cx.config.node_id =>
+        {
+            Err(invalid_request(format!("{key} must be sent to broker {broker_id}")))
         }
         _ => Ok(()),
     }
@@ -333,10 +352,10 @@ impl ConfigRules for BrokerRules<'_> {
     }
 }
 
-fn first_key<'a>(change: &ConfigChange<'a>) -> Option<&'a str> {
+pub(super) fn changed_keys<'a>(change: &ConfigChange<'a>) -> Vec<&'a str> {
     match change {
-        ConfigChange::Incremental(operations) => operations.first().map(|(key, _)| *key),
-        ConfigChange::Replacement(all) => all.first().map(|(key, _)| *key),
+        ConfigChange::Incremental(operations) => operations.iter().map(|(key, _)| *key).collect(),
+        ConfigChange::Replacement(all) => all.iter().map(|(key, _)| *key).collect(),
     }
 }
 
@@ -382,4 +401,4 @@ impl TryComplete<Decided> for DelayedConfigChanges {
 }
 
 /// Encodes the response of AlterConfigs or IncrementalAlterConfigs.
-type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;
+pub(super) type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;

@@ -201,7 +201,7 @@ fn response_too_large() -> Rejection {
 
 fn synonyms<'a>(config: &'a ConfigDescription) -> Vec<DescribeConfigsSynonym<'a>> {
     let synonym = |entry: &'a ConfigSynonym| DescribeConfigsSynonym {
-        name: entry.name,
+        name: &entry.name,
         value: entry.value.as_deref(),
         source: entry.source,
     };
@@ -214,7 +214,7 @@ fn row<'r>(
     with_docs: bool,
 ) -> DescribeConfigsResourceResult<'r> {
     DescribeConfigsResourceResult {
-        name: config.name,
+        name: &config.name,
         value: config.value.as_deref(),
         read_only: config.read_only,
         config_source: config.source,

@@ -1,0 +1,235 @@
+//! The TLS layer of a connection, between its socket and its framing.
+//!
+//! Input always arrives in chunks and is decrypted at once in a per-reactor buffer. Within a large frame, the data that
+//! is already queued in the socket is read into that buffer too, and the plaintext is appended to the frame. Responses
+//! stay unencrypted until the socket is idle, and are then encrypted one slice at a time. Invariants:
+//! - Nothing is received while decrypted input waits for frame memory.
+//! - A connection holds at most one encrypted slice, and an idle connection holds no buffer.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, Bytes, BytesMut};
+use corelog_tls::{RECORD_BYTES_MAX, Session, SessionError, encrypted_bytes_max};
+use corelog_wire::encoder::Segments;
+
+use super::{CloseReason, Connection, Io, LargeFrame, progress_bytes};
+use crate::net::frame_decoder::SMALL_BYTES;
+use crate::runtime::provided::CHUNK_BYTES;
+use crate::runtime::socket::{Outgoing, Socket};
+
+/// Ciphertext decrypted per receive. It exceeds a session's incomplete input plus a chunk.
+const SCRATCH_BYTES: usize = 256 << 10;
+/// Plaintext encrypted per send.
+const SLICE_BYTES: usize = 128 << 10;
+/// Only the last record of a slice can be short.
+const SLICE_CAPACITY: usize = encrypted_bytes_max(SLICE_BYTES);
+/// Less output than this gets a buffer of its own size.
+const POOLED_BYTES_MIN: usize = SLICE_BYTES / 4;
+/// Free slice buffers per reactor.
+const CACHED_MAX: usize = 16;
+
+/// The buffers of one reactor, allocated on first use.
+#[derive(Default)]
+pub(crate) struct TlsBuffers {
+    scratch: Vec<u8>,
+    free: Vec<BytesMut>,
+}
+
+/// The TLS state of a connection.
+pub(crate) struct Tls {
+    session: Box<Session>,
+    /// Decrypted input that is not framed yet: at most two records between calls.
+    input: Vec<u8>,
+    /// Bytes received since the stall timer was last reset.
+    progress: usize,
+    /// Responses that are not encrypted yet.
+    output: VecDeque<Bytes>,
+    output_bytes: usize,
+    /// The whole buffer of the slice that is being sent.
+    slice: Option<Bytes>,
+}
+
+impl Tls {
+    pub(crate) fn new(session: Box<Session>) -> Box<Self> {
+        let (input, output) = Default::default();
+        Box::new(Self { session, input, progress: 0, output, output_bytes: 0, slice: None })
+    }
+
+    /// Bytes received and not framed yet.
+    pub(super) fn partial_bytes(&self) -> usize {
+        self.session.incomplete_input().len() + self.input.len()
+    }
+
+    /// Bytes queued and not encrypted yet.
+    pub(super) fn unsent(&self) -> usize {
+        self.output_bytes
+    }
+
+    /// Memory held for output.
+    pub(super) fn unsent_memory(&self) -> usize {
+        self.output_bytes + self.slice.as_ref().map_or(0, Bytes::len)
+    }
+
+    pub(super) fn queue(&mut self, segments: Segments<Outgoing>) {
+        for segment in segments {
+            let Outgoing::Memory(bytes) = segment else { panic!("a file range was given to a TLS connection") };
+            self.output_bytes += bytes.len();
+            self.output.extend(Some(bytes).filter(|bytes| !bytes.is_empty()));
+        }
+    }
+
+    pub(super) fn discard_unsent(&mut self) {
+        (self.output, self.output_bytes) = (VecDeque::new(), 0);
+    }
+
+    /// Encrypts the next slice into the socket's outbox, if that is empty.
+    pub(super) fn encrypt(&mut self, socket: &mut Socket, buffers: &mut TlsBuffers) -> Result<(), SessionError> {
+        if socket.unsent() > 0 {
+            return Ok(());
+        }
+        let sent = self.slice.take().filter(|it| it.len() == SLICE_CAPACITY && buffers.free.len() < CACHED_MAX);
+        buffers.free.extend(sent.and_then(|slice| slice.try_into_mut().ok()));
+        if self.output.is_empty() {
+            return Ok(());
+        }
+        let mut slice = match self.output_bytes {
+            small @ ..POOLED_BYTES_MIN => BytesMut::zeroed(encrypted_bytes_max(small)),
+            _ => buffers.free.pop().unwrap_or_else(|| BytesMut::zeroed(SLICE_CAPACITY)),
+        };
+        let (mut length, mut budget) = (0, self.output_bytes.min(SLICE_BYTES));
+        while budget > 0 {
+            let first = &self.output[0];
+            let count = if first.len() >= budget { budget } else { first.len() - first.len() % RECORD_BYTES_MAX };
+            let plaintext = match count {
+                0 => gather(&self.output, budget.min(RECORD_BYTES_MAX), buffers.scratch()),
+                _ => &first[..count],
+            };
+            let count = plaintext.len();
+            length += self.session.encrypt(plaintext, &mut slice[length..])?;
+            self.advance(count);
+            budget -= count;
+        }
+        socket.queue_memory(self.slice.insert(slice.freeze()).slice(..length));
+        Ok(())
+    }
+
+    /// Removes `count` bytes from the unencrypted output.
+    fn advance(&mut self, mut count: usize) {
+        self.output_bytes -= count;
+        while let Some(done) = self.output.pop_front_if(|first| first.len() <= count) {
+            count -= done.len();
+        }
+        match self.output.front_mut() {
+            Some(first) => first.advance(count),
+            None => self.output.shrink_to(super::FRAME_QUEUE_CAPACITY_MAX),
+        }
+    }
+
+    /// Tries to send `close_notify`, or the alert of a failed session.
+    pub(super) fn notify_close(&mut self, socket: &Socket) {
+        if socket.unsent() == 0 {
+            self.session.close();
+            socket.send_now(&self.session.take_output());
+        }
+    }
+}
+
+impl TlsBuffers {
+    fn scratch(&mut self) -> &mut [u8] {
+        self.scratch.resize(SCRATCH_BYTES, 0);
+        &mut self.scratch
+    }
+}
+
+/// Copies the first `count` bytes of `segments` together, so that they fill one record.
+fn gather<'a>(segments: &VecDeque<Bytes>, count: usize, scratch: &'a mut [u8]) -> &'a [u8] {
+    let mut unfilled = &mut scratch[..count];
+    for segment in segments {
+        let Some(part) = unfilled.split_off_mut(..segment.len().min(unfilled.len())).filter(|it| !it.is_empty()) else {
+            break;
+        };
+        part.copy_from_slice(&segment[..part.len()]);
+    }
+    &scratch[..count]
+}
+
+impl LargeFrame {
+    /// Bytes that fit the current buffer.
+    fn room(&self) -> usize {
+        self.buffer.as_ref().map_or(0, |buffer| buffer.capacity().min(self.length) - buffer.len())
+    }
+
+    /// Moves as many of `bytes` as fit to the buffer.
+    fn append(&mut self, bytes: &mut &[u8]) {
+        let (fitting, rest) = bytes.split_at(self.room().min(bytes.len()));
+        self.buffer.iter_mut().for_each(|buffer| buffer.extend_from_slice(fitting));
+        *bytes = rest;
+    }
+}
+
+impl Connection {
+    /// Decrypts and frames a received chunk.
+    pub(super) fn decrypt_chunk(&mut self, buffer: u16, len: usize, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        let tls = self.tls.as_deref_mut().expect("the connection uses TLS");
+        let (scratch, kept) = (io.tls_buffers.scratch(), tls.session.incomplete_input().len());
+        let mut end = kept + len;
+        scratch[..kept].copy_from_slice(tls.session.incomplete_input());
+        io.ring.provided().take(buffer);
+        scratch[kept..end].copy_from_slice(io.ring.provided().read(buffer, len));
+        io.ring.provided().give_back(buffer);
+        let room = self.large.as_ref().map_or(0, LargeFrame::room).min(SCRATCH_BYTES);
+        if len == CHUNK_BYTES && room > end {
+            end += self.socket.receive_now(&mut scratch[end..room]);
+            self.more_expected = end == room;
+        }
+        tls.progress += end - kept;
+        if self.large.as_ref().is_none_or(|large| tls.progress >= progress_bytes(large.length)) {
+            (self.input_us, tls.progress) = (io.now_us, 0);
+        }
+        let decrypted = tls.session.decrypt_in_place(&mut scratch[..end], |mut plaintext| {
+            self.large.iter_mut().for_each(|large| large.append(&mut plaintext));
+            tls.input.extend_from_slice(plaintext);
+        });
+        decrypted.map_err(CloseReason::Tls)?;
+        if tls.session.is_closed_by_peer() {
+            // The end of the stream then follows the frames that precede it.
+            self.socket.shut_down_receiving();
+        }
+        self.frame_plaintext(io)
+    }
+
+    /// Frames the decrypted input, as far as there is memory for it.
+    pub(super) fn frame_plaintext(&mut self, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        let Some(tls) = self.tls.as_mut().filter(|_| self.phase == super::Phase::Open) else { return Ok(()) };
+        let input = std::mem::take(&mut tls.input);
+        let mut rest = &input[..];
+        loop {
+            match &mut self.large {
+                Some(large) if large.waiting || large.deferred => break,
+                Some(large) => {
+                    large.append(&mut rest);
+                    if large.room() > 0 {
+                        break;
+                    }
+                    self.input_us = io.now_us;
+                    match large.buffer.take_if(|buffer| buffer.len() == large.length) {
+                        Some(buffer) => self.complete_large_frame(buffer),
+                        None => self.continue_large_frame(io),
+                    }
+                }
+                None if rest.is_empty() => break,
+                None => {
+                    let (chunk, later) = rest.split_at(rest.len().min(SMALL_BYTES));
+                    let length = self.decoder.feed(chunk, self.frame_limit(io), &mut self.frames);
+                    if let Some(length) = length.map_err(CloseReason::BadLength)? {
+                        let head = self.decoder.take_large();
+                        self.begin_large(length, head, io);
+                    }
+                    rest = later;
+                }
+            }
+        }
+        self.tls.iter_mut().for_each(|tls| tls.input = rest.to_vec());
+        Ok(())
+    }
+}

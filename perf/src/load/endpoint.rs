@@ -1,0 +1,89 @@
+//! A broker's address with the security settings for it. The load generator opens every connection through this.
+
+use std::cmp::Ordering;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use corelog_client::security::{Security, Stream};
+
+use crate::{Error, Result};
+
+/// Time limit for trying one of several addresses of a host.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A resolved broker. Compared by address; cloning is cheap.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    /// The socket address.
+    pub address: SocketAddr,
+    /// The advertised host, which a TLS certificate must name.
+    host: Arc<str>,
+    security: Security,
+}
+
+impl Endpoint {
+    /// Resolves a broker's host name, preferring the first address that accepts connections.
+    pub fn resolve(host: &str, port: u16, security: &Security) -> Result<Self> {
+        let found = (host, port).to_socket_addrs();
+        let found: Vec<_> = found.map_err(|it| Error::context(format!("cannot resolve {host}:{port}"), it))?.collect();
+        let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, PROBE_TIMEOUT).is_ok();
+        let first = if found.len() > 1 { found.iter().find(listens) } else { None };
+        let address = first.or(found.first()).ok_or_else(|| Error::Broker(format!("no address found for {host}")))?;
+        Ok(Self { address: *address, host: host.into(), security: security.clone() })
+    }
+
+    /// Returns an endpoint without encryption or authentication.
+    pub fn plaintext(address: SocketAddr) -> Self {
+        Self { address, host: address.ip().to_string().into(), security: Security::default() }
+    }
+
+    /// Resolves another broker of the same cluster, as named in a response.
+    pub fn sibling(&self, host: &str, port: i32) -> Result<Self> {
+        Self::resolve(host, u16::try_from(port).unwrap_or(0), &self.security)
+    }
+
+    /// Opens a blocking connection whose TLS handshake has not started. `timeout` also applies to each read.
+    pub fn open(&self, timeout: Duration) -> Result<Stream> {
+        let stream = TcpStream::connect_timeout(&self.address, timeout).and_then(|socket| {
+            socket.set_nodelay(true)?;
+            socket.set_read_timeout(Some(timeout))?;
+            self.security.wrap(socket, &self.host)
+        });
+        stream.map_err(|error| self.failed(error))
+    }
+
+    /// Like [`Self::open`], but completes the TLS handshake and SASL.
+    pub fn connect(&self, timeout: Duration) -> Result<Stream> {
+        let mut stream = self.open(timeout)?;
+        stream.handshake().map_err(|error| self.failed(error))?;
+        Ok(stream)
+    }
+
+    fn failed(&self, error: io::Error) -> Error {
+        let is_out_of_ports = error.kind() == ErrorKind::AddrNotAvailable;
+        let hint = if is_out_of_ports { " (check net.ipv4.ip_local_port_range)" } else { "" };
+        Error::context(format!("cannot connect to {}{hint}", self.address), error)
+    }
+}
+
+impl PartialEq for Endpoint {
+    fn eq(&self, other: &Self) -> bool {
+        self.address == other.address
+    }
+}
+
+impl Eq for Endpoint {}
+
+impl PartialOrd for Endpoint {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Endpoint {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.address.cmp(&other.address)
+    }
+}

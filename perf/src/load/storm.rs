@@ -1,0 +1,75 @@
+//! Waves of simultaneous new connections, which disturb a broker while other clients are measured.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use corelog_client::security::Stream;
+use corelog_client::wire::api::api_versions::ApiVersionsRequest;
+use hdrhistogram::Histogram;
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+
+use super::endpoint::Endpoint;
+use super::interval_stats::histogram;
+use super::pipeline::frame;
+use crate::{Error, Result};
+
+/// Time limit for connecting, and for a whole wave.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which the stop flag is checked.
+const POLL_INTERVAL_MS: u16 = 100;
+
+struct Attempt {
+    stream: Stream,
+    written: usize,
+}
+
+impl Attempt {
+    /// Advances the handshake and the request. Succeeds once the response begins.
+    fn advance(&mut self, request: &[u8]) -> io::Result<()> {
+        while self.written < request.len() {
+            self.written += self.stream.write(&request[self.written..])?;
+        }
+        if self.stream.read(&mut [0; 4096])? == 0 { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+    }
+}
+
+/// Until `stop` is set, opens `size` connections, runs all their TLS handshakes and an ApiVersions request at once, and
+/// closes them. Returns the time from the start of its wave to each response, in nanoseconds.
+pub fn run(brokers: &[Endpoint], size: usize, stop: &AtomicBool) -> Result<Histogram<u64>> {
+    let (request, mut times) = (frame(0, &ApiVersionsRequest::default())?, histogram());
+    let mut events = [EpollEvent::empty(); 256];
+    while !stop.load(Ordering::Relaxed) {
+        let (epoll, mut attempts) = (Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?, Vec::with_capacity(size));
+        for (index, broker) in brokers.iter().cycle().take(size).enumerate() {
+            let stream = broker.open(TIMEOUT)?;
+            stream.socket().set_nonblocking(true).map_err(Error::other)?;
+            let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLOUT | EpollFlags::EPOLLET;
+            epoll.add(stream.socket(), EpollEvent::new(flags, index as u64))?;
+            attempts.push(Some(Attempt { stream, written: 0 }));
+        }
+        let (started, mut remaining) = (Instant::now(), size);
+        while remaining > 0 && !stop.load(Ordering::Relaxed) {
+            if started.elapsed() > TIMEOUT {
+                return Err(Error::Timeout(format!("no response on {remaining} new connections")));
+            }
+            let count =
+                epoll.wait(&mut events, POLL_INTERVAL_MS).or_else(|it| (it == Errno::EINTR).then_some(0).ok_or(it))?;
+            for event in &events[..count] {
+                let slot = &mut attempts[event.data() as usize];
+                match slot.as_mut().map(|attempt| attempt.advance(&request)) {
+                    Some(Ok(())) => {
+                        times.saturating_record(started.elapsed().as_nanos() as u64);
+                        (*slot, remaining) = (None, remaining - 1);
+                    }
+                    Some(Err(error)) if error.kind() != ErrorKind::WouldBlock => {
+                        return Err(Error::context("a connection of the storm failed", error));
+                    }
+                    Some(Err(_)) | None => {}
+                }
+            }
+        }
+    }
+    Ok(times)
+}
