@@ -161,8 +161,8 @@ if [ -z "$sealed" ] && [ -s "$scratch/transactions" ]; then
     state='\{"type":"0","data":\{"transactionalId":".*"\}\} payload: \{"version":"1","data":\{"producerId":[0-9]+,.*'
     assert_equal "every record of transactions is decoded" "" "$(grep -vE " key: $state\$" "$scratch/decoded" | head -5 | cut -c 1-200)"
     # A completion can share the record of the next change.
-    assert_equal "there are committed and aborted transactions" "CompleteCommit Empty Ongoing PrepareAbort PrepareCommit" \
-        "$(grep -o '"transactionStatus":"[A-Za-z]*' "$scratch/decoded" | cut -d'"' -f4 | grep -v CompleteAbort | sort -u | paste -s -d' ' -)"
+    assert_equal "there are committed and aborted transactions" "Empty Ongoing PrepareAbort PrepareCommit" \
+        "$(grep -o '"transactionStatus":"[A-Za-z]*' "$scratch/decoded" | cut -d'"' -f4 | grep -v Complete | sort -u | paste -s -d' ' -)"
     dump --deep-iteration --files "$(find "$data" -type f -path '*/txn-*' \( -name '*.log' -o -name '*.txnindex' -o -name '*.snapshot' \) | joined)" >"$scratch/dumped"
     assert_equal "no errors in the files of transactional topics" "" "$(grep -v 'is followed by' "$scratch/dumped" | grep -iE "$error_patterns" | head -5)"
     assert_equal "there are markers and aborted transactions" "yes yes" "$(grep -q 'endTxnMarker: COMMIT' "$scratch/dumped" && echo yes) $(

@@ -191,7 +191,8 @@ impl<C> Runtime<C> {
         self.partitions.get(&index).map_or(LeaderEpoch(-1), |partition| partition.epoch)
     }
 
-    fn log(&self, cx: &Context<'_>, index: i32) -> Option<PartitionId> {
+    /// Returns the log of an assigned partition.
+    pub(crate) fn log(&self, cx: &Context<'_>, index: i32) -> Option<PartitionId> {
         self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.logs.exists(*log))
     }
 }

@@ -27,10 +27,10 @@ use super::runtime::{Event, Records, Replayed, Runtime};
 use crate::context::Context;
 use crate::io::LogLevel;
 use crate::limits;
-use crate::partition::calls::{CallId, CallTicket};
+use crate::partition::calls::{AddPartitions, CallId, CallTicket};
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::storage::{Fetched, PartitionId, ReadId};
-use crate::types::{Instant, Micros, ProducerEpoch, RequestId};
+use crate::types::{Instant, Micros, RequestId};
 
 /// The time after which an uncommitted write fails its operations.
 const WRITE_TIMEOUT: Micros = Micros::from_secs(5);
@@ -129,27 +129,18 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Handles a partition leader's call to add or verify its partition (KIP-890).
-    #[expect(clippy::too_many_arguments, reason = "the fields of the call")]
-    pub(crate) fn handle_add_partition(
-        &mut self,
-        cx: &mut Context<'_>,
-        ticket: CallTicket,
-        id: &str,
-        producer_id: i64,
-        epoch: ProducerEpoch,
-        topic: &str,
-        partition: i32,
-        verify_only: bool,
-    ) {
-        let (producer, partitions) = (Producer { id: producer_id, epoch }, [(topic, partition)].into_iter().collect());
-        let operation = match verify_only {
-            true => Operation::Verify { producer, partitions },
-            false => Operation::Add { producer, partitions, is_v2: true },
+    /// Handles a partition leader's call to add or verify partitions (KIP-890).
+    pub(crate) fn handle_add_partitions(&mut self, cx: &mut Context<'_>, ticket: CallTicket, call: &AddPartitions) {
+        let (id, producer) = (&*call.transactional_id, Producer { id: call.producer_id, epoch: call.producer_epoch });
+        let requested = || call.partitions.iter().map(|(topic, index)| (topic.as_str(), *index));
+        let operation = match call.verify_only {
+            true => Operation::Verify { producer, partitions: requested().collect() },
+            false => Operation::Add { producer, partitions: requested().collect(), is_v2: true },
         };
         // Markers skip unknown partitions, so no write may be allowed before this broker knows the partition.
-        let exists =
-            cx.metadata.image().topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(partition))).is_some();
+        let exists = requested().all(|(topic, index)| {
+            cx.metadata.image().topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(index))).is_some()
+        });
         let result = match self.locate(cx, id) {
             Ok(_) if !exists => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             Ok(index) => self.submit(cx, index, id, operation, Requester::Call(ticket)),
@@ -222,7 +213,9 @@ impl TransactionCoordinator {
     /// Begins shutdown: fails held operations and starts nothing new. The next leader finishes prepared transactions.
     pub(crate) fn stop(&mut self, cx: &mut Context<'_>) {
         self.shared.is_stopping = true;
-        self.shared.timers.clear();
+        for (_, key) in core::mem::take(&mut self.shared.timers) {
+            self.update(cx, &key, Entry::record_completion);
+        }
         for entry in self.partitions.values_mut().flat_map(|partition| partition.entries.values_mut()) {
             entry.fail_held(cx, &mut self.shared, ErrorCode::NOT_COORDINATOR);
         }
@@ -289,6 +282,9 @@ impl TransactionCoordinator {
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if self.partitions.is_empty() && self.shared.replies.is_empty() {
+            return None;
+        }
         let needs_ids = !self.shared.awaiting_ids.is_empty() && !self.is_requesting_ids;
         if needs_ids || !self.shared.staged.is_empty() || !self.shared.replies.is_empty() {
             return Some(Instant::ZERO);

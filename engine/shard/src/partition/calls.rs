@@ -25,7 +25,9 @@ use crate::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, Shar
 const CALL_TIMEOUT: Micros = Micros::from_secs(5);
 /// An unused connection is closed after this time, before the other side expires it.
 const IDLE_TIMEOUT: Micros = Micros::from_secs(8);
-/// Calls per message. Ids are at most 32 KiB long, so a message stays within the peer frame limit.
+/// Partitions per [`Call::AddPartitions`].
+pub(crate) const PARTITIONS_PER_CALL_MAX: usize = 256;
+/// Calls per message. A call is at most 100 KiB long, so a message stays within the peer frame limit.
 const CALLS_PER_MESSAGE_MAX: usize = 32;
 /// Distinguishes the connection attempts of this module from those of the fetchers.
 const ATTEMPT_FLAG: u64 = 1 << 63;
@@ -33,17 +35,21 @@ const ATTEMPT_FLAG: u64 = 1 << 63;
 /// A request to the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// To the transaction coordinator: adds a partition to a transaction, or only checks that it was added (KIP-890).
-    AddPartition {
-        transactional_id: String,
-        producer_id: i64,
-        producer_epoch: ProducerEpoch,
-        topic: String,
-        partition: i32,
-        verify_only: bool,
-    },
+    /// To the transaction coordinator.
+    AddPartitions(AddPartitions),
     /// Appends a marker. Succeeds once it is below the high watermark.
     WriteMarker { marker: Marker },
+}
+
+/// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) struct AddPartitions {
+    pub(crate) transactional_id: String,
+    pub(crate) producer_id: i64,
+    pub(crate) producer_epoch: ProducerEpoch,
+    /// Topic names and partition indexes.
+    pub(crate) partitions: Vec<(String, i32)>,
+    pub(crate) verify_only: bool,
 }
 
 /// Identifies a call on the shard that sent it.
@@ -55,8 +61,8 @@ pub(crate) struct CallId(pub(crate) u64);
 pub(crate) enum CallOwner {
     Transactions,
     Groups,
-    /// An entry of the verification that a connection's Produce request waits for.
-    Verification(ConnectionId, usize),
+    /// The first and the end index of the verdicts that a connection's Produce request waits for.
+    Verification(ConnectionId, usize, usize),
     /// An entry of a delayed operation.
     Request(RequestId, usize),
 }

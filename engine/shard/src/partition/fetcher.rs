@@ -20,6 +20,7 @@ use super::protocol::{
     UpdateKind,
 };
 use super::replica::{Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
+use super::transactions::ends_transactions;
 use crate::io::{Action, ConnectId, LogLevel};
 use crate::storage::{FollowerAppendError, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
@@ -448,7 +449,13 @@ fn append(
         if size <= log.config.stored_batch_bytes_max() && !cx.logs.has_capacity(size) {
             return Ok(false);
         }
-        cx.logs.append_as_follower(cx.now, id, &batch).map_err(Rejected::Invalid)?;
+        let appended = match cx.logs.append_as_follower(cx.now, id, &batch) {
+            Err(FollowerAppendError::DiskFull) if ends_transactions(cx.logs.partition(id), &batch) => {
+                cx.logs.append_reserved_as_follower(cx.now, id, &batch)
+            }
+            appended => appended,
+        };
+        appended.map_err(Rejected::Invalid)?;
         shared.bytes_in += size as u64;
         records.advance(size);
     }

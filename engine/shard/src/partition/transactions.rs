@@ -6,10 +6,14 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::{Arc, Weak};
 use alloc::vec::Vec;
+use core::ops::Range;
 
+use corelog_replication::ids::PartitionIndex;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::RecordBatch;
+use corelog_wire::transaction_state::TransactionLogValue;
 
 use super::calls::{CallTicket, Calls};
 use super::replica::{Commit, CommitPoint};
@@ -25,6 +29,29 @@ pub(crate) const TRANSACTION_STATE_TOPIC: &str = "__transaction_state";
 pub(crate) fn transaction_partition(image: &MetadataImage, transactional_id: &str) -> Option<(TopicId, i32)> {
     let topic = image.topic_by_name(TRANSACTION_STATE_TOPIC)?;
     Some((topic.id(), partition_of(transactional_id, topic.partitions().len() as i32)))
+}
+
+/// Returns whether `log` has a marker of the producer from a later coordinator than the one that `image` names. That
+/// deposed coordinator may still consider the transaction open, so it must not verify anything.
+pub(crate) fn is_coordinator_deposed(
+    image: &MetadataImage,
+    (topic_id, index): (TopicId, i32),
+    log: &PartitionLog,
+    producer_id: i64,
+) -> bool {
+    let known = log.producers.get(producer_id).zip(image.partition(topic_id, PartitionIndex(index)));
+    known.is_some_and(|(producer, coordinator)| coordinator.leader_epoch.0 < producer.coordinator_epoch)
+}
+
+/// Returns whether a batch holds only records of the transaction coordinator that end transactions.
+pub(crate) fn ends_transactions(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
+    /// From PrepareCommit to CompleteAbort.
+    const ENDING_STATUSES: Range<i8> = 2..6;
+    log.topic == TRANSACTION_STATE_TOPIC
+        && batch.records(batch.payload()).all(|record| {
+            let value = record.ok().and_then(|record| TransactionLogValue::from_bytes(record.value?).ok());
+            value.is_some_and(|value| ENDING_STATUSES.contains(&value.transaction_status))
+        })
 }
 
 /// Returns the same partition for a coordinator key as Kafka does, from Java's `String.hashCode`.
@@ -89,15 +116,16 @@ impl TransactionWrites {
         assert!(self.verifications.insert(connection, (verdicts, missing)).is_none(), "one verification at a time");
     }
 
-    /// Records the coordinator's code for one partition. Returns all verdicts once they are complete.
+    /// Records the coordinator's code for some verdicts. Returns all of them once they are complete.
     pub(crate) fn handle_verdict(
         &mut self,
         connection: ConnectionId,
-        entry: usize,
+        entries: Range<usize>,
         code: ErrorCode,
     ) -> Option<Vec<Verdict>> {
         let (verdicts, missing) = self.verifications.get_mut(&connection).expect("every call has one result");
-        (verdicts[entry].code, *missing) = (code, *missing - 1);
+        *missing -= entries.len();
+        verdicts[entries].iter_mut().for_each(|verdict| verdict.code = code);
         (*missing == 0).then(|| self.verifications.remove(&connection).expect("found above").0)
     }
 

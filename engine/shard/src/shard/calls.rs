@@ -34,8 +34,8 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
         match owner {
             CallOwner::Transactions => env.services.transactions.handle_call_result(&mut env.cx, id, code),
             CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx, id, code),
-            CallOwner::Verification(connection, entry) => {
-                if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, entry, code) {
+            CallOwner::Verification(connection, first, end) => {
+                if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, first..end, code) {
                     server.handle_verified(connection, verdicts);
                 }
             }
@@ -59,19 +59,7 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
         .filter(|_| !cx.logs.is_stopping())
         .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     match envelope.call {
-        Call::AddPartition { transactional_id, producer_id, producer_epoch, topic, partition, verify_only } => {
-            let (id, epoch) = (producer_id, producer_epoch);
-            services.transactions.handle_add_partition(
-                cx,
-                ticket,
-                &transactional_id,
-                id,
-                epoch,
-                &topic,
-                partition,
-                verify_only,
-            );
-        }
+        Call::AddPartitions(call) => services.transactions.handle_add_partitions(cx, ticket, &call),
         Call::WriteMarker { .. } if !cx.replicas.has_min_isr(log) => return Err(ErrorCode::NOT_ENOUGH_REPLICAS),
         Call::WriteMarker { marker } if cx.logs.partition(log).topic == OFFSETS_TOPIC => {
             services.coordinator.write_marker(cx, log, marker, ticket);

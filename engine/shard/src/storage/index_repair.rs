@@ -6,7 +6,6 @@
 
 use crate::ids::Ids;
 use crate::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask};
-use crate::storage::PartitionId;
 use crate::storage::job_slots::JobSlots;
 use crate::storage::log::index_files;
 use crate::storage::log::index_files::NewEntries;
@@ -15,6 +14,7 @@ use crate::storage::partitions::Partitions;
 use crate::storage::read::Reads;
 use crate::storage::removal::Removals;
 use crate::storage::submit::{Io, opened_files};
+use crate::storage::{LogEvents, PartitionId};
 use crate::types::Offset;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,9 +23,9 @@ use alloc::vec::Vec;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 /// Size of one read, unless a batch is larger.
-const CHUNK_BYTES: u64 = 1 << 20;
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 /// Queue limit. Dropped segments are reported again by their next read.
-const WAITING_MAX: usize = 1_024;
+pub(super) const WAITING_MAX: usize = 1_024;
 
 /// The repair queue and the rebuild in progress.
 #[derive(Debug, Default)]
@@ -43,6 +43,7 @@ pub(super) struct RepairContext<'a> {
     pub(super) slots: &'a mut JobSlots,
     pub(super) removals: &'a mut Removals,
     pub(super) reads: &'a mut Reads,
+    pub(super) events: &'a mut LogEvents,
 }
 
 #[derive(Debug)]

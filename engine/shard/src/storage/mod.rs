@@ -5,6 +5,7 @@
 //! the high watermark belongs to the replica layer.
 
 pub mod ab_file;
+mod aborted_repair;
 mod append;
 pub mod checkpoint;
 pub mod compaction;

@@ -161,6 +161,8 @@ pub(super) struct Reads {
     outdated: BTreeSet<OpId>,
     /// Segments with missing or corrupt index files.
     suspects: Vec<(PartitionId, Offset)>,
+    /// Segments with a missing or corrupt transaction index.
+    pub(super) corrupt_aborted: Vec<(PartitionId, Offset)>,
     /// Timestamp lookups deferred by the scan budget.
     lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
     /// Scan budget used in this iteration.
@@ -571,7 +573,11 @@ impl Reads {
                 } else {
                     cx.io.close(job.file.take());
                     cx.io.log(LogLevel::Error, format!("{error}"));
-                    cx.events.corrupt.extend(is_data_error(&error).then_some(partition.id));
+                    match job.stage {
+                        _ if !is_data_error(&error) => {}
+                        Stage::Aborted(file) => self.corrupt_aborted.push((partition.id, file.segment)),
+                        _ => cx.events.corrupt.push(partition.id),
+                    }
                     return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
                 }
             }
@@ -803,6 +809,6 @@ fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
 }
 
 /// Bytes of whole batches that the file of a segment holds.
-fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
+pub(super) fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }

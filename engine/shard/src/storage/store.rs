@@ -5,6 +5,7 @@ use crate::ids::Ids;
 use crate::io::{Action, FileId, IoResult, OpId, OpOwner, StorageTask};
 use crate::limits;
 use crate::metrics::{CommitStats, LogCounts, LogStats};
+use crate::storage::aborted_repair::AbortedRepair;
 use crate::storage::append::{AppendContext, Appender};
 use crate::storage::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::storage::disk_space::DiskSpace;
@@ -58,6 +59,7 @@ pub struct LogStore {
     removals: Removals,
     reads: Reads,
     repair: IndexRepair,
+    aborted_repair: AbortedRepair,
     compactor: Compactor,
     truncations: Truncations,
     events: LogEvents,
@@ -85,7 +87,7 @@ macro_rules! context {
         }
     };
     (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
-    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads }, $($args)*) };
+    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
     (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
     (WriteBack, $($args:tt)*) => {
         context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
@@ -125,6 +127,7 @@ impl LogStore {
             write_back,
             reads: Reads::new(limits.read_bytes),
             repair: IndexRepair::default(),
+            aborted_repair: AbortedRepair::default(),
             truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
@@ -321,7 +324,8 @@ impl LogStore {
         self.has_buffer_space(bytes) || self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
     }
 
-    fn has_buffer_space(&mut self, bytes: usize) -> bool {
+    /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
+    pub(crate) fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let fits = (self.tails.dirty_bytes as usize).saturating_add(bytes) <= self.tails.dirty_bytes_max();
         // Request a write-back pass, since nothing else may trigger one.
         if !fits {
@@ -412,6 +416,20 @@ impl LogStore {
         batch: &RecordBatch<'_>,
     ) -> Result<Appended, FollowerAppendError> {
         let is_reserved = batch.attributes().is_control() && self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
+    }
+
+    /// Like [`Self::append_as_follower`], but may use the space reserved on a full disk. For records that end a transaction.
+    ///
+    /// # Errors
+    /// As for [`Self::append_as_follower`].
+    pub(crate) fn append_reserved_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let is_reserved = self.has_reserved_capacity(batch.size());
         self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
     }
 
@@ -678,6 +696,9 @@ impl LogStore {
             StorageTask::Compaction => {
                 self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
             }
+            StorageTask::IndexRepair if self.aborted_repair.owns(op) => {
+                self.aborted_repair.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+            }
             StorageTask::IndexRepair => self.repair.handle_completion(op, result, context!(Repair, self, actions)),
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
             StorageTask::Read => self.read_completed(op, result, bound, actions),
@@ -726,6 +747,7 @@ impl LogStore {
             may_close: self.slots.is_stopping
                 && self.compactor.is_idle()
                 && !self.repair.is_reading()
+                && self.aborted_repair.is_idle()
                 && self.reads.is_idle()
                 && self.truncations.is_idle(),
         };
@@ -739,6 +761,9 @@ impl LogStore {
         self.advance_watermarks(now, actions);
         self.tails.evict(&mut self.partitions);
         self.repair.poll(context!(Repair, self, actions));
+        if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
+            self.aborted_repair.poll(now.monotonic, context!(Repair, self, actions));
+        }
         self.reads.poll(&self.partitions, bound, context!(Read, self, actions));
     }
 

@@ -19,8 +19,8 @@ use crate::coordinator::runtime::BatchKind;
 use crate::coordinator::transactions::state::Producer;
 use crate::coordinator::{Coordinator, OFFSETS_TOPIC, Waiter};
 use crate::limits;
-use crate::partition::calls::{Call, CallId, CallOwner, CallTicket};
-use crate::partition::transactions::transaction_partition;
+use crate::partition::calls::{AddPartitions, Call, CallId, CallOwner, CallTicket};
+use crate::partition::transactions::{is_coordinator_deposed, transaction_partition};
 use crate::storage::{Marker, PartitionId};
 use crate::types::Instant;
 
@@ -78,17 +78,28 @@ impl Coordinator {
     ) -> Result<WriteStatus, ErrorCode> {
         let (topic_id, partition) =
             transaction_partition(cx.metadata.image(), &commit.transactional_id).ok_or(RETRY)?;
-        if self.verifications.memory >= limits::UNWRITTEN_GROUP_BYTES_MAX {
+        let is_deposed = self.runtime.log(cx, index).is_some_and(|log| {
+            is_coordinator_deposed(
+                cx.metadata.image(),
+                (topic_id, partition),
+                cx.logs.partition(log),
+                commit.producer.id,
+            )
+        });
+        // A queued marker is not in the log yet, and may be from such a later coordinator.
+        let is_ending = commit.verify_only
+            && (self.runtime.pending(index))
+                .any(|it| matches!(it, Change::Marker { marker, .. } if marker.producer_id == commit.producer.id));
+        if is_deposed || is_ending || self.verifications.memory >= limits::UNWRITTEN_GROUP_BYTES_MAX {
             return Err(RETRY);
         }
-        let call = Call::AddPartition {
+        let call = Call::AddPartitions(AddPartitions {
             transactional_id: commit.transactional_id.clone(),
             producer_id: commit.producer.id,
             producer_epoch: commit.producer.epoch,
-            topic: OFFSETS_TOPIC.into(),
-            partition: index,
+            partitions: [(OFFSETS_TOPIC.into(), index)].into(),
             verify_only: commit.verify_only,
-        };
+        });
         let call = cx.calls.send(CallOwner::Groups, topic_id, partition, call);
         self.verifications.memory += commit.memory();
         self.verifications.guards.insert((index, commit.producer.id, call));

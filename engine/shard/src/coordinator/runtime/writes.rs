@@ -40,8 +40,10 @@ impl NewRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchKind {
     Plain,
-    /// Ends a transaction, so it is accepted even if the disk is full.
+    /// Ends an open transaction, so it is accepted even if the disk is full.
     Reserved,
+    /// Accepted on a full disk too, but leaves the journal's reserve file to the writes that open transactions need.
+    Preferred,
     /// Belongs to the transaction of this producer id and epoch.
     Transactional(i64, ProducerEpoch),
     /// A marker, which has a batch of its own.
@@ -192,7 +194,9 @@ impl<C> WriteQueue<C> {
                 BatchKind::Transactional(id, epoch) => {
                     BatchBuilder::new().producer(id, epoch.0, NO_SEQUENCE).transactional(true)
                 }
-                BatchKind::Plain | BatchKind::Reserved | BatchKind::Marker(_) => BatchBuilder::new(),
+                BatchKind::Plain | BatchKind::Reserved | BatchKind::Preferred | BatchKind::Marker(_) => {
+                    BatchBuilder::new()
+                }
             };
             let write = Write { partition, changes: Vec::new(), waiters: Vec::new() };
             let batch = Unwritten { log, kind: set.kind, builder, write };
@@ -321,7 +325,9 @@ fn append(
         last_sequence: NO_SEQUENCE,
         is_transactional: batch.attributes().is_transactional(),
     };
-    let appended = match kind == BatchKind::Reserved {
+    let is_reserved =
+        kind == BatchKind::Reserved || kind == BatchKind::Preferred && cx.logs.has_buffer_space(batch.size());
+    let appended = match is_reserved {
         true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
         false => cx.logs.append(cx.now, log, &batch, &validated),
     };

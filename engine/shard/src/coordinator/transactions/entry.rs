@@ -23,8 +23,10 @@ use crate::partition::calls::{Call, CallId, CallOwner};
 use crate::storage::Marker;
 use crate::types::{Instant, LeaderEpoch, Micros, RequestId};
 
-/// The time for which an operation waits for the previous transaction before it gets `CONCURRENT_TRANSACTIONS`.
+/// The time for which an operation waits for the previous transaction, or for a producer id.
 const HOLD_TIMEOUT: Micros = Micros::from_secs(2);
+/// The time for which a completion is not written, since the first record of the next transaction replaces it.
+pub(super) const COMPLETION_DELAY: Micros = Micros::from_millis(100);
 /// The first delay before a marker is sent again. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Micros = Micros::from_millis(10);
 const BACKOFF_MAX: Micros = Micros::from_millis(500);
@@ -113,6 +115,8 @@ struct Held {
     operation: Operation,
     requester: Requester,
     deadline: Instant,
+    /// The response at the deadline.
+    error: ErrorCode,
 }
 
 /// The markers of a prepared transaction that are not committed yet.
@@ -135,6 +139,10 @@ pub(super) struct Entry {
     last_write: u64,
     held: VecDeque<Held>,
     markers: Option<Markers>,
+    /// The time at which the completion in `committed` is written, unless another record precedes it.
+    completion_due: Option<Instant>,
+    /// The latest time at which the open transaction times out, even if its start is in the future by this clock.
+    timeout_at: Option<Instant>,
     /// Delays a timeout or expiration after a failure.
     retry_at: Instant,
     memory: usize,
@@ -150,7 +158,8 @@ impl Entry {
     }
 
     pub(super) fn submit(&mut self, scope: &mut Scope<'_, '_>, operation: Operation, requester: Requester) {
-        self.run(scope, Held { operation, requester, deadline: scope.cx.now.monotonic + HOLD_TIMEOUT });
+        let (deadline, error) = (scope.cx.now.monotonic + HOLD_TIMEOUT, ErrorCode::CONCURRENT_TRANSACTIONS);
+        self.run(scope, Held { operation, requester, deadline, error });
     }
 
     fn run(&mut self, scope: &mut Scope<'_, '_>, held: Held) {
@@ -167,12 +176,12 @@ impl Entry {
             }
             Ok(Decision::AbortFirst(state)) => {
                 self.stage(scope, Some(state));
-                return self.hold(scope, held);
+                return self.hold(scope, held, ErrorCode::CONCURRENT_TRANSACTIONS);
             }
-            Ok(Decision::AwaitMarkers) => return self.hold(scope, held),
+            Ok(Decision::AwaitMarkers) => return self.hold(scope, held, ErrorCode::CONCURRENT_TRANSACTIONS),
             Ok(Decision::AwaitProducerId) => {
                 scope.shared.awaiting_ids.insert(scope.key.clone());
-                return self.hold(scope, held);
+                return self.hold(scope, held, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
         };
         // The addition of other partitions does not delay a partition whose own addition is committed.
@@ -183,15 +192,16 @@ impl Entry {
         }
     }
 
-    fn hold(&mut self, scope: &mut Scope<'_, '_>, held: Held) {
+    fn hold(&mut self, scope: &mut Scope<'_, '_>, held: Held, error: ErrorCode) {
         match self.held.len() < limits::HELD_TRANSACTION_OPERATIONS_MAX {
-            true => self.held.push_back(held),
-            false => scope.reply(held.requester, Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
+            true => self.held.push_back(Held { error, ..held }),
+            false => scope.reply(held.requester, Err(error)),
         }
     }
 
     /// Makes `state` the latest state and returns its write.
     fn stage(&mut self, scope: &mut Scope<'_, '_>, state: Option<Transaction>) -> &mut Write {
+        self.completion_due = None;
         if self.writes.back().is_none_or(|write| write.stage != WriteStage::Staged) {
             self.last_write += 1;
             self.writes.push_back(Write {
@@ -292,13 +302,21 @@ impl Entry {
             core::mem::take(&mut self.held).into_iter().for_each(|held| self.run(scope, held));
         }
         while let Some(held) = self.held.pop_front_if(|held| held.deadline <= scope.cx.now.monotonic) {
-            scope.reply(held.requester, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
+            scope.reply(held.requester, Err(held.error));
         }
+        if self.completion_due.is_some_and(|at| at <= scope.cx.now.monotonic) {
+            self.record_completion(scope);
+        }
+        self.timeout_at = self.latest().filter(|state| state.status == Status::Ongoing).map(|open| {
+            let timeout = Micros::from_millis(open.timeout_ms.unsigned_abs().into());
+            self.timeout_at.unwrap_or(scope.cx.now.monotonic + timeout)
+        });
         if self.expiration(scope.cx).is_some_and(|at| at <= scope.cx.now.monotonic) {
             self.expire(scope);
         }
         let resend = self.markers.as_ref().filter(|markers| !markers.unsent.is_empty()).map(|markers| markers.send_at);
-        let deadlines = [resend, self.held.front().map(|held| held.deadline), self.expiration(scope.cx)];
+        let held = self.held.front().map(|held| held.deadline);
+        let deadlines = [resend, held, self.completion_due, self.expiration(scope.cx)];
         if let Some(at) = deadlines.into_iter().flatten().min() {
             self.set_timer(scope.shared, scope.key, at);
         }
@@ -343,6 +361,13 @@ impl Entry {
         if markers.unsent.is_empty() && markers.in_flight == 0 {
             assert!(self.writes.is_empty(), "nothing is written between a prepare record and its completion");
             (self.committed, self.markers) = (Some(state.completed(scope.cx.now.wall_ms)), None);
+            self.completion_due = Some(scope.cx.now.monotonic + COMPLETION_DELAY);
+        }
+    }
+
+    /// Writes the completion if that is still due.
+    pub(super) fn record_completion(&mut self, scope: &mut Scope<'_, '_>) {
+        if self.completion_due.is_some() {
             self.stage(scope, self.committed.clone());
         }
     }
@@ -351,7 +376,8 @@ impl Entry {
     fn expiration(&self, cx: &Context<'_>) -> Option<Instant> {
         let expires_ms = self.latest()?.expires_ms(cx.config.transactions.id_expiration_ms)?;
         let remaining_ms = expires_ms.saturating_sub(cx.now.wall_ms).clamp(0, i32::MAX.into());
-        Some((cx.now.monotonic + Micros::from_millis(remaining_ms.unsigned_abs())).max(self.retry_at))
+        let at = cx.now.monotonic + Micros::from_millis(remaining_ms.unsigned_abs());
+        Some(self.timeout_at.map_or(at, |latest| latest.min(at)).max(self.retry_at))
     }
 
     fn expire(&mut self, scope: &mut Scope<'_, '_>) {
@@ -368,6 +394,7 @@ impl Entry {
             format!("aborting the transaction of {:?} after its timeout of {} ms", scope.key.1, aborted.timeout_ms);
         scope.cx.log(LogLevel::Info, message);
         self.stage(scope, Some(aborted));
+        self.timeout_at = None;
     }
 
     /// Makes the timer fire at `at` or earlier.
@@ -383,9 +410,11 @@ impl Entry {
 
 impl Write {
     fn record(&self, id: &Arc<str>) -> Result<Record, EncodeError> {
-        let mut set = Record::new(match self.state.as_ref().map(|state| state.status) {
-            Some(Status::Prepare { .. } | Status::Complete { .. }) => BatchKind::Reserved,
-            Some(Status::Empty | Status::Ongoing) | None => BatchKind::Plain,
+        let mut set = Record::new(match self.state.as_ref().map(|state| (state.status, state.partitions.is_empty())) {
+            Some((Status::Prepare { .. }, false)) => BatchKind::Reserved,
+            // Producers can repeat the abort of an empty transaction without limit, and a completion is optional.
+            Some((Status::Prepare { .. } | Status::Complete { .. }, _)) => BatchKind::Preferred,
+            Some((Status::Empty | Status::Ongoing, _)) | None => BatchKind::Plain,
         });
         let key = TransactionLogKey { transactional_id: id }.to_bytes()?;
         let value = self.state.as_ref().map(Transaction::to_bytes).transpose()?;

@@ -100,6 +100,10 @@ impl Partitions {
         self.topics().flat_map(|(topic, indexes)| indexes.iter().map(move |index| (topic, *index)))
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn is_superset(&self, other: &Self) -> bool {
         other.iter().all(|(topic, index)| self.0.get(topic).is_some_and(|it| it.binary_search(&index).is_ok()))
     }

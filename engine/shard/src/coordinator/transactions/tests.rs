@@ -8,14 +8,19 @@ use corelog_wire::api::describe_transactions::*;
 use corelog_wire::api::end_txn::*;
 use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, TRANSACTION_KEY};
 use corelog_wire::api::init_producer_id::*;
+use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use corelog_wire::api::offset_fetch::*;
+use corelog_wire::api::produce::*;
 use corelog_wire::api::txn_offset_commit::*;
+use corelog_wire::api::write_txn_markers::*;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::*;
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::server::testing::{TestBroker, decode, on_shard};
+use crate::storage::Marker;
 use crate::types::{ConnectionId, Offset};
 
 const TIMEOUT_MS: u64 = 5_000;
@@ -25,6 +30,8 @@ struct Fixture {
     host: TestBroker,
     client: ConnectionId,
     topic: TopicId,
+    /// The member id and generation of offset commits.
+    member: (&'static str, i32),
 }
 
 impl Fixture {
@@ -38,7 +45,7 @@ impl Fixture {
         host.commit();
         host.reply(client);
         host.create_topic(OFFSETS_TOPIC, 1, &[]);
-        Self { topic: host.create_topic("t", 4, &[]), host, client }
+        Self { topic: host.create_topic("t", 4, &[]), host, client, member: ("", -1) }
     }
 
     fn restart(&mut self) {
@@ -60,13 +67,21 @@ impl Fixture {
         }
     }
 
-    fn init(&mut self, id: &str) -> Outcome {
+    fn send_init(&mut self, id: &str) {
         let request = InitProducerIdRequest {
             transactional_id: Some(id),
             transaction_timeout_ms: TIMEOUT_MS as i32,
             ..Default::default()
         };
         self.host.send(self.client, 5, &request);
+    }
+
+    fn init(&mut self, id: &str) -> Outcome {
+        self.send_init(id);
+        self.init_result()
+    }
+
+    fn init_result(&mut self) -> Outcome {
         let response: InitProducerIdResponse = decode(ApiKey::InitProducerId, 5, &self.reply());
         if response.error_code.is_none() {
             Ok(Producer::new(response.producer_id, response.producer_epoch))
@@ -123,6 +138,38 @@ impl Fixture {
         Producer::new(response.producer_id, response.producer_epoch)
     }
 
+    /// Returns a request with the first batch of transactional id `a` for each partition.
+    fn produce_frame(&self, version: i16, producer: Producer) -> Vec<u8> {
+        let mut builder = BatchBuilder::new().producer(producer.id, producer.epoch.0, 0).transactional(true);
+        builder.append(&NewRecord { timestamp: self.host.now.wall_ms, ..NewRecord::default() });
+        let batch = builder.build();
+        let data = [0, 1, 2, 3].map(|index| PartitionProduceData { index, records: Some(&batch) });
+        let topics = [TopicProduceData { name: "t", partition_data: (&data).into(), ..Default::default() }];
+        let request =
+            ProduceRequest { transactional_id: Some("a"), acks: -1, timeout_ms: 60_000, topic_data: (&topics).into() };
+        self.host.frame(version, &request)
+    }
+
+    fn produce(&mut self, version: i16, producer: Producer) -> Option<ErrorCode> {
+        self.host.send_bytes(self.client, self.produce_frame(version, producer));
+        self.produce_error(version)
+    }
+
+    fn produce_error(&mut self, version: i16) -> Option<ErrorCode> {
+        let reply = self.reply();
+        let response: ProduceResponse<'_> = decode(ApiKey::Produce, version, &reply);
+        response.responses.first().unwrap().partition_responses.iter().map(|it| it.error_code).find(|it| !it.is_none())
+    }
+
+    /// Returns the number of records that the coordinators have written.
+    fn state_records(&mut self, shards: u16) -> i64 {
+        let of_shard = |shard| {
+            let logs = self.host.logs_of(shard).iter().filter(|log| log.topic == TRANSACTION_STATE_TOPIC);
+            logs.map(|log| log.log_end.0).sum::<i64>()
+        };
+        (0..shards).map(of_shard).sum()
+    }
+
     fn send_offset(&mut self, version: i16, producer: Producer, offset: i64) {
         let partitions = [TxnOffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
         let topics =
@@ -130,6 +177,8 @@ impl Fixture {
         let request = TxnOffsetCommitRequest {
             transactional_id: "a",
             group_id: "g",
+            member_id: self.member.0,
+            generation_id_or_member_epoch: self.member.1,
             producer_id: producer.id,
             producer_epoch: producer.epoch.0,
             topics: (&topics).into(),
@@ -309,4 +358,130 @@ fn new_ids_are_rejected_when_memory_is_full() {
     assert_eq!(f.add("a", producer), ErrorCode::NONE);
     f.advance_ms(60_000);
     assert!(f.init("z").is_ok(), "expiration frees the memory");
+}
+
+#[test]
+fn a_transaction_costs_two_coordinator_records() {
+    for shards in [1, 3] {
+        let mut f = Fixture::new(shards.into());
+        let mut producer = f.init("a").unwrap();
+        for _ in 0..3 {
+            assert_eq!(f.produce(12, producer), None);
+            producer = f.commit("a", producer);
+            f.host.commit();
+        }
+        assert_eq!(f.state_records(shards), 1 + 3 * 2, "{shards} shards");
+        f.advance_ms(entry::COMPLETION_DELAY.0 / 1_000);
+        assert_eq!(f.state_records(shards), 1 + 3 * 2 + 1, "only the last completion is written");
+    }
+}
+
+#[test]
+fn shutdown_writes_a_delayed_completion() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.add("a", producer);
+    f.commit("a", producer);
+    f.host.commit();
+    f.restart();
+    assert_eq!((f.state("a").as_str(), f.markers()), ("CompleteCommit", 1));
+}
+
+#[test]
+fn waiting_for_a_producer_id_is_reported_as_loading() {
+    let mut f = Fixture::new(1);
+    f.send_init("a");
+    f.host.advance_ms(2_000);
+    assert_eq!(f.init_result(), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+}
+
+#[test]
+fn a_clock_that_is_set_back_does_not_postpone_the_timeout() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.add("a", producer);
+    f.host.now.wall_ms -= 3_600_000;
+    f.advance_ms(TIMEOUT_MS);
+    assert_eq!(f.state("a"), "CompleteAbort");
+}
+
+#[test]
+fn a_deposed_coordinator_verifies_nothing() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    assert_eq!([f.add("a", producer), f.commit_offset(5, producer, 1)], [ErrorCode::NONE; 2]);
+    // A later coordinator has ended the transaction, which this one still considers open.
+    let (producer_id, producer_epoch, now) = (producer.id, producer.epoch, f.host.now);
+    let marker = Marker { producer_id, producer_epoch, coordinator_epoch: 9, is_commit: false, transaction_version: 0 };
+    let offsets = f.host.image().topic_by_name(OFFSETS_TOPIC).unwrap().id();
+    for log in [f.topic, offsets].map(|topic| f.host.partition(topic, 0)) {
+        f.host.logs().append_marker(now, log, marker).unwrap();
+    }
+    assert_eq!(f.produce(11, producer), Some(ErrorCode::NOT_ENOUGH_REPLICAS));
+    assert_eq!(f.commit_offset(4, producer, 2), ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+}
+
+#[test]
+fn only_open_transactions_use_the_last_reserve() {
+    let mut f = Fixture::new(1);
+    let [a, b] = ["a", "b"].map(|id| f.init(id).unwrap());
+    f.add("a", a);
+    f.host.event(crate::io::Event::FreeSpace { bytes: 0, total_bytes: 1 << 30 });
+    let abort = |f: &mut Fixture, transactional_id, Producer { id, epoch }| {
+        let request = EndTxnRequest { transactional_id, producer_id: id, producer_epoch: epoch.0, committed: false };
+        f.host.send(f.client, 5, &request);
+        decode::<EndTxnResponse>(ApiKey::EndTxn, 5, &f.reply()).error_code
+    };
+    assert_eq!(abort(&mut f, "b", b), ErrorCode::NONE);
+    // As if write-back could not free the buffers.
+    f.host.logs().set_capacity(0);
+    assert_eq!(abort(&mut f, "b", Producer::new(b.id, 1)), ErrorCode::NOT_COORDINATOR);
+    assert_eq!(abort(&mut f, "a", a), ErrorCode::NONE);
+}
+
+#[test]
+fn a_marker_voids_a_verification_in_progress() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.add("a", producer);
+    let topics = [WritableTxnMarkerTopic { name: "t", partition_indexes: (&[0]).into() }];
+    let (producer_id, producer_epoch, topics) = (producer.id, producer.epoch.0, (&topics).into());
+    let markers = [WritableTxnMarker { producer_id, producer_epoch, topics, ..Default::default() }];
+    let (admin, abort) = (f.host.open(2), f.host.frame(1, &WriteTxnMarkersRequest { markers: (&markers).into() }));
+    let (frame, mut actions) = (f.produce_frame(11, producer).into(), Vec::new());
+    f.host.queue(crate::io::Event::Frame { connection: f.client, frame }, &mut actions);
+    f.host.execute(actions);
+    f.host.send_bytes(admin, abort);
+    assert_eq!((f.produce_error(11), f.markers()), (Some(ErrorCode::NOT_ENOUGH_REPLICAS), 1));
+}
+
+/// Observed on Kafka 4.4.0 (KIP-1319).
+#[test]
+fn offset_commit_version_6_has_its_own_errors() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    f.member = ("member", 3);
+    let codes = [5, 6].map(|version| f.commit_offset(version, producer, 1));
+    assert_eq!(codes, [ErrorCode::ILLEGAL_GENERATION, ErrorCode::GROUP_ID_NOT_FOUND]);
+    (f.member, f.topic) = (("", -1), TopicId([77; 16]));
+    assert_eq!(f.commit_offset(6, producer, 1), ErrorCode::UNKNOWN_TOPIC_ID);
+}
+
+/// Observed on Kafka 4.4.0 (KIP-447).
+#[test]
+fn an_offset_commit_needs_no_member_in_a_group_that_has_members() {
+    let mut f = Fixture::new(1);
+    let (producer, member) = (f.init("a").unwrap(), f.host.open(2));
+    let protocols = [JoinGroupRequestProtocol { name: "range", ..Default::default() }];
+    let request = JoinGroupRequest {
+        group_id: "g",
+        session_timeout_ms: 30_000,
+        rebalance_timeout_ms: 30_000,
+        protocol_type: "consumer",
+        protocols: (&protocols).into(),
+        ..Default::default()
+    };
+    f.host.send(member, 3, &request);
+    assert_eq!(f.host.try_reply(member), None, "the member waits for the initial rebalance");
+    assert_eq!(f.commit_offset(5, producer, 1), ErrorCode::NONE);
 }

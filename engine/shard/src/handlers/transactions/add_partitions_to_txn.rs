@@ -22,7 +22,7 @@ use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryCompl
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
-use crate::partition::calls::{Call, CallOwner};
+use crate::partition::calls::{AddPartitions, Call, CallOwner};
 use crate::partition::transactions::{TRANSACTION_STATE_TOPIC, transaction_partition};
 use crate::security::Resource;
 use crate::types::ProducerEpoch;
@@ -112,14 +112,13 @@ fn call_coordinators(
                 Err(error) => error,
                 Ok(_) if bytes > limits::UNWRITTEN_GROUP_BYTES_MAX => ErrorCode::OPERATION_NOT_ATTEMPTED,
                 Ok((topic_id, index)) => {
-                    let call = Call::AddPartition {
+                    let call = Call::AddPartitions(AddPartitions {
                         transactional_id: id.into(),
                         producer_id: transaction.producer_id,
                         producer_epoch: ProducerEpoch(transaction.producer_epoch),
-                        topic: topic.into(),
-                        partition,
+                        partitions: [(topic.into(), partition)].into(),
                         verify_only: transaction.verify_only,
-                    };
+                    });
                     bytes += size_of::<Call>() + id.len() + topic.len();
                     cx.calls.send(
                         CallOwner::Request(request_cx.request.id, operation.codes.len()),

@@ -443,23 +443,22 @@ impl Job {
 
     fn handle_read(&mut self, result: IoResult, cx: &mut CompactionContext<'_>) -> StepResult {
         let file = self.source.reading.take().expect("a read is in flight");
+        let result = result.map(|read| read.into_iter().next().unwrap_or_default());
+        let stage = core::mem::replace(&mut self.source.aborted, AbortedStage::Done);
+        if let AbortedStage::Reading(mut search, index) = stage {
+            let Some(entries) = result.as_ref().ok().and_then(|data| index.summary.verify(data)) else {
+                // The job is repeated after the rebuild.
+                cx.io.close(result.is_err().then_some(file));
+                cx.reads.corrupt_aborted.push((self.id, index.segment));
+                return StepResult::Aborted;
+            };
+            search.add(index, &entries);
+            self.source.aborted = AbortedStage::Searching(search);
+            return StepResult::Wait;
+        }
         match result {
-            Ok(read) => {
-                let data = read.into_iter().next().unwrap_or_default();
-                match core::mem::replace(&mut self.source.aborted, AbortedStage::Done) {
-                    AbortedStage::Reading(mut search, file) => {
-                        let Some(entries) = file.summary.verify(&data) else {
-                            cx.events.corrupt.extend(cx.partitions.get(self.id).map(|p| p.id));
-                            return StepResult::Failed(format!(
-                                "the transaction index of segment {} is corrupt",
-                                file.segment
-                            ));
-                        };
-                        search.add(file, &entries);
-                        self.source.aborted = AbortedStage::Searching(search);
-                    }
-                    _ => self.source.fill(&data, cx.io.block as u64),
-                }
+            Ok(data) => {
+                self.source.fill(&data, cx.io.block as u64);
                 StepResult::Wait
             }
             Err(error) => {

@@ -72,7 +72,7 @@ impl Reads {
         let Some(entries) = file.summary.verify(data) else {
             cx.io.close(job.file.take());
             cx.io.log(LogLevel::Error, format!("{} is corrupt: invalid length or checksum", file.path(p)));
-            cx.events.corrupt.push(p.id);
+            self.corrupt_aborted.push((p.id, file.segment));
             return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
         };
         let mut unfiltered = job.unfiltered.take().expect("the batches were read first");

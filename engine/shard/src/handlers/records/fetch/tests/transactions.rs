@@ -8,7 +8,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
 use crate::storage::log::aborted::{ENTRIES_MAX, ENTRY_BYTES};
-use crate::storage::{AppendError, LogStore, MARKER_BYTES, Marker};
+use crate::storage::{AppendError, LogStore, Marker};
 use crate::types::{ProducerEpoch, ShardTopology};
 
 const TOPIC: TopicId = TopicId([1; 16]);
@@ -90,6 +90,20 @@ impl Fixture {
         self.shard = ShardTopology { shard_id: ShardId(0), shard_count: shards }.owner(TOPIC, self.partition).0;
     }
 
+    /// Runs one pass of compaction.
+    fn compact(&mut self) {
+        let (logs, id) = self.log();
+        let config = &mut logs.partition_mut(id).config;
+        (config.cleanup_policy.compact, config.delete_retention_ms, config.max_compaction_lag_ms) = (true, 0, 1);
+        let cleanings = self.log().0.cleaner_stats().cleanings;
+        for _ in 0..200 {
+            if self.log().0.cleaner_stats().cleanings == cleanings && !self.fetcher.host.step() {
+                self.fetcher.host.advance_ms(1_000);
+            }
+        }
+        self.log().0.partition_mut(id).config.cleanup_policy.compact = false;
+    }
+
     fn send(&mut self, offset: i64, max_bytes: i32) {
         self.fetcher.send(&[PartitionRequest { partition: self.partition, offset, max_bytes, ..Default::default() }]);
     }
@@ -136,7 +150,7 @@ fn read_committed_stops_at_the_oldest_open_transaction() {
     assert_eq!(it.read(2), (8, 8, vec![(1, 4), (3, 3)]));
     assert_eq!(it.read(7), (8, 8, vec![(3, 3)]));
     assert_eq!(it.fetch(3, 1).aborted, Some(vec![(3, 3)]), "only those that overlap the returned batch");
-    assert_eq!(it.fetch(7, 1).bytes, MARKER_BYTES, "as in Kafka 4.4.0");
+    assert_eq!(it.fetch(7, 1).bytes, 78, "the size of a marker in Kafka 4.4.0");
 }
 
 #[test]
@@ -177,21 +191,53 @@ fn aborted_transactions_are_found_in_later_segments() {
 }
 
 #[test]
-fn corrupt_index_fails_read_committed_only() {
+fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
+    const ACTIVE: &str = "topics/t-0/00000000000000000004.txnindex";
     let faults: [fn(&mut Vec<u8>); 2] = [Vec::clear, |bytes| bytes[9] ^= 1];
-    for fault in faults {
+    for (fault, (path, offset)) in faults.into_iter().flat_map(|fault| [(INDEX, 0), (ACTIVE, 4)].map(|it| (fault, it)))
+    {
         let mut it = Fixture::new();
-        it.run("w1 a1 W1 c1");
+        // The second index has a transaction that begins in the first segment.
+        it.run("w1 w2 a1 W1 a2 c1");
         it.restart(1);
-        fault(it.fetcher.host.file(INDEX));
-        let response = it.fetch(0, 1 << 20);
+        let intact = it.fetcher.host.file(path).clone();
+        fault(it.fetcher.host.file(path));
+        let response = it.fetch(offset, 1 << 20);
         assert_eq!((response.error, response.bytes), (ErrorCode::KAFKA_STORAGE_ERROR, 0));
-        assert!(it.fetcher.host.messages.iter().any(|(_, text)| text.contains(INDEX)));
+        assert_eq!((it.fetcher.host.file(path).clone(), it.read(0).2), (intact, vec![(1, 0), (2, 1)]));
         assert_eq!(it.fetcher.host.open_segments(), 0);
-        assert_eq!(it.read(2), (4, 3, vec![]), "later segments do not need it");
-        it.fetcher.isolation_level = 0;
-        assert_eq!(it.fetch(0, 1 << 20).batches.len(), 2);
     }
+}
+
+#[test]
+fn index_that_cannot_be_rebuilt_fails_read_committed_only() {
+    let mut it = Fixture::new();
+    it.run("w1 a1 W1 c1");
+    it.restart(1);
+    it.fetcher.host.file(INDEX).clear();
+    it.fetcher.host.file(&INDEX.replace("txnindex", "log"))[100] ^= 1;
+    for _ in 0..2 {
+        assert_eq!(it.fetch(0, 1).error, ErrorCode::KAFKA_STORAGE_ERROR);
+    }
+    let failures =
+        it.fetcher.host.messages.iter().filter(|(_, text)| text.contains("cannot rebuild") && text.contains(INDEX));
+    assert_eq!(failures.count(), 1);
+    assert_eq!(it.read(2), (4, 3, vec![]), "later segments do not need it");
+    it.fetcher.isolation_level = 0;
+    assert_eq!(it.fetch(0, 1).batches.len(), 1);
+}
+
+#[test]
+fn corrupt_index_of_a_compacted_segment_is_ignored() {
+    let mut it = Fixture::new();
+    it.run("w1 a1 w1 c1 W2 c2");
+    it.restart(1);
+    it.compact();
+    it.fetcher.host.file(INDEX).clear();
+    it.restart(1);
+    assert_eq!(it.fetch(0, 1 << 20).error, ErrorCode::KAFKA_STORAGE_ERROR);
+    let response = it.fetch(0, 1 << 20);
+    assert_eq!((response.batches[0].0, response.aborted), (1, Some(vec![])), "the aborted record is gone");
 }
 
 #[test]
@@ -313,17 +359,7 @@ fn compaction_removes_aborted_records_then_their_entry_and_marker() {
     let mut stages = Vec::new();
     for _ in 0..4 {
         it.run("W2 c2 W2 c2");
-        let (logs, id) = it.log();
-        let config = &mut logs.partition_mut(id).config;
-        (config.cleanup_policy.compact, config.delete_retention_ms, config.max_compaction_lag_ms) = (true, 0, 1);
-        let cleanings = it.log().0.cleaner_stats().cleanings;
-        for _ in 0..200 {
-            if it.log().0.cleaner_stats().cleanings == cleanings && !it.fetcher.host.step() {
-                it.fetcher.host.advance_ms(1_000);
-            }
-        }
-        // Stop after one pass.
-        it.log().0.partition_mut(id).config.cleanup_policy.compact = false;
+        it.compact();
         let response = it.fetch(0, 1 << 20);
         let has_index = it.fetcher.host.paths().any(|path| path == INDEX);
         stages.push((response.batches[0].0, response.aborted.unwrap(), has_index));
@@ -334,4 +370,30 @@ fn compaction_removes_aborted_records_then_their_entry_and_marker() {
     let before = (0, vec![(1, 0)], true);
     // The second stage is as in Kafka 4.4.0. Offset 2 remains as its producer's last batch.
     assert_eq!(stages, [before, (1, vec![(1, 0)], true), (1, vec![], false), (2, vec![], false)]);
+}
+
+/// Observed on Kafka 4.4.0. The marker of transaction version 2 has a higher epoch (KIP-890).
+#[test]
+fn compaction_keeps_the_last_aborted_batch_only_in_version_1() {
+    for (transaction_version, epoch, first_offset) in [(1, 0, 0), (2, 1, 1)] {
+        let mut it = Fixture::new();
+        it.run("w1");
+        it.try_mark(Marker { transaction_version, producer_epoch: ProducerEpoch(epoch), ..marker(1, false) }).unwrap();
+        it.run("W2 c2");
+        it.restart(1);
+        it.compact();
+        let response = it.fetch(0, 1 << 20);
+        assert_eq!((response.batches[0].0, response.aborted), (first_offset, Some(vec![(1, 0)])));
+    }
+}
+
+/// Kafka 4.4.0 was observed to return the base offset of the batch that holds the log start offset, which is out of range.
+#[test]
+fn last_stable_offset_is_not_below_the_log_start_offset() {
+    let mut it = Fixture::new();
+    it.run("w1 w1 w1");
+    let (logs, id) = it.log();
+    logs.begin_log_start(id, Offset(2));
+    it.sync();
+    assert_eq!((it.read(2), it.list_offset(READ_COMMITTED, -1)), ((2, 2, vec![]), 2));
 }
