@@ -14,6 +14,7 @@
 
 mod cluster;
 mod known_batches;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +28,7 @@ use corelog_wire::record_batch::{Record, batches};
 use super::values;
 pub use cluster::OFFSETS_TOPIC;
 use known_batches::KnownBatches;
+pub use transactions::{ProducerIdentity, TRANSACTION_STATE_TOPIC, Transactions};
 
 /// No record is known at an offset.
 const UNKNOWN: u32 = u32::MAX;
@@ -74,6 +76,7 @@ struct SentRecord {
     timestamp_ms: i64,
     /// The observed offset, or -1.
     offset: i64,
+    transaction: Option<u32>,
 }
 
 /// The observed state of a partition.
@@ -138,6 +141,8 @@ pub struct History {
     violation: Option<String>,
     /// The partitions of a cluster that may have lost committed records, by topic.
     lossy: BTreeMap<String, BTreeSet<i32>>,
+    /// The transactions and their outcomes.
+    pub transactions: Transactions,
     /// The run simulates a cluster.
     pub is_cluster: bool,
     /// Fault injection has stopped.
@@ -262,7 +267,7 @@ impl History {
 
     /// Registers the record numbered [`Self::next_record`].
     pub fn sent(&mut self, sender: u32, key: u32, is_idempotent: bool, timestamp_ms: i64) {
-        self.sent.push(SentRecord { sender, key, is_idempotent, timestamp_ms, offset: -1 });
+        self.sent.push(SentRecord { sender, key, is_idempotent, timestamp_ms, offset: -1, transaction: None });
     }
 
     /// Records an acknowledgement of `records` at base offset `first`.
@@ -343,20 +348,20 @@ impl History {
             self.check_integrity(fetched);
             return Vec::new();
         }
-        let is_compacted = rules.is_compacted;
+        let (is_compacted, has_gaps) = (rules.is_compacted, rules.is_compacted || rules.is_transactional());
         let (expected, keyed) =
             match partitions.get(partition as usize).and_then(|known| self.match_known_batches(known, fetched)) {
                 Some(next) => {
                     self.read += (next - fetched.from) as u64;
                     (next, Vec::new())
                 }
-                None => self.read_records(fetched, is_compacted),
+                None => self.read_records(fetched, is_compacted, has_gaps),
             };
         self.check(expected <= fetched.high_watermark.max(fetched.from), || {
             let high_watermark = fetched.high_watermark;
             format!("{topic}-{partition}: read up to {expected}, beyond high watermark {high_watermark}")
         });
-        let ends = expected <= fetched.next && (is_compacted || expected == fetched.next);
+        let ends = expected <= fetched.next && (has_gaps || expected == fetched.next);
         self.check(ends, || format!("{topic}-{partition}: read up to {expected}, but next offset is {}", fetched.next));
         self.check_committed(topic, partition, fetched.high_watermark, "readable");
         self.observe_offsets(topic, partition, fetched.log_start, fetched.high_watermark);
@@ -385,7 +390,7 @@ impl History {
     }
 
     /// Verifies each record. Returns the next offset and, for compacted topics, the keys and offsets.
-    fn read_records(&mut self, fetched: &Fetched, is_compacted: bool) -> (i64, Vec<(u32, i64)>) {
+    fn read_records(&mut self, fetched: &Fetched, is_compacted: bool, has_gaps: bool) -> (i64, Vec<(u32, i64)>) {
         let (topic, partition) = (&*fetched.topic, fetched.partition);
         let mut expected = fetched.from;
         let (mut keyed, mut placed) = (Vec::new(), Vec::new());
@@ -394,7 +399,7 @@ impl History {
         let seen = fetched.records::<()>(|record| {
             self.read += 1;
             let (offset, location) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
-            self.check(offset == expected || is_compacted && offset > expected, || {
+            self.check(offset == expected || has_gaps && offset > expected, || {
                 format!("{}: expected offset {expected}", location())
             });
             expected = offset + 1;
@@ -421,8 +426,8 @@ impl History {
             let message = format!("{topic}-{partition}: {fault}");
             if self.is_zero_copy { self.fail(message) } else { self.fail_integrity(message) }
         }
-        // Compaction rewrites batches, so they cannot be cached.
-        if !is_compacted
+        // Compaction rewrites batches and isolation hides some, so they cannot be cached.
+        if !has_gaps
             && self.violation.is_none()
             && !self.allows_data_loss
             && let Some(known) = self.partition(topic, partition)
@@ -580,6 +585,9 @@ impl History {
 
     /// Checks a committed offset reported by the broker.
     pub fn committed(&mut self, group: &str, topic: &str, partition: i32, offset: i64) {
+        if self.is_transactional(topic) {
+            return self.transaction_offset(group, offset, -1);
+        }
         // A group may have to rewind if the end of the log can be lost.
         if self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync) {
             return;
@@ -649,6 +657,9 @@ impl History {
         let known = compacted.and_then(|topic| topic.partitions.get(partition as usize));
         let records = known.map_or(&[][..], |partition| &partition.records);
         let keyed = records.iter().zip(0..).filter(|(record, _)| **record != UNKNOWN);
-        keyed.map(|(record, offset)| (self.sent[*record as usize].key, offset)).collect()
+        let keyed = keyed.map(|(record, offset)| (self.sent[*record as usize], offset));
+        let is_checked = |sent: &SentRecord| sent.transaction.is_none() || self.are_transactions_checked();
+        let committed = keyed.filter(|(sent, _)| is_checked(sent) && self.transactions.is_committed(sent.transaction));
+        committed.map(|(sent, offset)| (sent.key, offset)).collect()
     }
 }

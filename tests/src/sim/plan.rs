@@ -6,6 +6,7 @@
 mod cluster;
 mod scenarios;
 mod steady;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,8 +23,9 @@ use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, StepKind};
 use super::history::{ShutdownKind, TopicRules};
 use super::random::Random;
-use super::workload::{Operation, ProducerPlan, TopicSpec};
+use super::workload::{Operation, ProducerPlan, TopicSpec, TransactionPlan};
 pub use scenarios::Scenario;
+pub use transactions::TARGET_TRANSACTIONAL_ID;
 
 /// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;
@@ -72,6 +74,10 @@ pub enum ClientPlan {
     Operator(Vec<Operation>, Option<String>, Duration),
     /// Checks the responses of a cluster's leaders, followers and coordinator.
     Observer,
+    /// Runs transactions.
+    TransactionalProducer(TransactionPlan),
+    /// Delivers late requests and checks the effects of transactions.
+    TransactionObserver,
 }
 
 /// The nodes that a fault applies to, chosen when it is due. Replica roles refer to the first topic's first partition.
@@ -91,6 +97,8 @@ pub enum Target {
     AllButOneFollower,
     /// The coordinator of the observer's group.
     Coordinator,
+    /// The coordinator of [`TARGET_TRANSACTIONAL_ID`].
+    TransactionCoordinator,
     /// The active controller.
     Controller,
 }
@@ -285,6 +293,10 @@ pub struct Plan {
 impl Plan {
     /// Generates a random plan.
     pub fn generate(seed: u64) -> Self {
+        Self::without_transactions(seed).with_some_transactions()
+    }
+
+    fn without_transactions(seed: u64) -> Self {
         let mut random = Random::for_stream(seed, 0);
         let shards = 1 + random.below(3) as u32;
         let journal_file = *random.one_of(&[64 << 10, 96 << 10, 256 << 10]);

@@ -33,6 +33,13 @@ const LOGGED_EVENTS: [(&str, &str); 5] = [
     ("loaded a metadata snapshot", "replication: metadata snapshot loaded"),
 ];
 
+/// Like [`LOGGED_EVENTS`], for paths that only some plans reach.
+const OPTIONAL_EVENTS: [(&str, &str); 3] = [
+    ("aborting the transaction of ", "transaction: timed out"),
+    ("rebuilt topics/", "transaction: index rebuilt"),
+    ("cleaned txn-", "transaction: log compacted"),
+];
+
 /// Statistics of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
@@ -72,7 +79,9 @@ impl Report {
     }
 
     pub(super) fn count_log_line(&mut self, line: &str) {
-        if let Some((_, label)) = LOGGED_EVENTS.iter().find(|(fragment, _)| line.contains(fragment)) {
+        if let Some((_, label)) =
+            LOGGED_EVENTS.iter().chain(&OPTIONAL_EVENTS).find(|(fragment, _)| line.contains(fragment))
+        {
             self.increment(label);
         }
     }

@@ -4,7 +4,7 @@ use corelog_shard::types::{Offset, ProducerEpoch};
 use std::collections::BTreeMap;
 
 use corelog_shard::storage::log::producer_snapshot::{ProducerEntry, decode};
-use corelog_wire::record_batch::RecordBatch;
+use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
 
 use super::disk::FaultDisk;
 
@@ -97,6 +97,10 @@ fn check_dir(name: &str, dir: &Dir, may_truncate: bool, found: &mut SnapshotCoun
             true => found.snapshots += 1,
             false => found.strays += 1,
         }
+        // The state of a transactional producer also depends on its deleted batches.
+        if first > 0 && batches.iter().any(|batch| batch.attributes().is_transactional()) {
+            continue;
+        }
         // Producers that are absent from the log must have last written before its start.
         let (present, before): (Vec<&ProducerEntry>, Vec<&ProducerEntry>) =
             producers.iter().partition(|p| expected.contains_key(&p.producer_id));
@@ -119,19 +123,36 @@ pub fn batches_of(bytes: &[u8]) -> Vec<RecordBatch<'_>> {
     found
 }
 
+/// Returns whether a batch is a marker, and if so whether it commits and its coordinator epoch.
+pub(super) fn marker_of(batch: &RecordBatch<'_>) -> Option<(bool, i32)> {
+    let record = batch.records(batch.payload()).next().filter(|_| batch.attributes().is_control())?.ok()?;
+    let control = ControlRecord::parse(&record)?;
+    Some((control.control_type == ControlType::Commit, control.coordinator_epoch?))
+}
+
 /// Applies `batches` to the producer state.
 fn add_producers(producers: &mut BTreeMap<i64, ProducerEntry>, batches: &[RecordBatch<'_>]) {
     for batch in batches.iter().filter(|batch| batch.producer_id() >= 0) {
-        let entry = ProducerEntry {
+        let before = producers.get(&batch.producer_id()).copied();
+        let mut entry = ProducerEntry {
             producer_id: batch.producer_id(),
             producer_epoch: ProducerEpoch(batch.producer_epoch()),
             last_sequence: batch.last_sequence(),
             last_offset: Offset(batch.last_offset()),
             offset_delta: batch.last_offset_delta(),
             timestamp_ms: batch.max_timestamp(),
-            coordinator_epoch: -1,
+            coordinator_epoch: before.map_or(-1, |it| it.coordinator_epoch),
             transaction_first_offset: Offset::NONE,
         };
+        if let Some((_, coordinator_epoch)) = marker_of(batch) {
+            let last = before.filter(|it| it.producer_epoch == entry.producer_epoch);
+            (entry.last_sequence, entry.last_offset, entry.offset_delta) =
+                last.map_or((-1, Offset::NONE, 0), |it| (it.last_sequence, it.last_offset, it.offset_delta));
+            entry.coordinator_epoch = coordinator_epoch;
+        } else if batch.attributes().is_transactional() {
+            let open = before.map(|it| it.transaction_first_offset).filter(|first| *first != Offset::NONE);
+            entry.transaction_first_offset = open.unwrap_or(Offset(batch.base_offset()));
+        }
         producers.insert(batch.producer_id(), entry);
     }
 }

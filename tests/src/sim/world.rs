@@ -253,6 +253,7 @@ impl World {
         } else {
             self.run_standalone()
         }
+        self.history.transactions.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.report.end(self.now_us);
     }
 
@@ -278,7 +279,7 @@ impl World {
         }
         self.timeouts_forbidden_from = self.now_us + RECOVERY_GRACE.as_micros() as u64;
         // This phase doubles the cost of a run, so only some seeds have it.
-        if self.plan.seed.is_multiple_of(4) {
+        if self.plan.seed.is_multiple_of(4) && self.plan.scenario.is_none() {
             self.run_until(self.timeouts_forbidden_from + FAULT_FREE_PERIOD.as_micros() as u64, |_| false);
         }
         self.finish_clients();

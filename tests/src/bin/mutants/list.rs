@@ -9,6 +9,7 @@ mod log;
 mod recovery;
 mod replication;
 mod requests;
+mod transactions;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
@@ -24,17 +25,34 @@ pub(crate) struct Mutant {
     pub(crate) mutated: &'static str,
 }
 
+/// Each list of mutants, with the simulator's arguments for the plans that expose them.
+const LISTS: [(&[Mutant], &[&str]); 8] = [
+    (journal::MUTANTS, &[]),
+    (log::MUTANTS, &[]),
+    (recovery::MUTANTS, &[]),
+    (requests::MUTANTS, &[]),
+    (groups::MUTANTS, &[]),
+    (replication::MUTANTS, &["--cluster"]),
+    (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
+    (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),
+];
+
 impl Mutant {
+    /// Returns the simulator's arguments for the plans that expose the bug.
+    pub(crate) fn plans(&self) -> &'static [&'static str] {
+        let list = LISTS.iter().find(|(mutants, _)| mutants.iter().any(|mutant| mutant.name == self.name));
+        list.expect("every mutant is listed").1
+    }
+
     /// Returns true if the bug shows only in a cluster.
     pub(crate) fn needs_cluster(&self) -> bool {
-        replication::MUTANTS.iter().any(|mutant| mutant.name == self.name)
+        self.plans().contains(&"--cluster")
     }
 }
 
 /// Returns all mutants in report order.
 pub(crate) fn all() -> Vec<Mutant> {
-    [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS, replication::MUTANTS]
-        .concat()
+    LISTS.iter().flat_map(|(mutants, _)| *mutants).copied().collect()
 }
 
 #[cfg(test)]

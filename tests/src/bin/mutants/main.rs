@@ -31,7 +31,7 @@ struct Options {
     /// Run only these mutants
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
-    /// Run only the replication mutants
+    /// Run only the mutants that need a cluster
     #[arg(long)]
     cluster: bool,
     /// Number of parallel jobs [default: number of cores]
@@ -72,8 +72,8 @@ fn check(options: &Options) -> Result<bool, String> {
             && (!options.cluster || mutant.needs_cluster())
     };
     let chosen: Vec<_> = (1..).zip(&mutants).filter(|(_, mutant)| is_chosen(mutant)).collect();
-    for is_cluster in chosen.iter().map(|(_, mutant)| mutant.needs_cluster()).collect::<BTreeSet<_>>() {
-        if let Some(found) = simulator.run(0, is_cluster, options.seeds, jobs)? {
+    for plans in chosen.iter().map(|(_, mutant)| mutant.plans()).collect::<BTreeSet<_>>() {
+        if let Some(found) = simulator.run(0, plans, options.seeds, jobs)? {
             return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
         }
     }

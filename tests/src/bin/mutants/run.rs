@@ -50,13 +50,13 @@ impl Simulator {
     pub(crate) fn run(
         &self,
         mutant: usize,
-        is_cluster: bool,
+        plans: &[&str],
         seeds: u64,
         jobs: usize,
     ) -> Result<Option<Violation>, String> {
         let output = Command::new(&self.0)
             .args(["--violations", "1", "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()])
-            .args(is_cluster.then_some("--cluster"))
+            .args(plans)
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
             .output()
@@ -91,7 +91,7 @@ pub(crate) fn all<'a>(
             let (send, next, mutants) = (send.clone(), &next, &mutants);
             scope.spawn(move || {
                 while let Some((number, mutant)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let result = simulator.run(*number, mutant.needs_cluster(), seeds, 1);
+                    let result = simulator.run(*number, mutant.plans(), seeds, 1);
                     if send.send((*number, result)).is_err() {
                         break;
                     }

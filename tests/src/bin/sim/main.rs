@@ -59,7 +59,7 @@ struct Options {
     /// Simulate a cluster of three to seven nodes
     #[arg(long, conflicts_with = "steady")]
     cluster: bool,
-    /// Run a directed cluster scenario
+    /// Run a directed scenario
     #[arg(long, value_name = "NAME", conflicts_with = "steady")]
     scenario: Option<Scenario>,
     /// Print a trace of the whole run

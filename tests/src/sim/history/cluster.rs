@@ -77,8 +77,13 @@ impl History {
 
     /// Returns the partition of the offsets topic that stores `group`.
     pub fn offsets_partition(&self, group: &str) -> Option<&PartitionAssignment> {
-        let topic = self.metadata.topic_by_name(OFFSETS_TOPIC)?;
-        let hash = group.bytes().fold(0, |hash: i32, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        self.coordinator_partition(OFFSETS_TOPIC, group)
+    }
+
+    /// Returns the partition of a coordinator's topic that stores `key`.
+    pub fn coordinator_partition(&self, topic: &str, key: &str) -> Option<&PartitionAssignment> {
+        let topic = self.metadata.topic_by_name(topic)?;
+        let hash = key.bytes().fold(0, |hash: i32, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         topic.partition(PartitionIndex(hash.checked_abs().unwrap_or(0) % topic.partitions().len() as i32))
     }
 }

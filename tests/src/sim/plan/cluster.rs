@@ -100,7 +100,7 @@ impl Plan {
             (Duration::from_micros(random.within(&(from..length_us)) as u64), target, fault)
         });
         plan.set_workload(clients, timed.collect());
-        plan
+        plan.with_some_transactions()
     }
 
     /// Returns a plan with random timing, settings and clocks, but without topics, clients and faults.
@@ -266,7 +266,7 @@ fn clients(random: &mut Random, topics: &[TopicSpec], theme: Theme) -> Vec<Clien
     clients
 }
 
-fn fault(random: &mut Random, nodes: usize, clients: usize) -> (Target, Fault) {
+pub(super) fn fault(random: &mut Random, nodes: usize, clients: usize) -> (Target, Fault) {
     let (any, some) = (Target::Node(random.below(nodes)), Target::Nodes(random.next_u64() as u8));
     let follower = Target::Follower(random.below(2));
     let target = *random.one_of(&[

@@ -8,7 +8,7 @@ use super::super::workload::Operation;
 use super::cluster::{ALL, Roles, member, producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 
-/// A fixed sequence of faults.
+/// A fixed sequence of faults, or a dense transactional workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
     /// The leader is cut off while clients still reach it, then loses power
@@ -33,6 +33,10 @@ pub enum Scenario {
     EmptyDisk,
     /// The nodes are restarted one after another
     RollingRestart,
+    /// Transactions on a cluster with random faults
+    Transactions,
+    /// Transactions on one node with random faults
+    StandaloneTransactions,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -49,15 +53,16 @@ fn isolate(duration_ms: u64) -> Fault {
 }
 
 impl Scenario {
-    /// Returns the faults with their times in milliseconds.
-    fn faults(self) -> Vec<(u64, Target, Fault)> {
+    /// Returns the faults with their times in milliseconds, unless they are random.
+    fn faults(self) -> Option<Vec<(u64, Target, Fault)>> {
         let repeat = |count: u64, period: u64, faults: &[(u64, Target, Fault)]| {
             let round =
                 |round: u64| faults.iter().map(move |(at, to, fault)| (at + round * period, *to, fault.clone()));
             (0..count).flat_map(round).collect()
         };
         let broker = |index: u64| Target::Node(3 + index as usize);
-        match self {
+        Some(match self {
+            Self::Transactions | Self::StandaloneTransactions => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -95,13 +100,18 @@ impl Scenario {
             Self::RollingRestart => {
                 (0..6).map(|n| (1_000 + 1_500 * n, Target::Node(n as usize), restart(Stopped, 200, 0))).collect()
             }
-        }
+        })
     }
 }
 
 impl Plan {
-    /// Returns the plan of a scenario: three controllers and three brokers. No partition may lose committed records.
+    /// Returns the plan of a scenario. With fixed faults it has three controllers and three brokers, and no partition may
+    /// lose committed records.
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
+        let Some(faults) = scenario.faults() else {
+            let plan = Self::dense_transactions(seed, scenario == Scenario::Transactions);
+            return Self { scenario: Some(scenario), ..plan };
+        };
         let mut random = Random::for_stream(seed, 0);
         let roles = [[Roles::Controller; 3], [Roles::Broker; 3]].concat();
         let mut plan = Self::with_nodes(seed, &mut random, &roles);
@@ -128,7 +138,6 @@ impl Plan {
             member(),
             operator,
         ];
-        let faults = scenario.faults();
         let last_ms = faults.iter().map(|(at, ..)| *at).max().unwrap_or(0);
         (plan.topics, plan.length, plan.scenario) = (vec![topic], ms(last_ms + 4_500), Some(scenario));
         plan.request_timeout = ms(2_000);

@@ -7,7 +7,7 @@ use corelog_replication::metadata::MetadataImage;
 use corelog_shard::storage::paths::partition_dir;
 
 use super::super::disk::FaultDisk;
-use super::super::snapshots::batches_of;
+use super::super::snapshots::{batches_of, marker_of};
 use super::ReplicaChecker;
 
 /// Decompression limit for a batch.
@@ -15,7 +15,7 @@ const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
 /// The comparable contents of a replica: the offset, leader epoch and bytes of each entry, by its identity.
 ///
-/// An entry is a batch, identified by its base offset, or the latest record of a key if the topic is compacted.
+/// An entry is a batch, identified by its base offset, or the latest unaborted record of a key if the topic is compacted.
 type Contents = BTreeMap<Vec<u8>, (i64, i32, Vec<u8>)>;
 
 impl ReplicaChecker {
@@ -60,6 +60,8 @@ impl ReplicaChecker {
 
 fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Contents, String> {
     let mut contents = Contents::new();
+    // The offset, leader epoch, key and value of each record, by the producer whose transaction it is open in, or -1.
+    let mut records = BTreeMap::<i64, Vec<_>>::new();
     let prefix = format!("{dir}/");
     for path in disk.paths().into_iter().filter(|path| path.starts_with(&prefix) && path.ends_with(".log")) {
         let bytes = disk.bytes(&path).expect("listed file exists");
@@ -72,16 +74,28 @@ fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Co
                 contents.insert(offset.to_be_bytes().to_vec(), (offset, epoch, batch.as_bytes().to_vec()));
                 continue;
             }
+            if batch.attributes().is_control() {
+                let ended =
+                    records.remove(&batch.producer_id()).filter(|_| matches!(marker_of(&batch), Some((true, _))));
+                records.entry(-1).or_default().extend(ended.into_iter().flatten());
+                continue;
+            }
             let payload = batch.decompressed_payload(PAYLOAD_BYTES_MAX).map_err(|error| format!("{path}: {error}"))?;
+            let producer_id = if batch.attributes().is_transactional() { batch.producer_id() } else { -1 };
             for record in batch.records(&payload) {
                 let record = record.map_err(|error| format!("{path}: {error}"))?;
-                let key = record.key.unwrap_or_default().to_vec();
-                match record.value {
-                    Some(value) => contents.insert(key, (record.offset, epoch, value.to_vec())),
-                    None => contents.remove(&key),
-                };
+                let (key, value) = (record.key.unwrap_or_default().to_vec(), record.value.map(<[u8]>::to_vec));
+                records.entry(producer_id).or_default().push((record.offset, epoch, key, value));
             }
         }
+    }
+    let mut records: Vec<_> = records.into_values().flatten().collect();
+    records.sort_unstable();
+    for (offset, epoch, key, value) in records {
+        match value {
+            Some(value) => contents.insert(key, (offset, epoch, value)),
+            None => contents.remove(&key),
+        };
     }
     Ok(contents)
 }

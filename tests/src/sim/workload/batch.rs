@@ -13,6 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::{BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NewRecord};
 
+use super::super::history::History;
 use super::super::values;
 use super::WorkloadContext;
 
@@ -28,7 +29,7 @@ pub(super) type ProducerSequence = (i64, i16, i32);
 /// An encoded record batch.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     /// Record numbers.
     pub(super) records: Vec<u64>,
 }
@@ -42,13 +43,41 @@ impl Batch {
         producer: Option<ProducerSequence>,
     ) -> Self {
         let (id, epoch, sequence) = producer.unwrap_or((NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE));
-        let mut builder = BatchBuilder::new().producer(id, epoch, sequence);
-        let (mut records, mut value) = (Vec::new(), Vec::new());
+        let builder = BatchBuilder::new().producer(id, epoch, sequence);
+        Self::build(cx, builder, count, 0, |history, now_ms| history.sent(sender, 0, true, now_ms))
+    }
+
+    /// Builds a batch of a transaction. `key` is 0 for none. Unless `is_unique`, the log may hold the batch twice.
+    pub(super) fn transactional(
+        cx: &mut WorkloadContext<'_>,
+        transaction: u32,
+        count: usize,
+        (id, epoch, sequence): ProducerSequence,
+        key: u32,
+        is_unique: bool,
+    ) -> Self {
+        let builder = BatchBuilder::new().producer(id, epoch, sequence).transactional(true);
+        Self::build(cx, builder, count, key, |history, now_ms| {
+            // Records are ordered only within their transaction, so it is their sender.
+            history.sent(u32::MAX - transaction, key, is_unique, now_ms);
+            history.sent_in(transaction);
+        })
+    }
+
+    fn build(
+        cx: &mut WorkloadContext<'_>,
+        mut builder: BatchBuilder,
+        count: usize,
+        key: u32,
+        register: impl Fn(&mut History, i64),
+    ) -> Self {
+        let (mut records, mut value, key_bytes) = (Vec::new(), Vec::new(), values::key(key));
         for _ in 0..count {
             let number = cx.history.next_record();
             values::write_value(number, &mut value);
-            builder.append(&NewRecord { timestamp: cx.wall_ms, value: Some(&value), ..NewRecord::default() });
-            cx.history.sent(sender, 0, true, cx.wall_ms);
+            let key = (key > 0).then_some(&key_bytes[..]);
+            builder.append(&NewRecord { timestamp: cx.wall_ms, key, value: Some(&value), headers: &[] });
+            register(cx.history, cx.wall_ms);
             records.push(number.into());
         }
         Self { bytes: builder.build().into(), records }

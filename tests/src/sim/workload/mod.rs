@@ -19,6 +19,7 @@ mod single_member_group;
 mod timestamp_lookup;
 mod topic_creation_racer;
 mod topic_setup;
+mod transactions;
 
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub use single_member_group::SingleMemberGroup;
 pub use timestamp_lookup::TimestampLookup;
 pub use topic_creation_racer::TopicCreationRacer;
 pub use topic_setup::{TopicSetup, TopicSpec};
+pub use transactions::{PLAIN_TOPIC, TRIMMED_TOPIC, TransactionObserver, TransactionPlan, TransactionalProducer};
 
 /// The environment of a workload step.
 pub struct WorkloadContext<'a> {
@@ -89,6 +91,10 @@ pub enum Role {
     Observer(Observer),
     /// Writes to every partition once.
     FinalProducer(FinalProducer),
+    /// Runs transactions.
+    TransactionalProducer(TransactionalProducer),
+    /// Delivers late requests and checks the effects of transactions.
+    TransactionObserver(TransactionObserver),
 }
 
 impl Role {
@@ -110,6 +116,8 @@ impl Role {
             Self::Operator(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
+            Self::TransactionalProducer(role) => role.step(cx),
+            Self::TransactionObserver(role) => role.step(cx),
         }
     }
 
@@ -123,6 +131,8 @@ impl Role {
             Self::TopicSetup(_) | Self::FinalProducer(_) => None,
             Self::Operator(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
+            Self::TransactionalProducer(role) => role.next_at(),
+            Self::TransactionObserver(role) => role.next_at(),
             Self::DuplicateProducer(role) => role.next_at(),
             Self::PipelinedProducer(role) => role.next_at(),
             Self::SessionReader(role) => role.next_at(),
@@ -146,14 +156,18 @@ impl Role {
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
             Self::Observer(role) => role.finish(),
+            Self::TransactionalProducer(role) => role.finish(),
+            Self::TransactionObserver(role) => role.finish(),
             Self::Operator(_) | Self::FinalProducer(_) => {}
         }
     }
 
     /// Runs the final checks of a finished role.
     pub fn audit(&self, history: &mut History) {
-        if let Self::Reader(role) = self {
-            role.audit(history);
+        match self {
+            Self::Reader(role) => role.audit(history),
+            Self::TransactionObserver(role) => role.audit(history),
+            _ => {}
         }
     }
 
@@ -164,6 +178,8 @@ impl Role {
             Self::Producer(_) | Self::Observer(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::FinalProducer(role) => role.pending_work(),
+            Self::TransactionalProducer(role) => role.pending_work(),
+            Self::TransactionObserver(role) => role.pending_work(),
             Self::Reader(role) => role.pending_work(history),
             Self::Member(role) => role.pending_work(client, history),
             Self::Admin(role) => role.pending_work(),

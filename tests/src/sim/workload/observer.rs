@@ -182,7 +182,7 @@ fn partition_request(cx: &mut WorkloadContext<'_>) -> Option<(Request, Call)> {
         _ => {
             let from = if cx.random.chance(50) { visible } else { cx.random.below(visible as usize + 1) as i64 };
             let broker = cx.random.one_of(&assignment.replicas[..]).0;
-            let call = fetch(topic.clone(), partition, from).to(Target::Broker(broker));
+            let call = fetch(topic.clone(), partition, from, false).to(Target::Broker(broker));
             return Some((Request::Fetch { topic, from }, call));
         }
     };
@@ -190,11 +190,12 @@ fn partition_request(cx: &mut WorkloadContext<'_>) -> Option<(Request, Call)> {
     Some((Request::ListOffsets { topic, partition, epoch, name, floor }, call))
 }
 
-fn fetch(topic: Arc<str>, partition: i32, fetch_offset: i64) -> Call {
+pub(super) fn fetch(topic: Arc<str>, partition: i32, fetch_offset: i64, is_read_committed: bool) -> Call {
     let mut call = Call::new(ApiKey::Fetch, move |header| {
         let partitions = [FetchPartition { partition, fetch_offset, partition_max_bytes: 2_000, ..Default::default() }];
         let topics = [FetchTopic { topic: &topic, partitions: (&partitions).into(), ..Default::default() }];
-        encode_request(header, &FetchRequest { topics: (&topics).into(), ..Default::default() })
+        let isolation_level = is_read_committed.into();
+        encode_request(header, &FetchRequest { isolation_level, topics: (&topics).into(), ..Default::default() })
     });
     call.version_max = BY_NAME_MAX;
     call

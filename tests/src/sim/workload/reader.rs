@@ -1,4 +1,4 @@
-//! Consumer workload with manual assignment and random seeks.
+//! Consumer workload with manual assignment, random seeks and `read_committed`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +65,7 @@ impl Reader {
                     for (key, offset) in cx.history.fetched(&fetched) {
                         self.newest.insert((fetched.partition, key), offset);
                     }
+                    cx.history.check_isolation(&fetched);
                 }
                 ReadEvent::Failed { partition, error, .. } => self.handle_error(partition, &error, cx),
             }
@@ -128,6 +129,10 @@ impl Reader {
     }
 
     pub(super) fn pending_work(&self, history: &History) -> Option<String> {
+        // A transaction that its coordinator has lost stops the reader for good.
+        if history.is_transactional(&self.topic) && !history.are_transactions_checked() {
+            return None;
+        }
         let lag = |(partition, position): (&i32, &i64)| {
             let visible = history.visible(&self.topic, *partition);
             (*position < visible).then(|| format!("{}-{partition} is read up to {position} of {visible}", self.topic))

@@ -20,7 +20,8 @@ use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
     Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PipelinedProducer, Producer, QuotaAdmin,
-    Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, WorkloadContext,
+    Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup,
+    TransactionObserver, TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -116,6 +117,10 @@ impl World {
             ClientPlan::Operator(operations, pinned, interval) => {
                 Role::Operator(Operator::new(operations.clone(), pinned.clone(), *interval))
             }
+            ClientPlan::TransactionalProducer(plan) => {
+                Role::TransactionalProducer(TransactionalProducer::new(plan.clone()))
+            }
+            ClientPlan::TransactionObserver => Role::TransactionObserver(TransactionObserver::default()),
             ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),
@@ -140,11 +145,15 @@ impl World {
         );
     }
 
-    /// Starts a reader for each topic that must exist.
+    /// Starts a reader for each topic that must exist, and the audit of transactions.
     pub(super) fn spawn_auditors(&mut self) {
         let topics: Vec<String> = self.history.topics().map(|(rules, _)| rules.name.clone()).collect();
         for topic in topics {
             self.spawn_client(None, None, self.client_config(), Role::Reader(Reader::sequential(topic)));
+        }
+        if !self.history.transactions.transactional_ids().is_empty() {
+            let role = Role::TransactionObserver(TransactionObserver::auditor(&self.history));
+            self.spawn_client(None, None, self.client_config(), role);
         }
     }
 
@@ -200,6 +209,14 @@ impl World {
         }
     }
 
+    fn wake_roles(&mut self, is_woken: fn(&Role) -> bool) {
+        for client in 0..self.actors.len() {
+            if is_woken(&self.actors[client].role) {
+                self.wake_client(client, self.now_us);
+            }
+        }
+    }
+
     /// Polls a client and its role until both are idle, then schedules the next poll.
     pub(super) fn poll_client(&mut self, client: usize) {
         let (now, wall_ms) = (Duration::from_micros(self.now_us), self.wall_ms());
@@ -234,9 +251,10 @@ impl World {
                 .for_each(|(topic, partition, end)| self.check_acknowledged(&topic, partition, end));
         }
         if self.history.take_new_creation() {
-            let is_racer = |index: &usize| matches!(self.actors[*index].role, Role::TopicCreationRacer(_));
-            let racers: Vec<usize> = (0..self.actors.len()).filter(is_racer).collect();
-            racers.into_iter().for_each(|racer| self.wake_client(racer, self.now_us));
+            self.wake_roles(|role| matches!(role, Role::TopicCreationRacer(_)));
+        }
+        if self.history.transactions.take_new_delay() {
+            self.wake_roles(|role| matches!(role, Role::TransactionObserver(_)));
         }
         let actor = &self.actors[client];
         let next = [actor.client.deadline(now), actor.role.next_at()].into_iter().flatten().min();

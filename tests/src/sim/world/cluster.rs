@@ -6,8 +6,8 @@ use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
-use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
-use super::super::plan::{Direction, Target};
+use super::super::history::{OFFSETS_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
+use super::super::plan::{Direction, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::OBSERVED_GROUP;
@@ -19,7 +19,7 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks whether a retiring node is drained.
 const RETIRE_CHECK_US: u64 = 200_000;
 
-/// The topic whose first partition the [`Target`]s refer to.
+/// The topic whose first partition is corrupted or expected to commit.
 const TARGET_TOPIC: &str = "plain";
 
 impl World {
@@ -163,7 +163,8 @@ impl World {
 
     /// Returns the nodes that `target` currently refers to.
     pub(super) fn resolve(&self, target: Target) -> Vec<usize> {
-        let assignment = self.history.metadata.topic_by_name(TARGET_TOPIC).and_then(|topic| topic.partitions().first());
+        let topic = self.history.metadata.topic_by_name(&self.plan.topics[0].rules.name);
+        let assignment = topic.and_then(|topic| topic.partitions().first());
         let leader = assignment.and_then(|it| it.leader).map(|id| id.0 as usize);
         let replicas = assignment.into_iter().flat_map(|it| it.replicas.iter()).map(|id| id.0 as usize);
         let followers: Vec<usize> = replicas.filter(|node| Some(*node) != leader).collect();
@@ -176,6 +177,10 @@ impl World {
             Target::Coordinator => {
                 let leader = self.history.offsets_partition(OBSERVED_GROUP).and_then(|it| it.leader);
                 leader.map(|id| id.0 as usize).into_iter().collect()
+            }
+            Target::TransactionCoordinator => {
+                let partition = self.history.coordinator_partition(TRANSACTION_STATE_TOPIC, TARGET_TRANSACTIONAL_ID);
+                partition.and_then(|it| it.leader).map(|id| id.0 as usize).into_iter().collect()
             }
             Target::Controller => self.controller().into_iter().collect(),
             Target::Nodes(mask) => (0..self.nodes.len()).filter(|node| mask >> node & 1 == 1).collect(),

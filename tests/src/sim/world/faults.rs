@@ -8,7 +8,7 @@ use corelog_shard::io::Step;
 use corelog_shard::shard::Event;
 
 use super::super::disk::StepKind;
-use super::super::history::{OFFSETS_TOPIC, ShutdownKind};
+use super::super::history::ShutdownKind;
 use super::super::plan::{DiskPlan, Fault, Trigger};
 use super::super::{indexes, snapshots, trace};
 use super::{SimEvent, World, new_disk};
@@ -214,7 +214,7 @@ impl World {
         if self.plan.disk != DiskPlan::SilentCorruption {
             indexes::check(disk);
             let is_cluster = self.plan.is_cluster();
-            let is_compacted = |path: &str| path.contains("/keyed-") || is_cluster && path.contains(OFFSETS_TOPIC);
+            let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
             snapshots::check_with(disk, is_compacted, is_cluster);
         }
     }
