@@ -198,8 +198,17 @@ fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
     {
         let mut it = Fixture::new();
         // The second index has a transaction that begins in the first segment.
-        it.run("w1 w2 a1 W1 a2 c1");
+        it.run("w1 w2 a1 W1 a2");
+        // Make write-back flush that marker while its segment is active.
+        let (logs, id) = it.log();
+        logs.partition_mut(id).config.segment_bytes = 1 << 30;
+        it.run("W1 W1 W1 W1 W1 W1 c1");
+        it.log().0.set_capacity(0);
+        assert!(!it.log().0.has_capacity(5_000));
+        it.sync();
         it.restart(1);
+        let (logs, id) = it.log();
+        assert!(logs.partition(id).flushed.offset > Offset(4) && logs.partition(id).active().base_offset == Offset(4));
         let intact = it.fetcher.host.file(path).clone();
         fault(it.fetcher.host.file(path));
         let response = it.fetch(offset, 1 << 20);
