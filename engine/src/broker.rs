@@ -39,6 +39,7 @@ use crate::runtime::file::DiskFiles;
 use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
+use crate::sasl::{Sasl, SaslError};
 use crate::tls::{TlsError, TlsService};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
@@ -94,6 +95,9 @@ pub enum BrokerError {
     /// The requested I/O backend is not usable.
     #[error(transparent)]
     Backend(Unavailable),
+    /// SASL could not be set up.
+    #[error(transparent)]
+    Sasl(#[from] SaslError),
     /// A Kafka listener could not be bound.
     #[error(transparent)]
     Listen(ListenError),
@@ -148,6 +152,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let sockets = client_listeners.map(|listener| bind(&listener.endpoint)).collect::<Result<Vec<_>, _>>()?;
     let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
+    let sasl = if is_broker { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
     let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls)?;
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
     let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
@@ -181,6 +186,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         backend_choice: options.io_backend,
         metrics: collector.clone(),
         tls,
+        sasl,
         ..reactor_config(&options.config, cores)
     };
     let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
@@ -300,7 +306,8 @@ fn recover(
     shards: u32,
     known_cluster: Option<ClusterId>,
 ) -> Result<(Vec<Machine>, StartReport, DiskFiles), BrokerError> {
-    let random: [u8; 40] = random().map_err(|error| BrokerError::System("cannot read random numbers", error))?;
+    let no_random = |error| BrokerError::System("cannot read random numbers", error);
+    let (random, entropy): ([u8; 40], _) = (random().map_err(no_random)?, random().map_err(no_random)?);
     let part = |at: usize| random[at..at + 16].try_into().expect("sixteen bytes");
     let mut cluster_id: [u8; 16] = part(0);
     // Keep the base64 form from starting with a dash, which command-line tools take for an option.
@@ -312,6 +319,7 @@ fn recover(
         let start_options = StartOptions {
             now: clock::now(),
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
+            entropy,
             cluster_id: known_cluster.map_or(cluster_id, |id| id.0),
             directory_id: part(16),
             advertised: advertised.to_vec(),

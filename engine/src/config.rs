@@ -8,7 +8,9 @@ mod environment;
 mod properties;
 mod providers;
 
-use corelog_shard::config::{BrokerConfig, ConfigError, ConfigErrorKind, Hint, MEMORY_BYTES_MIN, tolerates_unknown};
+use corelog_shard::config::{
+    BrokerConfig, ConfigError, ConfigErrorKind, Hint, JAAS_FILE_KEY, MEMORY_BYTES_MIN, tolerates_unknown,
+};
 pub use environment::{Environment, process_environment};
 use procfs::{Current, Meminfo};
 pub use properties::PropertyError;
@@ -157,8 +159,22 @@ pub fn load_with_environment(
         let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(available);
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
+    load_jaas_file(&mut config, environment)?;
     config.validate().map_err(LoadError::Validation)?;
     Ok((config, unknown))
+}
+
+/// Reads the JAAS file that the configuration or the JVM options name, if a listener uses SASL.
+fn load_jaas_file(config: &mut BrokerConfig, environment: &Environment) -> Result<(), LoadError> {
+    let options = environment.get("KAFKA_OPTS").into_iter().flat_map(|options| options.split_whitespace());
+    let option = options.filter_map(|option| option.strip_prefix("-Djava.security.auth.login.config=")).next_back();
+    let option = option.map(|path| path.trim_matches(['=', '"', '\'']).trim_start_matches("file:").to_owned());
+    let uses_sasl =
+        config.listeners.iter().any(|it| config.listeners.protocol_of(&it.name).is_some_and(|it| it.is_sasl()));
+    let Some(path) = config.explicit(JAAS_FILE_KEY).or(option).filter(|_| uses_sasl) else { return Ok(()) };
+    config.sasl.set_jaas_file(&read_text(Path::new(&path))?).map_err(|error| {
+        LoadError::Validation(ConfigError { key: JAAS_FILE_KEY.to_owned(), kind: format!("{path}: {error}").into() })
+    })
 }
 
 /// Returns the last setting of each key in the file and the environment.

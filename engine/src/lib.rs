@@ -12,5 +12,6 @@ pub mod node;
 pub mod peer;
 pub mod reactor;
 pub mod runtime;
+pub mod sasl;
 mod stats;
 pub mod tls;

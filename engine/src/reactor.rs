@@ -32,6 +32,7 @@ use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::{Completion, Features, Ring, Token};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
+use crate::sasl::{Sasl, Verifier};
 pub use crate::stats::{ConnectionStats, ReactorStats};
 use crate::tls::TlsService;
 use crate::tls::handshakes::Handshakes;
@@ -110,6 +111,8 @@ pub struct ReactorConfig {
     pub listener_names: Vec<String>,
     /// The listeners that use TLS.
     pub tls: TlsService,
+    /// The SASL limits and thread.
+    pub sasl: Sasl,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
 }
@@ -128,6 +131,7 @@ impl Default for ReactorConfig {
             backend_choice: BackendChoice::Auto,
             listener_names: vec!["PLAINTEXT".to_owned()],
             tls: TlsService::default(),
+            sasl: Sasl::default(),
             metrics: None,
         }
     }
@@ -206,12 +210,14 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     ready: impl FnOnce(),
 ) -> Result<Exit, ReactorError> {
     let make_ring = || Ring::with_fallback(config.features, config.receive_buffers, config.backend_choice);
+    let verifier = config.sasl.verifier().map_err(|error| ReactorError::new("cannot set up SASL", error))?;
     let has_tls = !config.tls.is_empty() && topology.shard_id != topology.control_id();
     let handshakes = has_tls.then(|| Handshakes::start(config.tls.clone())).transpose();
     let handshakes = handshakes.map_err(|error| ReactorError::new("cannot start the TLS handshake thread", error))?;
     let task = |ring| {
         let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
         reactor.connections.handshakes = handshakes;
+        reactor.verifier = verifier;
         reactor.run(ready)
     };
     executor::run(config.cpu, make_ring, task)
@@ -285,6 +291,7 @@ struct Reactor<D: StateMachine> {
     metrics: Option<MetricsCollector>,
     /// A metrics snapshot being built over several iterations.
     scrape: Option<Scrape>,
+    verifier: Option<Verifier>,
 }
 
 impl<D: StateMachine> Reactor<D> {
@@ -300,7 +307,13 @@ impl<D: StateMachine> Reactor<D> {
         Self {
             machine,
             files: FileOps::new(files, &ring),
-            connections: Connections::new(config.connections, memory, topology.shard_id, &config.listener_names),
+            connections: Connections::new(
+                config.connections,
+                memory,
+                topology.shard_id,
+                &config.listener_names,
+                &config.sasl,
+            ),
             mode,
             ring,
             actions: Vec::new(),
@@ -314,6 +327,7 @@ impl<D: StateMachine> Reactor<D> {
             index: usize::from(topology.shard_id.0),
             metrics: config.metrics.clone(),
             scrape: None,
+            verifier: None,
         }
     }
 
@@ -325,6 +339,7 @@ impl<D: StateMachine> Reactor<D> {
             }
             Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
         }
+        self.watch_verifier();
         self.watch_scrapes();
         self.watch_handshakes();
         self.submit()?;
@@ -422,6 +437,14 @@ impl<D: StateMachine> Reactor<D> {
                     self.watch_handshakes();
                 }
             }
+            Token::Verified => {
+                while let Some((connection, result)) = self.verifier.as_ref().and_then(Verifier::poll) {
+                    self.deliver(Event::Verified { connection, result: result.map(Box::new) });
+                }
+                if !completion.more() {
+                    self.watch_verifier();
+                }
+            }
             Token::Ignored => {}
         }
     }
@@ -508,6 +531,12 @@ impl<D: StateMachine> Reactor<D> {
     fn watch_handshakes(&mut self) {
         if let Some(handshakes) = &self.connections.handshakes {
             self.ring.watch(handshakes.descriptor(), Token::Tls);
+        }
+    }
+
+    fn watch_verifier(&mut self) {
+        if let Some(verifier) = &self.verifier {
+            self.ring.watch(verifier.descriptor(), Token::Verified);
         }
     }
 
@@ -652,6 +681,10 @@ impl<D: StateMachine> Reactor<D> {
                     Mode::MultiShard { mesh, .. } => mesh.send(to, self.machine.take_message()),
                     Mode::SingleShard { .. } => panic!("a single shard cannot send messages"),
                 },
+                Action::Verify { connection, verification } => {
+                    self.verifier.as_ref().expect("a listener uses SASL").submit(connection, verification);
+                }
+                Action::Authenticated(connection) => self.connections.set_authenticated(connection),
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),
                 Action::Close(connection) => self.connections.close(&mut self.ring, connection, now_us),

@@ -4,6 +4,7 @@
 
 pub mod acl;
 pub mod broker;
+pub mod credentials;
 pub mod delta;
 pub mod encoding;
 pub mod image;
@@ -18,6 +19,7 @@ pub mod topic_name;
 
 pub use acl::{Acls, Cidr};
 pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
+pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use image::{CORDONED_LOG_DIRS, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use partition::{BrokerList, PartitionAssignment};

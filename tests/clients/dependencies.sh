@@ -68,7 +68,7 @@ install_go() {
 # Copies the JavaScript client, and installs its packages unless the lock file is unchanged.
 install_node() {
     mkdir -p "$node_client"
-    cp "$clients/node/client.js" "$node_client/"
+    cp "$clients"/node/*.js "$node_client/"
     cmp -s "$clients/node/package-lock.json" "$node_client/package-lock.json" && return
     cp "$clients/node/package.json" "$node_client/"
     cp "$clients/node/package-lock.json" "$node_client/"

@@ -35,6 +35,14 @@ fn cluster_invariants_hold() {
 }
 
 #[test]
+fn sasl_invariants_hold() {
+    let run = |arguments: &[&str]| simulate(&[&["--sasl", "--jobs", "2"], arguments].concat());
+    run(&["--seeds", by_tier("1", "3", "100")]);
+    let cluster = ["--cluster", "--seeds", by_tier("2", "6", "300")];
+    assert_eq!(run(&cluster), run(&cluster), "nonces must be deterministic");
+}
+
+#[test]
 fn cluster_scenarios_pass() {
     for scenario in Scenario::value_variants() {
         let name = scenario.to_possible_value().unwrap();

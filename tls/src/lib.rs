@@ -4,6 +4,7 @@
 
 mod certificate;
 mod context;
+pub mod http;
 mod principal;
 mod session;
 mod settings;

@@ -13,3 +13,4 @@ pub(crate) mod produce;
 pub(crate) mod start;
 pub(crate) mod topic;
 pub(crate) mod txn;
+pub(crate) mod user;

@@ -103,6 +103,10 @@ impl Connect {
 
     fn unreachable(&self, error: &Unreachable) -> Failure {
         let Unreachable(failures) = error;
+        if let Some((address, error)) = failures.iter().find(|(_, it)| matches!(it, ConnectionError::Authentication(_)))
+        {
+            return Failure::new(format!("{address}: {error}"));
+        }
         // Do not suggest `corelog start` if another service is listening on the port.
         let is_port_in_use = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)

@@ -69,6 +69,8 @@ enum Command {
     Group(command::group::Group),
     /// Inspect transactions or abort hanging ones
     Txn(command::txn::Txn),
+    /// Create, list and delete SCRAM users
+    User(command::user::User),
     /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
     /// Produce lines of text to a topic
@@ -94,6 +96,7 @@ impl Command {
             Self::Config(config) => config.run(),
             Self::Group(group) => group.run(),
             Self::Txn(txn) => txn.run(),
+            Self::User(user) => user.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),

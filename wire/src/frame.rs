@@ -25,6 +25,8 @@ pub enum FrameError {
     TooLong { length: usize, limit: usize },
     #[error("received a TLS handshake on a listener without TLS; check the client's security.protocol")]
     Tls,
+    #[error("request size {length} before authentication exceeds sasl.server.max.receive.size ({limit})")]
+    TooLongUnauthenticated { length: usize, limit: usize },
 }
 
 /// Parses and validates a request's length prefix. The length excludes the prefix itself.

@@ -33,5 +33,6 @@ pub mod limits;
 pub mod message;
 pub mod primitives;
 pub mod record_batch;
+pub mod sasl;
 pub mod transaction_state;
 mod versioned;

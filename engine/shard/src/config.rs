@@ -24,6 +24,7 @@ pub use broker::{
     JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads, TlsRole,
     TlsSettings, TransactionsConfig,
 };
+pub use broker::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 pub use error::{ConfigError, ConfigErrorKind, Hint};

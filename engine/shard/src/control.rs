@@ -315,6 +315,7 @@ impl Node {
                 | Event::FreeSpace { .. }
                 | Event::TlsChecked { .. }
                 | Event::Frame { .. }
+                | Event::Verified { .. }
                 | Event::ConnectionClosed { .. }
                 | Event::ReplyFailed { .. },
             ) => {}

@@ -74,10 +74,13 @@ pub(crate) mod records {
 
 pub(crate) mod security {
     pub(crate) mod acl_changes;
+    pub(crate) mod alter_user_scram_credentials;
     pub(crate) mod create_acls;
+    pub(crate) mod delegation_tokens;
     pub(crate) mod delete_acls;
     pub(crate) mod describe_acls;
     pub(crate) mod describe_user_scram_credentials;
+    pub(crate) mod sasl;
 }
 
 pub(crate) mod telemetry {
@@ -125,7 +128,8 @@ use delayed::{
     delayed_operations,
 };
 pub(crate) use request::{Attempt, Request, RequestContext, RequestError};
-use response::{Frame, ReplyTo};
+use response::Frame;
+pub(crate) use response::ReplyTo;
 pub(crate) use services::{Env, Identity, Services};
 
 /// The signature of every API handler. An error closes the connection.
@@ -263,11 +267,20 @@ handlers! {
     OffsetForLeaderEpoch => records::offset_for_leader_epoch [ClusterAction Cluster, Describe Topic];
     Produce => records::produce [Write Topic, Write TransactionalId, ClusterAction Cluster],
         is_pipelined: true, appends_records: true;
+    AlterUserScramCredentials => security::alter_user_scram_credentials [cluster Alter],
+        routing: Routing::MetadataShard;
     CreateAcls => security::create_acls [cluster Alter], routing: Routing::MetadataShard;
     DeleteAcls => security::delete_acls [cluster Alter], routing: Routing::MetadataShard;
     DescribeAcls => security::describe_acls [cluster Describe], has_large_response: true;
     DescribeUserScramCredentials => security::describe_user_scram_credentials [cluster Describe],
         has_large_response: true;
+    CreateDelegationToken => security::delegation_tokens [CreateTokens User], routing: Routing::MetadataShard;
+    DescribeDelegationToken => security::delegation_tokens::describe [Describe DelegationToken, DescribeTokens User],
+        has_large_response: true;
+    ExpireDelegationToken => security::delegation_tokens [public], routing: Routing::MetadataShard;
+    RenewDelegationToken => security::delegation_tokens [public], routing: Routing::MetadataShard;
+    SaslAuthenticate => security::sasl [public];
+    SaslHandshake => security::sasl [public];
     GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions [public];
     PushTelemetry => telemetry::push_telemetry [public];
     AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
@@ -330,6 +343,8 @@ delayed_operations! {
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
     AclChanges(security::acl_changes::DelayedAclChanges): [Decided];
+    AlterScram(security::alter_user_scram_credentials::DelayedAlterScram): [Decided];
+    TokenChange(security::delegation_tokens::DelayedTokenChange): [Decided];
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
@@ -355,10 +370,11 @@ pub(crate) fn deadline(now: Instant, wait_ms: i64) -> Instant {
 #[rustfmt::skip]
 pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (0, 0, 13), (1, 4, 18), (2, 1, 11), (3, 0, 13), (8, 2, 10), (9, 1, 10), (10, 0, 6), (11, 0, 9), (12, 0, 4),
-    (13, 0, 5), (14, 0, 5), (15, 0, 6), (16, 0, 5), (18, 0, 5), (19, 2, 7), (20, 1, 6), (21, 0, 2), (22, 0, 5),
-    (23, 2, 4), (24, 0, 5), (25, 0, 4), (26, 0, 5), (27, 1, 2), (28, 0, 6), (29, 1, 3), (30, 1, 3), (31, 1, 3),
-    (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1),
-    (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0),
-    (64, 0, 0), (65, 0, 0), (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1),
-    (80, 0, 1), (81, 0, 0), (94, 0, 0),
+    (13, 0, 5), (14, 0, 5), (15, 0, 6), (16, 0, 5), (17, 0, 1), (18, 0, 5), (19, 2, 7), (20, 1, 6), (21, 0, 2),
+    (22, 0, 5), (23, 2, 4), (24, 0, 5), (25, 0, 4), (26, 0, 5), (27, 1, 2), (28, 0, 6), (29, 1, 3), (30, 1, 3),
+    (31, 1, 3), (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (36, 0, 2), (37, 0, 3), (38, 1, 3), (39, 1, 2),
+    (40, 1, 2), (41, 1, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1),
+    (49, 0, 1), (50, 0, 0), (51, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (65, 0, 0),
+    (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1), (80, 0, 1), (81, 0, 0),
+    (94, 0, 0),
 ];

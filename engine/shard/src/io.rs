@@ -12,6 +12,8 @@ use bytes::Bytes;
 use core::net::SocketAddr;
 use corelog_replication::ids::BrokerId;
 use corelog_wire::encoder::Segments;
+use corelog_wire::sasl::SecretBytes;
+use corelog_wire::sasl::scram::ScramHash;
 use smallvec::SmallVec;
 
 pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
@@ -142,6 +144,41 @@ pub struct TlsUpdate {
 #[derive(Clone, Copy, Debug)]
 pub struct TlsCheckId(pub(crate) RequestId);
 
+/// A step of a SASL authentication that is too slow for a shard.
+#[derive(Debug)]
+pub enum Verification {
+    /// Computes [`ScramHash::salt_password`].
+    #[expect(missing_docs, reason = "the fields are the function's parameters")]
+    SaltPassword { hash: ScramHash, password: SecretBytes, salt: Vec<u8>, iterations: u32 },
+    /// Checks a token's signature, issuer and audience.
+    Jwt {
+        /// The listener whose OAuth settings apply.
+        listener: ListenerId,
+        /// The token, as the client sent it.
+        token: SecretBytes,
+    },
+}
+
+/// The result of a [`Verification`].
+#[derive(Debug)]
+pub enum Verified {
+    /// The salted password.
+    SaltedPassword(SecretBytes),
+    /// The token is authentic.
+    Claims(Claims),
+}
+
+/// The claims of an authentic bearer token. Times are Unix times in milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claims {
+    /// The user name.
+    pub subject: String,
+    /// `nbf`, or `i64::MIN`.
+    pub not_before_ms: i64,
+    /// `exp`.
+    pub expiry_ms: i64,
+}
+
 /// An input to the shard.
 #[derive(Debug)]
 pub enum Event<M> {
@@ -179,6 +216,13 @@ pub enum Event<M> {
         connection: ConnectionId,
         /// The request header and body.
         frame: Bytes,
+    },
+    /// An [`Action::Verify`] completed. The connection may have closed in the meantime.
+    Verified {
+        /// The connection that is authenticating.
+        connection: ConnectionId,
+        /// The result, or the reason for refusing the client.
+        result: Result<Box<Verified>, String>,
     },
     /// A connection to or from another node completed its handshake.
     ///
@@ -276,6 +320,15 @@ pub enum Action {
     },
     /// Starts accepting clients. Emitted once by the control plane; a standalone node accepts them from the start.
     Ready,
+    /// Runs a verification on another thread, then reports [`Event::Verified`].
+    Verify {
+        /// The connection that is authenticating. It has one verification at a time.
+        connection: ConnectionId,
+        /// The work.
+        verification: Box<Verification>,
+    },
+    /// Lifts the limit on the frames of a SASL connection (`sasl.server.max.receive.size`).
+    Authenticated(ConnectionId),
     /// Stops reading from the connection.
     PauseInput(ConnectionId),
     /// Resumes reading from the connection.

@@ -43,6 +43,30 @@ pub(crate) const AUTO_CREATION_WAIT_MS_MAX: i64 = 1_000;
 /// Upper bound on client-supplied timeouts (one day), so that deadlines cannot overflow.
 pub const WAIT_MS_MAX: u64 = 86_400_000;
 
+/// ApiVersions requests that a connection may send before it authenticates.
+pub const UNAUTHENTICATED_API_VERSIONS_MAX: usize = 4;
+
+/// Longest session lifetime that is reported (100 years). Java clients convert it to nanoseconds.
+pub const SESSION_LIFETIME_MS_MAX: u64 = 100 * 365 * 86_400_000;
+
+/// Longest name of a SASL user.
+pub const USER_NAME_BYTES_MAX: usize = 1024;
+
+/// Longest SCRAM salt.
+pub const SCRAM_SALT_BYTES_MAX: usize = 1024;
+
+/// SCRAM credentials in a cluster. Every shard holds a copy.
+pub const SCRAM_CREDENTIALS_MAX: usize = 100_000;
+
+/// Changes in one AlterUserScramCredentials request, which becomes one metadata entry.
+pub const SCRAM_CHANGES_MAX: usize = 2_000;
+
+/// Delegation tokens in a cluster. Finding one by its HMAC takes linear time.
+pub const DELEGATION_TOKENS_MAX: usize = 10_000;
+
+/// Renewers of one delegation token.
+pub const TOKEN_RENEWERS_MAX: usize = 32;
+
 /// Minimum interval between warnings about bad-request disconnects. Others are logged at INFO.
 pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 

@@ -1,7 +1,8 @@
-//! Authorization and the audit log.
+//! Authentication, authorization and the audit log.
 
 pub(crate) mod audit;
 pub(crate) mod authorizer;
+pub(crate) mod sasl;
 
 pub(crate) use audit::{AuditEvent, AuditLog};
 pub(crate) use authorizer::{Authorizer, Resource};

@@ -9,6 +9,7 @@
 //! - Records are read only when the response is the next to be sent on its connection and read memory is available.
 //! - Each call does bounded work. If more remains, [`KafkaServer::next_deadline`] returns [`Instant::ZERO`].
 
+mod authentication;
 mod connection;
 mod connections;
 mod metadata_writes;
@@ -26,6 +27,7 @@ use corelog_replication::controller::Rejection;
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::error_code::ErrorCode;
 
+use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
@@ -34,10 +36,8 @@ use crate::handlers::delayed::{
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{
-    ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, RequestError, Routing, SubResponse,
-};
-use crate::io::{Action, FileId, LogLevel, Pieces};
+use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
+use crate::io::{Action, FileId, LogLevel, Pieces, Verified};
 use crate::limits;
 use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
@@ -46,6 +46,7 @@ use crate::quota::Kind;
 use crate::security::AuditEvent;
 use crate::storage::{Fetched, LogEvents, PartitionId};
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
+use authentication::{Authenticator, Progress};
 use connection::Connection;
 use connections::Connections;
 use metadata_writes::MetadataWriteQueue;
@@ -60,6 +61,7 @@ use scheduler::{Scheduler, Source, Task};
 #[derive(Debug, Default)]
 pub(crate) struct KafkaServer {
     connections: Connections,
+    authenticator: Authenticator,
     scheduler: Scheduler,
     purgatory: Purgatory<Delayed>,
     forwarded: ForwardedRequests,
@@ -75,11 +77,22 @@ pub(crate) struct KafkaServer {
 }
 
 impl KafkaServer {
+    pub(crate) fn new(config: &BrokerConfig) -> Self {
+        Self { authenticator: Authenticator::new(config), ..Self::default() }
+    }
+
     pub(crate) fn handle_connection_opened(&mut self, env: &mut Env<'_>, id: ConnectionId, session: Session) {
         if session.principal != Principal::Anonymous {
             env.cx.audit(&session, AuditEvent::Login { mechanism: "SSL" });
         }
+        let must_authenticate = self.authenticator.handle_opened(&env.cx, id, &session);
         self.connections.insert(&env.cx, id, session);
+        if must_authenticate {
+            self.connections.get(id).expect("just inserted").authenticated_until = Instant::ZERO;
+        }
+        if let Some(excess) = self.authenticator.excess(&env.cx) {
+            self.reject(env, excess, "too many unauthenticated connections (corelog.sasl.pending.connections.max)");
+        }
         if self.is_stopping {
             self.close(env, id);
         }
@@ -94,6 +107,17 @@ impl KafkaServer {
             self.scheduler.remove(id);
         }
         self.retry_reads(env);
+    }
+
+    /// Continues an authentication after [`Action::Verify`].
+    pub(crate) fn handle_verified_login(
+        &mut self,
+        env: &mut Env<'_>,
+        id: ConnectionId,
+        result: Result<Verified, String>,
+    ) {
+        let progress = self.authenticator.handle_verified(env, id, result);
+        self.apply_authentication(env, id, progress);
     }
 
     /// Releases the memory of a connection's responses, all of which have been sent.
@@ -247,6 +271,9 @@ impl KafkaServer {
         while let Some(id) = self.connections.poll_unthrottled(env.cx.now.monotonic) {
             self.flush(env, id);
         }
+        while let Some((id, progress)) = self.authenticator.poll_timeout(env) {
+            self.apply_authentication(env, id, progress);
+        }
         while let Some(id) = self.connections.poll_idle(&env.cx) {
             self.log_and_close(env, id, LogLevel::Debug, "idle for too long");
         }
@@ -299,7 +326,9 @@ impl KafkaServer {
         if self.scheduler.has_ready() || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty() {
             return Some(Instant::ZERO);
         }
-        self.purgatory.next_deadline().into_iter().chain(self.connections.next_deadline()).min()
+        let deadlines =
+            [self.purgatory.next_deadline(), self.connections.next_deadline(), self.authenticator.next_deadline()];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether no request is in flight.
@@ -333,7 +362,34 @@ impl KafkaServer {
         }
         let frame = connection.take_frame().expect("an admitted connection has a frame");
         let (number, session) = (connection.begin(), connection.session().clone());
-        self.dispatch(env, &Request { id: RequestId { connection: id, number }, session, frame });
+        let request = Request { id: RequestId { connection: id, number }, session, frame };
+        if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
+            connection.authenticated_until = Instant::ZERO;
+            let progress = self.authenticator.handle_request(env, &request);
+            return self.apply_authentication(env, id, progress);
+        }
+        self.dispatch(env, &request);
+        self.flush(env, id);
+    }
+
+    /// Applies a step of an authentication. Unless it closes the connection, its request is the only one in flight.
+    fn apply_authentication(&mut self, env: &mut Env<'_>, id: ConnectionId, progress: Progress) {
+        let Some(connection) = self.connections.get_open(id) else { return };
+        let response = match progress {
+            Progress::Wait => None,
+            Progress::Respond(pieces) => Some(pieces),
+            Progress::Authenticated(pieces, session, until) => {
+                connection.log_in(session, until);
+                Some(pieces)
+            }
+            Progress::Close(pieces, reason) => {
+                env.cx.actions.extend((!pieces.is_empty()).then_some(Action::Reply { connection: id, pieces }));
+                return self.reject(env, id, reason);
+            }
+        };
+        if let Some(pieces) = response {
+            connection.complete(connection.oldest().expect("the request is in flight"), pieces);
+        }
         self.flush(env, id);
     }
 
@@ -596,7 +652,7 @@ impl KafkaServer {
     }
 
     /// Closes a connection after a bad request. Warnings are rate-limited, because clients reconnect and retry.
-    fn reject(&mut self, env: &mut Env<'_>, id: ConnectionId, error: &RequestError) {
+    fn reject(&mut self, env: &mut Env<'_>, id: ConnectionId, error: impl Display) {
         let is_quiet = env.cx.now.monotonic < self.next_warning;
         if !is_quiet {
             self.next_warning = env.cx.now.monotonic + limits::CLOSE_WARNING_INTERVAL;
@@ -619,6 +675,7 @@ impl KafkaServer {
     }
 
     fn cancel_requests(&mut self, env: &mut Env<'_>, connection: ConnectionId) {
+        self.authenticator.remove(connection);
         self.scheduler.cancel(connection);
         while let Some((id, operation)) = self.purgatory.take_any_of(connection) {
             self.cancel(env, id, operation);

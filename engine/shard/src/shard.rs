@@ -88,6 +88,7 @@ impl Shard {
     ) -> Self {
         assert_eq!(superblock.is_some(), topology.is_metadata_shard(), "only the metadata shard owns the superblock");
         let node = BrokerId(config.node_id);
+        let server = KafkaServer::new(&config);
         let sync = ShardSync::new(topology, metadata.image().offset().0);
         let quotas = Quotas::new(metadata.image(), &config, topology.shard_count);
         for (resource, configs) in metadata.image().resource_configs() {
@@ -109,7 +110,7 @@ impl Shard {
             calls: Calls::default(),
             transaction_writes: TransactionWrites::default(),
             metadata,
-            server: KafkaServer::default(),
+            server,
             services,
             sync,
             quotas,
@@ -175,8 +176,11 @@ impl Shard {
                 server.handle_connection_opened(
                     &mut env,
                     connection,
-                    Session { address: client_addr, listener, principal },
+                    Session { principal, ..Session::anonymous(client_addr, listener) },
                 );
+            }
+            Event::Verified { connection, result } => {
+                server.handle_verified_login(&mut env, connection, result.map(|it| *it))
             }
             Event::ConnectionClosed { connection } => {
                 env.services.handle_connection_closed(connection);

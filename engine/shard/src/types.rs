@@ -245,12 +245,14 @@ pub struct Session {
     pub listener: ListenerId,
     /// The client's identity.
     pub principal: Principal,
+    /// Whether the client logged in with a delegation token.
+    pub is_token_authenticated: bool,
 }
 
 impl Session {
     /// Returns the session of an unauthenticated client.
     pub fn anonymous(address: SocketAddr, listener: ListenerId) -> Self {
-        Self { address, listener, principal: Principal::Anonymous }
+        Self { address, listener, principal: Principal::Anonymous, is_token_authenticated: false }
     }
 }
 

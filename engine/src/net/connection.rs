@@ -123,6 +123,8 @@ pub(crate) struct Connection {
     pub(crate) client_addr: SocketAddr,
     /// `None` for a connection to or from another node.
     pub(crate) listener: Option<ListenerId>,
+    /// The frame limit until SASL authentication has succeeded.
+    pub(crate) unauthenticated_bytes_max: Option<usize>,
     socket: Socket,
     pub(crate) tls: Option<Box<Tls>>,
     key: u32,
@@ -170,6 +172,7 @@ impl Connection {
             id,
             client_addr,
             listener,
+            unauthenticated_bytes_max: None,
             socket: Socket::new(stream, key),
             tls: None,
             key,
@@ -205,7 +208,11 @@ impl Connection {
     }
 
     fn frame_limit(&self, io: &Io<'_>) -> FrameLimit {
-        FrameLimit { bytes_max: io.admission.frame_bytes_max(), is_peer: self.is_peer() }
+        FrameLimit {
+            bytes_max: io.admission.frame_bytes_max(),
+            is_peer: self.is_peer(),
+            unauthenticated_bytes_max: self.unauthenticated_bytes_max,
+        }
     }
 
     /// Bytes of a client's incomplete frame held outside the frame budget.

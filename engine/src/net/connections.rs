@@ -26,6 +26,7 @@ use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::{Outgoing, SendBatches};
 use crate::runtime::splice::Pipes;
+use crate::sasl::Sasl;
 use crate::stats::ConnectionStats;
 use crate::tls::handshakes::{Established, Handshakes, TlsEvent};
 
@@ -176,6 +177,8 @@ pub(crate) struct Connections {
     delayed: DelayQueue<(TcpStream, Client)>,
     /// Name and number of registered connections of each listener.
     pub(crate) per_listener: Vec<(String, u64)>,
+    /// By listener: the largest frame before SASL authentication.
+    unauthenticated_bytes_max: Vec<Option<usize>>,
     shard: ShardId,
     serial: u64,
     check_at_us: Option<u64>,
@@ -186,7 +189,13 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardId, listeners: &[String]) -> Self {
+    pub(crate) fn new(
+        limits: ConnectionLimits,
+        memory: FrameMemory,
+        shard: ShardId,
+        listeners: &[String],
+        sasl: &Sasl,
+    ) -> Self {
         let peer_memory = FrameMemory::new(PEER_FRAMES_MAX * limits.peer_frame_bytes_max, limits.peer_frame_bytes_max);
         Self {
             limits,
@@ -203,6 +212,7 @@ impl Connections {
             partial_bytes: 0,
             delayed: DelayQueue::new(),
             per_listener: listeners.iter().map(|name| (name.clone(), 0)).collect(),
+            unauthenticated_bytes_max: sasl.frame_bytes_max.clone(),
             shard,
             serial: 0,
             check_at_us: None,
@@ -341,7 +351,10 @@ impl Connections {
         let shard = u64::from(self.shard.0) << (KEY_BITS + SERIAL_BITS);
         let id = ConnectionId(shard | self.serial << KEY_BITS | u64::from(key));
         assert_eq!(id.shard(), self.shard);
-        entry.insert(Box::new(Connection::new(id, address, listener, stream, key)))
+        let connection = entry.insert(Box::new(Connection::new(id, address, listener, stream, key)));
+        connection.unauthenticated_bytes_max =
+            listener.and_then(|id| *self.unauthenticated_bytes_max.get(usize::from(id.0))?);
+        connection
     }
 
     /// Handles a receive completion.
@@ -406,6 +419,13 @@ impl Connections {
             connection.receive(io);
             Ok(())
         });
+    }
+
+    /// Lifts the frame limit of a SASL connection.
+    pub(crate) fn set_authenticated(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.find(id) {
+            connection.unauthenticated_bytes_max = None;
+        }
     }
 
     pub(crate) fn pause(&mut self, id: ConnectionId) {

@@ -26,15 +26,18 @@ pub(crate) struct FrameLimit {
     pub(crate) bytes_max: usize,
     /// A peer's frames may be shorter than a request header.
     pub(crate) is_peer: bool,
+    /// The lower limit before SASL authentication. SASL messages may also be shorter than a request header.
+    pub(crate) unauthenticated_bytes_max: Option<usize>,
 }
 
 impl FrameLimit {
     /// Decodes and validates a length prefix.
     pub(crate) fn check(self, prefix: [u8; FRAME_PREFIX_BYTES]) -> Result<usize, FrameError> {
-        match frame_length(prefix, self.bytes_max) {
-            Err(FrameError::TooShort(length @ 1..)) if self.is_peer => Ok(length),
-            Err(FrameError::TooLong { .. }) if prefix.starts_with(&TLS_HANDSHAKE) => Err(FrameError::Tls),
-            result => result,
+        match (frame_length(prefix, self.bytes_max), self.unauthenticated_bytes_max) {
+            (Ok(length), Some(limit)) if length > limit => Err(FrameError::TooLongUnauthenticated { length, limit }),
+            (Err(FrameError::TooShort(length @ 1..)), limit) if self.is_peer || limit.is_some() => Ok(length),
+            (Err(FrameError::TooLong { .. }), _) if prefix.starts_with(&TLS_HANDSHAKE) => Err(FrameError::Tls),
+            (result, _) => result,
         }
     }
 }
@@ -115,7 +118,7 @@ impl FrameDecoder {
 mod tests {
     use super::*;
 
-    const LIMIT: FrameLimit = FrameLimit { bytes_max: 1 << 20, is_peer: false };
+    const LIMIT: FrameLimit = FrameLimit { bytes_max: 1 << 20, is_peer: false, unauthenticated_bytes_max: None };
 
     fn frame(len: usize, byte: u8) -> Vec<u8> {
         let mut bytes = (len as u32).to_be_bytes().to_vec();
@@ -177,6 +180,13 @@ mod tests {
             assert_eq!(decoder.feed(&bytes[..3], LIMIT, &mut VecDeque::new()), Ok(None));
             assert_eq!(decoder.feed(&bytes[3..], LIMIT, &mut VecDeque::new()), Err(error));
         }
+    }
+
+    #[test]
+    fn unauthenticated_frames_have_their_own_bounds() {
+        let limit = FrameLimit { unauthenticated_bytes_max: Some(100), ..LIMIT };
+        let is_accepted = |length: u32| limit.check(length.to_be_bytes()).is_ok();
+        assert_eq!([0, 1, 100, 101].map(is_accepted), [false, true, true, false]);
     }
 
     #[test]

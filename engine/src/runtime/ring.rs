@@ -90,6 +90,8 @@ pub(crate) enum Token {
     Send(u32),
     /// A result of the TLS handshake thread.
     Tls,
+    /// A result from the SASL thread.
+    Verified,
     /// A metrics request.
     Scrape,
     /// The current step of the file chain with this slab key.
@@ -108,6 +110,7 @@ impl Token {
             Self::File(key) => (7, key),
             Self::Wakeup => (8, 0),
             Self::Scrape => (9, 0),
+            Self::Verified => (12, 0),
         };
         kind << 32 | u64::from(key)
     }
@@ -123,6 +126,7 @@ impl Token {
             7 => Self::File(key),
             8 => Self::Wakeup,
             9 => Self::Scrape,
+            12 => Self::Verified,
             kind => {
                 assert_eq!(kind, 4, "unknown completion token {value:#x}");
                 Self::Ignored

@@ -161,7 +161,7 @@ impl StateMachine for Echo {
             | Event::ConnectFailed { .. }
             | Event::PeerFrame { .. }
             | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
-            Event::TlsChecked { .. } => panic!("no check was requested"),
+            Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::Tick => {
                 let due: Vec<_> =

@@ -179,7 +179,7 @@ impl StateMachine for Relay {
 
     fn handle(&mut self, _now: Now, event: Event<Message>, actions: &mut Actions) {
         match event {
-            Event::TlsChecked { .. } => panic!("no check was requested"),
+            Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::ConnectionOpened { connection, .. } => {
                 assert_eq!(connection.shard(), self.topology.shard_id);
                 assert!(self.open.insert(connection, ()).is_none());

@@ -162,6 +162,7 @@ fn options() -> StartOptions {
     StartOptions {
         now: START,
         seed: 7,
+        entropy: [9; 32],
         cluster_id: [7; 16],
         directory_id: [8; 16],
         advertised: [("broker.example".to_owned(), 9092)].into(),

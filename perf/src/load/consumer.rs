@@ -187,6 +187,7 @@ impl Consumer {
             if partitions.is_empty() {
                 return Ok(());
             }
+            self.socket.prepare(true)?;
             self.request = request(&self.consumer_config, &partitions);
             self.written = 0;
             self.sent_at = Some(context.clock.now());

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corelog_client::security::{Security, Stream};
 
@@ -55,16 +55,40 @@ impl Endpoint {
     }
 
     /// Like [`Self::open`], but completes the TLS handshake and SASL.
-    pub fn connect(&self, timeout: Duration) -> Result<Stream> {
+    pub fn connect(&self, timeout: Duration) -> Result<(Stream, Session)> {
         let mut stream = self.open(timeout)?;
-        stream.handshake().map_err(|error| self.failed(error))?;
-        Ok(stream)
+        let mut session = Session { security: self.security.clone(), timeout, renew_at: None };
+        stream.handshake().and_then(|()| session.authenticate(&mut stream)).map_err(|error| self.failed(error))?;
+        Ok((stream, session))
     }
 
     fn failed(&self, error: io::Error) -> Error {
         let is_out_of_ports = error.kind() == ErrorKind::AddrNotAvailable;
         let hint = if is_out_of_ports { " (check net.ipv4.ip_local_port_range)" } else { "" };
         Error::context(format!("cannot connect to {}{hint}", self.address), error)
+    }
+}
+
+/// The SASL session of a connection. The default never expires.
+#[derive(Debug, Default)]
+pub struct Session {
+    security: Security,
+    timeout: Duration,
+    renew_at: Option<Instant>,
+}
+
+impl Session {
+    /// Whether [`Self::authenticate`] must precede the next request (KIP-368).
+    pub fn is_expiring(&self) -> bool {
+        self.renew_at.is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Starts or renews the session. The stream must be blocking and have no request in flight.
+    pub fn authenticate(&mut self, stream: &mut Stream) -> io::Result<()> {
+        let previous = stream.socket().read_timeout()?;
+        stream.socket().set_read_timeout(Some(self.timeout))?;
+        self.renew_at = self.security.authenticate(stream)?.map(|after| Instant::now() + after);
+        stream.socket().set_read_timeout(previous)
     }
 }
 

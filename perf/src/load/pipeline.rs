@@ -15,7 +15,7 @@ use corelog_client::wire::message::{Message, Request};
 use hdrhistogram::Histogram;
 
 use super::CLIENT_ID;
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Session};
 use crate::{Error, Result};
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -28,6 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Pipeline<'a> {
     address: SocketAddr,
     stream: Stream,
+    session: Session,
+    /// Requests without a response yet.
+    in_flight: usize,
     response_bytes: Vec<u8>,
     timeout: Duration,
     stop: &'a AtomicBool,
@@ -54,12 +57,12 @@ pub fn read<'a, M: Message<'a>>(response_bytes: &'a [u8], api: ApiKey, version: 
 impl<'a> Pipeline<'a> {
     /// Connects. `timeout` applies to connecting and to each response.
     pub fn open(broker: &Endpoint, timeout: Duration, stop: &'a AtomicBool) -> Result<Self> {
-        let (address, stream) = (broker.address, broker.connect(timeout)?);
+        let (address, (stream, session)) = (broker.address, broker.connect(timeout)?);
         stream
             .socket()
             .set_read_timeout(Some(POLL_INTERVAL))
             .map_err(|source| Error::Connection { address, source })?;
-        Ok(Self { address, stream, response_bytes: Vec::new(), timeout, stop })
+        Ok(Self { address, stream, session, in_flight: 0, response_bytes: Vec::new(), timeout, stop })
     }
 
     /// Sends a request and waits for its response.
@@ -71,6 +74,10 @@ impl<'a> Pipeline<'a> {
     /// Sends a request without waiting for its response.
     pub fn send(&mut self, frame: &[u8]) -> Result<()> {
         self.check_interrupt()?;
+        if self.in_flight == 0 && self.session.is_expiring() {
+            self.session.authenticate(&mut self.stream).map_err(|error| self.failed(error))?;
+        }
+        self.in_flight += 1;
         self.stream.write_all(frame).map_err(|error| self.failed(error))
     }
 
@@ -95,10 +102,11 @@ impl<'a> Pipeline<'a> {
         loop {
             self.check_interrupt()?;
             while waiting.len() < in_flight
+                && (waiting.is_empty() || !self.session.is_expiring())
                 && let Some(frame) = requests.next()
             {
                 waiting.push_back(Instant::now());
-                self.stream.write_all(frame).map_err(|error| self.failed(error))?;
+                self.send(frame)?;
             }
             let Some(sent) = waiting.pop_front() else { return Ok(()) };
             self.receive().map_err(|error| self.failed(error))?;
@@ -108,6 +116,7 @@ impl<'a> Pipeline<'a> {
     }
 
     fn receive(&mut self) -> io::Result<()> {
+        self.in_flight = self.in_flight.saturating_sub(1);
         let mut length = [0; 4];
         self.read(&mut length)?;
         let length = u32::from_be_bytes(length) as usize;

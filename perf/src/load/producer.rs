@@ -220,7 +220,7 @@ impl Producer {
                     self.waiting(now + 1)
                 }
             };
-            if records == 0 {
+            if records == 0 || !self.socket.prepare(self.in_flight.is_empty())? {
                 return Ok(None);
             }
             self.begin(context, now, records);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use corelog_client::security::Stream;
 use nix::sys::socket::{MsgFlags, recv};
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Session};
 use crate::{Error, Result};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,6 +37,7 @@ pub struct ReadProgress {
 #[derive(Debug)]
 pub struct Socket {
     stream: Stream,
+    session: Session,
     /// Remote address.
     address: SocketAddr,
     /// Unparsed bytes from the previous read.
@@ -48,14 +49,28 @@ pub struct Socket {
 impl Socket {
     /// Opens a connection, blocking until it is established.
     pub fn connect(broker: &Endpoint) -> Result<Self> {
-        Self::new(broker.connect(CONNECT_TIMEOUT)?, broker.address)
+        let (stream, session) = broker.connect(CONNECT_TIMEOUT)?;
+        Ok(Self { session, ..Self::new(stream, broker.address)? })
     }
 
     /// Wraps an established connection whose remote end is `address`.
     pub fn new(stream: Stream, address: SocketAddr) -> Result<Self> {
         let ready = stream.socket().set_nodelay(true).and_then(|()| stream.socket().set_nonblocking(true));
         ready.map_err(|source| Error::Connection { address, source })?;
-        Ok(Self { stream, address, rest: Vec::new(), skip: 0, needed: 1 })
+        Ok(Self { stream, session: Session::default(), address, rest: Vec::new(), skip: 0, needed: 1 })
+    }
+
+    /// Returns whether a new request may be sent. An expiring SASL session is renewed once the connection `is_idle`,
+    /// which blocks for a few round trips.
+    pub fn prepare(&mut self, is_idle: bool) -> Result<bool> {
+        let is_expiring = self.session.is_expiring();
+        if is_expiring && is_idle {
+            let renewed = (self.stream.socket().set_nonblocking(false))
+                .and_then(|()| self.session.authenticate(&mut self.stream))
+                .and_then(|()| self.stream.socket().set_nonblocking(true));
+            renewed.map_err(|source| Error::Connection { address: self.address, source })?;
+        }
+        Ok(is_idle || !is_expiring)
     }
 
     /// Returns the remote address.

@@ -46,11 +46,14 @@
 //! kind 23, version 1, ACL               Kafka's i8 codes of resource type, pattern type, operation and permission;
 //!                                       string name, string principal, string host
 //! kind 24, version 1, remove ACL        as kind 23
+//! kind 25, version 1, credential        see the `credentials` module
 //! ```
 //!
 //! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
 //! bytes are an error too. Counts are checked against the remaining input before allocating. Adding a field requires a
 //! new version.
+
+mod credentials;
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -100,6 +103,7 @@ const DEFAULT_MIN_ISR: u8 = 21;
 const REPLICAS_LOST: u8 = 22;
 const ACL: u8 = 23;
 const REMOVE_ACL: u8 = 24;
+const CREDENTIAL: u8 = 25;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -339,6 +343,10 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_topic_partition(out, &(*topic_id, *partition));
             out.extend_from_slice(&assigned_at.to_le_bytes());
         }
+        MetadataRecord::Credential(record) => {
+            out.extend_from_slice(&[CREDENTIAL, VERSION]);
+            credentials::encode(record, out)?;
+        }
         MetadataRecord::Acl(acl) => put_acl(out, ACL, acl)?,
         MetadataRecord::RemoveAcl(acl) => put_acl(out, REMOVE_ACL, acl)?,
         MetadataRecord::DefaultMinIsr(count) => {
@@ -481,7 +489,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=REMOVE_ACL).contains(&kind) {
+    if !(TOPIC..=CREDENTIAL).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -550,6 +558,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             let (broker_id, (topic_id, partition)) = (fields.broker_id()?, fields.topic_partition()?);
             MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at: fields.u64()? }
         }
+        CREDENTIAL => MetadataRecord::Credential(credentials::decode(fields)?),
         ACL => MetadataRecord::Acl(fields.acl()?),
         REMOVE_ACL => MetadataRecord::RemoveAcl(fields.acl()?),
         DEFAULT_MIN_ISR => MetadataRecord::DefaultMinIsr(fields.u32()?),

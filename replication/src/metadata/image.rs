@@ -15,6 +15,7 @@ use core::ops::Bound;
 
 use super::acl::Acls;
 use super::broker::{BrokerImage, NodeImage};
+use super::credentials::Credentials;
 use super::partition::PartitionAssignment;
 use super::record::{BrokerEndpoint, MetadataRecord};
 use super::replay::ApplyError;
@@ -52,6 +53,7 @@ pub struct MetadataImage {
     /// Client quotas. Inner maps are never empty.
     pub(super) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
     pub(super) acls: Acls,
+    pub(super) credentials: Credentials,
 }
 
 /// Unvalidated snapshot contents.
@@ -238,9 +240,16 @@ impl MetadataImage {
         &self.acls
     }
 
+    /// SCRAM credentials and delegation tokens.
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
     /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
     pub(super) fn replayed_records(&self) -> Vec<MetadataRecord> {
-        self.acls.iter().cloned().map(MetadataRecord::Acl).collect()
+        let credentials = self.credentials.records().map(MetadataRecord::Credential);
+        self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect()
     }
 
     /// Validates snapshot contents and builds the image.

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use corelog_wire::acl::AclBinding;
 
 use super::broker::{NodeImage, PreviousShutdown};
+use super::credentials::CredentialRecord;
 use super::partition::PartitionAssignment;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::ids::{
@@ -224,6 +225,8 @@ pub enum MetadataRecord {
         /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
+    /// Changes a SCRAM credential or a delegation token.
+    Credential(CredentialRecord),
     /// Sets or removes a client quota (KIP-546).
     ClientQuota {
         /// The entity.

@@ -13,6 +13,7 @@ use core::num::TryFromIntError;
 use corelog_wire::acl::AclBinding;
 
 use super::broker::{BrokerImage, NodeImage};
+use super::credentials::CredentialsUndo;
 use super::delta::{MetadataChange, MetadataDelta};
 use super::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_key, check_quota};
 use super::partition::PartitionAssignment;
@@ -73,6 +74,8 @@ struct UndoLog {
     /// Whether each ACL was present.
     acls: BTreeMap<Arc<AclBinding>, bool>,
     next_producer_id: Option<ProducerId>,
+    /// Not part of the delta: shards look credentials up in the image.
+    credentials: CredentialsUndo,
 }
 
 impl UndoLog {
@@ -128,6 +131,7 @@ impl MetadataImage {
             per_broker_configs: old_values(&old.per_broker_configs, &self.per_broker_configs).collect(),
             brokers: old_values(&old.brokers, &self.brokers).collect(),
             unregistered: BTreeMap::new(),
+            credentials: CredentialsUndo::default(),
             nodes: old_values(&old.nodes, &self.nodes).collect(),
             features: old_values(&old.features, &self.features).collect(),
             resource_configs: (old_values(&old.resource_configs, &self.resource_configs))
@@ -247,6 +251,10 @@ impl MetadataImage {
                 check_key(key)?;
                 let old = set_nested(&mut self.resource_configs, resource, key, value.clone());
                 undo.resource_configs.entry(resource.clone()).or_insert(old);
+                Ok(())
+            }
+            MetadataRecord::Credential(record) => {
+                self.credentials.apply(record, &mut undo.credentials);
                 Ok(())
             }
             MetadataRecord::ClientQuota { entity, key, value } => {
@@ -375,6 +383,7 @@ impl MetadataImage {
         for (acl, was_present) in undo.acls {
             self.acls.set(&acl, was_present);
         }
+        self.credentials.roll_back(undo.credentials);
         if let Some(old) = undo.next_producer_id {
             self.next_producer_id = old;
         }

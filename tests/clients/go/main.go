@@ -6,6 +6,7 @@
 //	go-client HOST:PORT write TOPIC CODEC    produce the lines of stdin
 //	go-client HOST:PORT read TOPIC COUNT     print COUNT values of partition 0
 //	go-client HOST:PORT,... copy NAME ID     copy NAME-in to NAME-out in transactions
+//	go-client HOST:PORT sasl ARGUMENT...     see sasl.go
 package main
 
 import (
@@ -355,6 +356,9 @@ func main() {
 	switch {
 	case len(os.Args) == 5 && os.Args[2] == "write":
 		write(os.Args[3], os.Args[4])
+		return
+	case len(os.Args) == 7 && os.Args[2] == "sasl":
+		login(os.Args[3], os.Args[4], os.Args[5], os.Args[6])
 		return
 	case len(os.Args) == 5 && os.Args[2] == "copy":
 		copyTopic(strings.Split(broker, ","), os.Args[3], os.Args[4])

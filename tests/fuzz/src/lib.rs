@@ -12,4 +12,5 @@ pub mod disk_formats;
 pub mod messages;
 mod node;
 pub mod requests;
+pub mod sasl;
 pub mod targets;

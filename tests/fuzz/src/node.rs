@@ -14,7 +14,7 @@ type Node = corelog_tests::sim::node::Node<FuzzDisk>;
 const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_100 };
 
 /// The configuration with which the fixtures were written.
-fn config() -> BrokerConfig {
+pub(crate) fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
     for (key, value) in [
         ("corelog.segment.bytes.min", "4096"),
@@ -33,7 +33,12 @@ fn config() -> BrokerConfig {
 
 /// Starts a broker. Returns `None` if recovery rejects the data directory.
 pub(crate) fn start(disk: FuzzDisk, shards: u32, accept_loss: bool) -> Option<Node> {
-    let started = Node::start_with(disk, &config(), NOW, accept_loss, shards);
+    start_with(disk, &config(), shards, accept_loss)
+}
+
+/// Like [`start`], with another configuration.
+pub(crate) fn start_with(disk: FuzzDisk, config: &BrokerConfig, shards: u32, accept_loss: bool) -> Option<Node> {
+    let started = Node::start_with(disk, config, NOW, accept_loss, shards);
     let (mut node, _) = started.inspect_err(|(_, error)| assert!(!error.message.is_empty())).ok()?;
     run_until_idle(&mut node);
     Some(node)

@@ -2,7 +2,7 @@
 
 use corelog_wire::compression::Compression;
 
-use crate::{client, config, disk_formats, messages, requests};
+use crate::{client, config, disk_formats, messages, requests, sasl};
 use corelog_wire_testing::entries;
 
 /// A fuzz target.
@@ -10,7 +10,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 20] = [
+const TARGETS: [(&str, TargetFn); 23] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -19,6 +19,7 @@ const TARGETS: [(&str, TargetFn); 20] = [
     ("codec_zstd", |input| messages::codec(Compression::Zstd, input)),
     ("data_directory", disk_formats::data_directory),
     ("group_member", messages::group_member),
+    ("jaas", sasl::jaas),
     ("journal", disk_formats::journal),
     ("journal_file", disk_formats::journal_file),
     ("metadata_log", disk_formats::metadata_log),
@@ -28,6 +29,8 @@ const TARGETS: [(&str, TargetFn); 20] = [
     ("record_batches", messages::record_batches),
     ("request_frame", messages::request_frame),
     ("requests", requests::play),
+    ("sasl_bearer_token", sasl::bearer_token),
+    ("sasl_connection", sasl::connection),
     ("segment_index", disk_formats::segment_index),
     ("server_properties", config::server_properties),
     ("version_prefixed", messages::version_prefixed),
@@ -52,6 +55,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// Returns the seeds that are not generated from message schemas, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = disk_formats::seeds();
+    seeds.extend(sasl::seeds());
     for mode in 0..6_u8 {
         for api in 0..60_u8 {
             let script = vec![mode, 0, 0, 0, 0, 3, api, 1, 2, 3, 4, 5, 3, 0, 5, 2, 7, 7];

@@ -71,6 +71,8 @@ pub struct Node<D = FaultDisk> {
     pub disk: D,
     /// The current virtual time.
     pub now: Now,
+    /// The connections that have passed SASL.
+    pub authenticated: Vec<ConnectionId>,
     /// Log output.
     pub messages: Vec<(LogLevel, String)>,
     /// The fatal error, if any. No shard runs after one.
@@ -110,6 +112,7 @@ impl<D: NodeDisk> Node<D> {
         let options = StartOptions {
             now,
             seed: 7,
+            entropy: [9; 32],
             cluster_id: [7; 16],
             directory_id: [8; 16],
             advertised: [("broker.example".to_owned(), 9092)].into(),
@@ -128,6 +131,7 @@ impl<D: NodeDisk> Node<D> {
             random: Random::new(1),
             disk,
             now,
+            authenticated: Vec::new(),
             messages: Vec::new(),
             fatal: None,
             closed: Vec::new(),
@@ -214,7 +218,7 @@ impl<D: NodeDisk> Node<D> {
     }
 
     fn apply_actions(&mut self, from: ShardId, actions: &mut Vec<Action>) {
-        let mut responded = BTreeSet::new();
+        let (mut responded, mut refused) = (BTreeSet::new(), Vec::new());
         for action in actions.drain(..) {
             match action {
                 Action::Reply { connection, pieces } => {
@@ -237,6 +241,8 @@ impl<D: NodeDisk> Node<D> {
                 }
                 Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
                 Action::LimitConnections(_) | Action::LoadTls(_) => {}
+                Action::Verify { connection, .. } => refused.push(connection),
+                Action::Authenticated(connection) => self.authenticated.push(connection),
                 Action::Stopped => {
                     self.stopped.insert(from);
                 }
@@ -248,10 +254,12 @@ impl<D: NodeDisk> Node<D> {
                 Action::Close(connection) => self.closed.push(connection),
             }
         }
-        // Responses are sent instantly.
-        for connection in responded {
+        // Responses are sent instantly, and verifications fail instantly.
+        let refused =
+            refused.into_iter().map(|connection| Event::Verified { connection, result: Err("refused".into()) });
+        for event in responded.into_iter().map(|connection| Event::Drained { connection }).chain(refused) {
             let mut more = Vec::new();
-            self.shards[usize::from(from.0)].handle(self.now, Event::Drained { connection }, &mut more);
+            self.shards[usize::from(from.0)].handle(self.now, event, &mut more);
             self.apply_actions(from, &mut more);
         }
         self.max_in_flight = self.max_in_flight.max(self.disk.in_flight());

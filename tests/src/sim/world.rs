@@ -11,6 +11,7 @@ mod cluster;
 mod faults;
 mod peers;
 mod probe;
+mod sasl;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -33,6 +34,7 @@ use super::timer::Timer;
 use super::trace::{self, Level};
 use clients::Actor;
 use peers::PeerNetwork;
+use sasl::SaslState;
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
 const START_TIME_MS: i64 = 1_700_000_000_000;
@@ -81,6 +83,8 @@ enum SimEvent {
     ToClient { link: u64 },
     /// The client learns that its connection was closed or refused.
     Disconnected { client: usize, client_connection: u64 },
+    /// The verification of a connection's bearer token completes.
+    Verified { link: u64 },
     /// A client's timer fires.
     Client { client: usize },
     /// The broker drops a half-open connection.
@@ -185,6 +189,7 @@ pub struct World {
     next_link: u64,
     peers: PeerNetwork,
     checker: ReplicaChecker,
+    sasl: Option<SaslState>,
     /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     actors: Vec<Actor>,
@@ -233,6 +238,7 @@ impl World {
             next_link: 1,
             peers: PeerNetwork::default(),
             checker: ReplicaChecker::default(),
+            sasl: SaslState::new(&plan),
             actions: Vec::new(),
             actors: Vec::new(),
             senders: 0,
@@ -365,6 +371,7 @@ impl World {
             SimEvent::ToClient { link } => self.deliver_response(link),
             SimEvent::Disconnected { client, client_connection } => self.handle_disconnected(client, client_connection),
             SimEvent::Client { client } => self.handle_client_timer(client),
+            SimEvent::Verified { link } => self.deliver_verified(link),
             SimEvent::HalfOpenTimeout { link } => self.close_link(link),
             SimEvent::Stopped { node, incarnation } => self.handle_stopped(node, incarnation),
             SimEvent::SpaceRestored { node } => self.restore_disk_space(node),
@@ -454,6 +461,7 @@ fn event_hash(event: SimEvent) -> u64 {
         SimEvent::PeerPacket { link } => 18 | link << 8,
         SimEvent::Retire { .. } => 19,
         SimEvent::ExpectCommits { .. } => 20,
+        SimEvent::Verified { link } => 30 | link << 8,
     }
 }
 

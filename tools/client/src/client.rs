@@ -72,10 +72,10 @@ impl Client {
     /// # Panics
     /// If `bootstrap` is empty or the producer settings are inconsistent.
     pub fn new(config: ClientConfig) -> Self {
-        let ClientConfig { client_id, bootstrap, request_timeout, may_create_topics, producer, consumer, security: _ } =
+        let ClientConfig { client_id, bootstrap, request_timeout, may_create_topics, producer, consumer, security } =
             config;
         Self {
-            cluster: Cluster::new(&client_id, bootstrap, request_timeout, may_create_topics),
+            cluster: Cluster::new(&client_id, security.sasl, bootstrap, request_timeout, may_create_topics),
             producer: Producer::new(producer),
             consumer: Consumer::new(consumer),
             group: None,

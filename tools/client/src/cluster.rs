@@ -14,6 +14,7 @@ use crate::address::Address;
 use crate::connection::{Connection, ConnectionError, ConnectionEvent, Response};
 use crate::limits::{CONNECT_TIMEOUT, NEXT_BOOTSTRAP_AFTER, RECONNECT_BACKOFF_MAX, RETRY_BACKOFF};
 use crate::metadata::Metadata;
+use crate::security::sasl::Sasl;
 
 /// Identifies a connection. Never reused within a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -71,6 +72,8 @@ struct Link {
     endpoint: (Address, Purpose),
     /// Start of the connection attempt.
     since: Duration,
+    /// When to renew the SASL session.
+    reauthenticate_at: Option<Duration>,
     state: LinkState,
 }
 
@@ -90,6 +93,7 @@ impl Link {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     client_id: String,
+    sasl: Option<Sasl>,
     request_timeout: Duration,
     may_create_topics: bool,
     bootstrap: Vec<Address>,
@@ -112,6 +116,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(
         client_id: &str,
+        sasl: Option<Sasl>,
         bootstrap: Vec<Address>,
         request_timeout: Duration,
         may_create_topics: bool,
@@ -119,6 +124,7 @@ impl Cluster {
         assert!(!bootstrap.is_empty(), "at least one bootstrap address is required");
         Self {
             client_id: client_id.to_owned(),
+            sasl,
             request_timeout,
             may_create_topics,
             bootstrap,
@@ -238,7 +244,7 @@ impl Cluster {
                 endpoint.connection = Some(id);
                 let state = LinkState::Connecting { deadline: now + CONNECT_TIMEOUT };
                 self.actions.push(Action::Connect(id, to.0.clone()));
-                self.links.insert(id, Link { endpoint: to, since: now, state });
+                self.links.insert(id, Link { endpoint: to, since: now, reauthenticate_at: None, state });
             }
             return None;
         };
@@ -251,7 +257,7 @@ impl Cluster {
     pub(crate) fn handle_connected(&mut self, now: Duration, id: ConnectionId) {
         let deadline = self.request_deadline(now);
         if let Some(link) = self.links.get_mut(&id) {
-            link.state = LinkState::Open(Connection::open(&self.client_id, deadline));
+            link.state = LinkState::Open(Connection::open(&self.client_id, self.sasl.clone(), deadline));
         }
     }
 
@@ -264,7 +270,9 @@ impl Cluster {
 
     pub(crate) fn handle_read(&mut self, now: Duration, id: ConnectionId, count: usize) {
         let deadline = self.request_deadline(now);
-        let Some(Link { endpoint: to, state: LinkState::Open(connection), .. }) = self.links.get_mut(&id) else {
+        let Some(Link { endpoint: to, state: LinkState::Open(connection), reauthenticate_at, .. }) =
+            self.links.get_mut(&id)
+        else {
             return;
         };
         let result = connection.handle_read(count, &mut self.events);
@@ -273,6 +281,7 @@ impl Cluster {
             match event {
                 ConnectionEvent::Ready => {
                     self.changes += 1;
+                    *reauthenticate_at = connection.reauthenticate_after().map(|after| now + after);
                     let endpoint = self.endpoints.get_mut(to).expect("a link has an endpoint");
                     (endpoint.backoff, endpoint.failure, endpoint.ever_connected) = (Duration::ZERO, None, true);
                 }
@@ -298,7 +307,7 @@ impl Cluster {
         self.changes += 1;
         let error = match error {
             // Disconnecting right after ApiVersions suggests a SASL listener.
-            ConnectionError::Broken(reason) if link.is_ready() && !self.metadata.is_known() => {
+            ConnectionError::Broken(reason) if link.is_ready() && !self.metadata.is_known() && self.sasl.is_none() => {
                 ConnectionError::ClosedAfterHandshake(reason)
             }
             error => error,
@@ -319,7 +328,7 @@ impl Cluster {
         self.handle_closed(now, id, error);
     }
 
-    /// Closes timed-out connections and refreshes metadata if due.
+    /// Closes timed-out connections, renews SASL sessions and refreshes metadata if due.
     pub(crate) fn tick(&mut self, now: Duration) {
         let overdue = |link: &Link| match &link.state {
             LinkState::Connecting { deadline } if *deadline <= now => {
@@ -328,8 +337,17 @@ impl Cluster {
             LinkState::Connecting { .. } => None,
             LinkState::Open(connection) => connection.overdue(now).map(ConnectionError::TimedOut),
         };
-        let timed_out: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
-        for (id, error) in timed_out {
+        let mut failed: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
+        for (id, link) in &mut self.links {
+            // The handshake would wait behind the requests in flight, so it gets their time on top of its own.
+            if let LinkState::Open(connection) = &mut link.state
+                && link.reauthenticate_at.take_if(|at| *at <= now).is_some()
+                && let Err(error) = connection.authenticate(connection.last_deadline().max(now) + self.request_timeout)
+            {
+                failed.push((*id, error));
+            }
+        }
+        for (id, error) in failed {
             self.close(now, id, error);
         }
         self.refresh(now);
@@ -395,7 +413,7 @@ impl Cluster {
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let links = self.links.values().filter_map(|link| match &link.state {
             LinkState::Connecting { deadline } => Some(*deadline),
-            LinkState::Open(connection) => connection.deadline(),
+            LinkState::Open(connection) => connection.deadline().into_iter().chain(link.reauthenticate_at).min(),
         });
         let retries =
             self.endpoints.values().filter(|endpoint| endpoint.connection.is_none() && endpoint.not_before > now);

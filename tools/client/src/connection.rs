@@ -1,7 +1,7 @@
 //! Per-connection protocol state: framing, correlation ids and version negotiation.
 //!
 //! Invariants:
-//! - ApiVersions completes before any other request is sent. Unsupported requests fail locally.
+//! - ApiVersions and SASL complete before any other request is sent. Unsupported requests fail locally.
 //! - Responses arrive in request order. Anything else is a fatal connection error.
 //! - Response frames are split off the read buffer without copying.
 
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corelog_wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+use corelog_wire::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+use corelog_wire::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::{DecodeError, Decoder};
 use corelog_wire::encoder::{EncodeError, Segments};
@@ -20,6 +22,7 @@ use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::message::{Message, Request, VersionRange};
 
 use crate::limits::{READ_BYTES_MIN, RESPONSE_BYTES_MAX};
+use crate::security::sasl::{Expected, Sasl};
 
 /// Size of a frame's length prefix.
 const LENGTH_PREFIX_BYTES: usize = 4;
@@ -31,8 +34,11 @@ pub enum ConnectionError {
     #[error("{0}")]
     Broken(String),
     /// The broker disconnected right after ApiVersions.
-    #[error("{0} at the first request; the listener may require SASL, which is not supported")]
+    #[error("{0} at the first request; the listener may require SASL (security.protocol)")]
     ClosedAfterHandshake(String),
+    /// SASL authentication failed.
+    #[error("authentication failed: {0}")]
+    Authentication(String),
     /// The server sent a TLS alert.
     #[error("the listener requires TLS; set security.protocol to SSL or SASL_SSL")]
     TlsRequired,
@@ -96,7 +102,7 @@ impl Response {
 /// An event produced by received bytes.
 #[derive(Clone, Debug)]
 pub enum ConnectionEvent<T> {
-    /// Version negotiation is complete.
+    /// Version negotiation and authentication, or a re-authentication, are complete.
     Ready,
     /// A response, with the tag of its request.
     Response(T, Response),
@@ -108,7 +114,7 @@ struct InFlight<T> {
     api: ApiKey,
     version: i16,
     deadline: Duration,
-    /// `None` for the connection's own ApiVersions request.
+    /// `None` for the connection's own ApiVersions and SASL requests.
     tag: Option<T>,
 }
 
@@ -133,6 +139,10 @@ pub struct Connection<T> {
     written: u64,
     /// The broker's version ranges by API key, once negotiated.
     versions: Option<BTreeMap<i16, VersionRange>>,
+    sasl: Option<Sasl>,
+    is_authenticating: bool,
+    expected: Option<Expected>,
+    session_lifetime: Option<Duration>,
     input: BytesMut,
     /// Length of the filled prefix of `input`.
     filled: usize,
@@ -149,8 +159,22 @@ impl<T: fmt::Debug> fmt::Debug for Connection<T> {
 
 impl<T> Connection<T> {
     /// Creates the state for a new socket and queues an ApiVersions request that times out at `deadline`.
-    pub fn open(client_id: &str, deadline: Duration) -> Self {
-        let mut connection = Self {
+    pub fn open(client_id: &str, sasl: Option<Sasl>, deadline: Duration) -> Self {
+        let mut connection = Self::new(client_id, sasl);
+        connection.request_versions(ApiKey::ApiVersions.max_version(), deadline);
+        connection
+    }
+
+    /// Creates a state that only authenticates. It assumes the SASL versions of Kafka 2.2 and later.
+    pub(crate) fn for_authentication(sasl: Sasl) -> Result<Self, ConnectionError> {
+        let versions =
+            [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].map(|api| (api.key(), VersionRange { min: 1, max: 1 }));
+        let mut connection = Self { versions: Some(versions.into()), ..Self::new("corelog", Some(sasl)) };
+        connection.authenticate(Duration::MAX).map(|()| connection)
+    }
+
+    fn new(client_id: &str, sasl: Option<Sasl>) -> Self {
+        Self {
             client_id: client_id.to_owned(),
             next_id: 0,
             in_flight: VecDeque::new(),
@@ -158,12 +182,14 @@ impl<T> Connection<T> {
             queued: 0,
             written: 0,
             versions: None,
+            sasl,
+            is_authenticating: false,
+            expected: None,
+            session_lifetime: None,
             input: BytesMut::new(),
             filled: 0,
             output: Vec::new(),
-        };
-        connection.request_versions(ApiKey::ApiVersions.max_version(), deadline);
-        connection
+        }
     }
 
     fn request_versions(&mut self, version: i16, deadline: Duration) {
@@ -178,7 +204,61 @@ impl<T> Connection<T> {
 
     /// Whether requests can be sent.
     pub fn is_ready(&self) -> bool {
-        self.versions.is_some()
+        self.versions.is_some() && !self.is_authenticating
+    }
+
+    /// Returns the time after [`ConnectionEvent::Ready`] at which to call [`Self::authenticate`], if the session expires.
+    pub fn reauthenticate_after(&self) -> Option<Duration> {
+        self.session_lifetime.map(|lifetime| lifetime / 5 * 4)
+    }
+
+    /// Starts a SASL authentication, or a re-authentication (KIP-368) after the requests in flight. Does nothing without
+    /// SASL settings.
+    ///
+    /// # Errors
+    /// If the broker does not support it. The connection must then be closed.
+    pub fn authenticate(&mut self, deadline: Duration) -> Result<(), ConnectionError> {
+        let Some(mechanism) = self.sasl.as_ref().map(|sasl| sasl.mechanism().name()) else { return Ok(()) };
+        self.is_authenticating = true;
+        self.send_sasl(&SaslHandshakeRequest { mechanism }, deadline)
+    }
+
+    fn send_sasl<'a, R: Request<'a>>(&mut self, request: &R, deadline: Duration) -> Result<(), ConnectionError> {
+        let version = self.version(R::KEY, i16::MAX).ok_or(SendError::Unsupported(R::KEY));
+        let encode = |header: &RequestHeader<'_>| encode_request(header, request);
+        let sent = version.and_then(|version| self.enqueue(R::KEY, version, Some(deadline), None, encode));
+        sent.map_err(|error| ConnectionError::Authentication(error.to_string()))
+    }
+
+    /// Continues the authentication after one of its responses.
+    fn handle_sasl(&mut self, response: &Response, deadline: Duration) -> Result<(), ConnectionError> {
+        let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
+        let sasl = self.sasl.as_ref().expect("SASL requests need SASL settings");
+        let next = if let Some(expected) = self.expected.take() {
+            let response: SaslAuthenticateResponse<'_> = response.decode().map_err(malformed)?;
+            let lifetime_ms = u32::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
+            self.session_lifetime = lifetime_ms.map(|ms| Duration::from_millis(ms.into()));
+            match response.error_code {
+                ErrorCode::NONE => sasl.respond(expected, response.auth_bytes),
+                code => Err(response.error_message.map_or(code.to_string(), |message| {
+                    message.trim_start_matches("Authentication failed").trim_start_matches([':', ' ']).to_owned()
+                })),
+            }
+        } else {
+            let response: SaslHandshakeResponse<'_> = response.decode().map_err(malformed)?;
+            let enabled = response.mechanisms.iter().collect::<Vec<_>>().join(", ");
+            match response.error_code {
+                ErrorCode::NONE => sasl.begin().map(Some),
+                ErrorCode::ILLEGAL_SASL_STATE => Err("the listener does not use SASL".to_owned()),
+                _ => Err(format!("{} is not enabled; the listener has {enabled}", sasl.mechanism())),
+            }
+        };
+        let Some((message, expected)) = next.map_err(ConnectionError::Authentication)? else {
+            self.is_authenticating = false;
+            return Ok(());
+        };
+        self.expected = Some(expected);
+        self.send_sasl(&SaslAuthenticateRequest { auth_bytes: &message }, deadline)
     }
 
     /// Returns the highest common version of `api`, up to `version_max`.
@@ -301,6 +381,11 @@ impl<T> Connection<T> {
         self.in_flight.iter().map(|request| request.deadline).chain(unwritten).min()
     }
 
+    /// Returns the latest response deadline, or zero.
+    pub fn last_deadline(&self) -> Duration {
+        self.in_flight.iter().map(|request| request.deadline).max().unwrap_or_default()
+    }
+
     /// Consumes the connection and returns the tags of its incomplete requests.
     pub fn into_pending_tags(self) -> impl Iterator<Item = T> {
         let unwritten = self.unwritten.into_iter().map(|request| request.tag);
@@ -369,15 +454,17 @@ impl<T> Connection<T> {
             return Err(not_kafka("correlation id mismatch"));
         }
         let response = Response { api: request.api, version: request.version, frame };
-        match request.tag {
-            Some(tag) => Ok(Some(ConnectionEvent::Response(tag, response))),
-            None => Ok(self.handle_api_versions(response, request.deadline)?.then_some(ConnectionEvent::Ready)),
+        match (request.tag, request.api) {
+            (Some(tag), _) => return Ok(Some(ConnectionEvent::Response(tag, response))),
+            (None, ApiKey::ApiVersions) => self.handle_api_versions(response, request.deadline)?,
+            (None, _) => self.handle_sasl(&response, request.deadline)?,
         }
+        Ok(self.is_ready().then_some(ConnectionEvent::Ready))
     }
 
-    /// Stores the broker's version ranges and returns `true`. On UNSUPPORTED_VERSION, which is encoded as version 0
+    /// Stores the broker's version ranges and starts to authenticate. On UNSUPPORTED_VERSION, which is encoded as version 0
     /// (KIP-511), retries with a lower version instead.
-    fn handle_api_versions(&mut self, raw_response: Response, deadline: Duration) -> Result<bool, ConnectionError> {
+    fn handle_api_versions(&mut self, raw_response: Response, deadline: Duration) -> Result<(), ConnectionError> {
         let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
         let mut decoder = Decoder::new(&raw_response.frame);
         ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, raw_response.version).map_err(malformed)?;
@@ -390,7 +477,7 @@ impl<T> Connection<T> {
             let remote = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
             let version = remote.map_or(0, |remote| remote.max_version).clamp(0, raw_response.version - 1);
             self.request_versions(version, deadline);
-            return Ok(false);
+            return Ok(());
         }
         if !error.is_none() {
             return Err(ConnectionError::Rejected(error));
@@ -399,6 +486,6 @@ impl<T> Connection<T> {
             (api.api_key, VersionRange { min: api.min_version, max: api.max_version })
         };
         self.versions = Some(response.api_keys.iter().map(range).collect());
-        Ok(true)
+        self.authenticate(deadline)
     }
 }

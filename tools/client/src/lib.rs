@@ -25,6 +25,7 @@ pub mod partitioner;
 pub mod producer;
 pub mod security;
 pub mod transactions;
+pub mod users;
 
 /// The protocol crate, for callers that encode their own requests.
 pub use corelog_wire as wire;

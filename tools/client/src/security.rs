@@ -1,10 +1,18 @@
 //! Security settings of a client, from Kafka's client properties.
 
+mod oauth;
+pub mod sasl;
+
 use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use corelog_tls::ClientTls;
 pub use corelog_tls::Stream;
+
+use crate::connection::Connection;
+use sasl::Sasl;
 
 /// Kafka client properties, by key.
 pub type Properties = BTreeMap<String, String>;
@@ -31,6 +39,8 @@ impl SecurityError {
 pub struct Security {
     /// The TLS settings, if connections are encrypted.
     pub tls: Option<ClientTls>,
+    /// The SASL credential, if any.
+    pub sasl: Option<Sasl>,
 }
 
 impl Security {
@@ -62,10 +72,29 @@ impl Security {
             ));
         }
 
-        if is_sasl {
-            return Err(SecurityError::new(KEY, "SASL is not supported"));
+        let sasl = is_sasl.then(|| Sasl::from_properties(properties)).transpose()?;
+        Ok(Self { tls, sasl })
+    }
+
+    /// Runs SASL, if it is configured, on a blocking stream without requests in flight. Returns the time after which this
+    /// must be repeated, if the session expires (KIP-368).
+    ///
+    /// # Errors
+    /// If I/O or the authentication fails.
+    pub fn authenticate(&self, stream: &mut (impl Read + Write)) -> io::Result<Option<Duration>> {
+        let Some(sasl) = self.sasl.clone() else { return Ok(None) };
+        let mut connection = Connection::<()>::for_authentication(sasl).map_err(io::Error::other)?;
+        while !connection.is_ready() {
+            stream.write_all(&connection.take_output().concat())?;
+            stream.flush()?;
+            match stream.read(connection.read_buffer()) {
+                Ok(0) => return Err(io::Error::other("the broker closed the connection during authentication")),
+                Ok(count) => connection.handle_read(count, &mut Vec::new()).map_err(io::Error::other)?,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok(Self { tls })
+        Ok(connection.reauthenticate_after())
     }
 
     /// Adds TLS, if it is configured, to a new connection to `host`. The handshake runs on first use.

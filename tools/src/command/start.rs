@@ -10,7 +10,7 @@ use corelog_engine::config::{self, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARI
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, NamedEndpoint};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, NamedEndpoint, SecurityProtocol};
 use corelog_shard::shard::StartErrorKind;
 use corelog_shard::types::SHARDS_MAX;
 use nix::sys::signal::Signal;
@@ -197,6 +197,23 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     );
 }
 
+/// Warns about listeners beyond loopback that admit anyone, or that receive credentials without encryption.
+fn warn_about_exposed_listeners(config: &BrokerConfig) {
+    let is_broker = config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
+    for NamedEndpoint { name, endpoint } in config.listeners.iter().filter(|it| is_broker && !it.endpoint.is_loopback())
+    {
+        let value = |key| config.listener_value(name, key).map(|value| value.to_string()).unwrap_or_default();
+        let sends_secrets = ["PLAIN", "OAUTHBEARER"].iter().any(|it| value("sasl.enabled.mechanisms").contains(it));
+        let problem = match config.listeners.protocol_of(name) {
+            Some(SecurityProtocol::SaslPlaintext) if sends_secrets => "receives passwords or tokens WITHOUT ENCRYPTION",
+            Some(SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) => continue,
+            Some(SecurityProtocol::Ssl) if value("ssl.client.auth") == "required" => continue,
+            _ => "has NO AUTHENTICATION: anyone who can reach it can connect as User:ANONYMOUS",
+        };
+        tracing::warn!("*** SECURITY: listener {name} on {endpoint} {problem}; see docs/security.md ***");
+    }
+}
+
 fn warn_about_unreachable_listeners(config: &BrokerConfig) {
     for NamedEndpoint { name, endpoint } in config.listeners.iter() {
         match config.listeners.advertised(name) {
@@ -247,6 +264,7 @@ impl Start {
         let config = self.configuration()?;
         check::require(&config, self.cores, self.io_backend)?;
         warn_about_unreachable_listeners(&config);
+        warn_about_exposed_listeners(&config);
         if let Some(machine) =
             config::machine_memory().filter(|all| config.memory.total + config::MEMORY_OVERHEAD > *all)
         {

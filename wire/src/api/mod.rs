@@ -9,10 +9,12 @@ pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
 pub mod alter_replica_log_dirs;
+pub mod alter_user_scram_credentials;
 pub mod api_versions;
 pub mod consumer_group_describe;
 pub mod consumer_group_heartbeat;
 pub mod create_acls;
+pub mod create_delegation_token;
 pub mod create_partitions;
 pub mod create_topics;
 pub mod delete_acls;
@@ -23,6 +25,7 @@ pub mod describe_acls;
 pub mod describe_client_quotas;
 pub mod describe_cluster;
 pub mod describe_configs;
+pub mod describe_delegation_token;
 pub mod describe_groups;
 pub mod describe_log_dirs;
 pub mod describe_producers;
@@ -32,6 +35,7 @@ pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
 pub mod end_txn;
+pub mod expire_delegation_token;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod get_telemetry_subscriptions;
@@ -53,6 +57,9 @@ pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
 pub mod remove_raft_voter;
+pub mod renew_delegation_token;
+pub mod sasl_authenticate;
+pub mod sasl_handshake;
 pub mod share_group_describe;
 pub mod share_group_heartbeat;
 pub mod sync_group;
@@ -108,6 +115,9 @@ macro_rules! api_table {
             /// Lists the groups that a broker coordinates.
             ListGroups = 16, versions 0-5, advertised from 0, flexible 3+;
                 list_groups ListGroupsRequest ListGroupsResponse;
+            /// Selects a SASL mechanism.
+            SaslHandshake = 17, versions 0-1, advertised from 0, flexible none;
+                sasl_handshake SaslHandshakeRequest SaslHandshakeResponse;
             /// Lists the supported APIs and versions.
             ApiVersions = 18, versions 0-5, advertised from 0, flexible 3+;
                 api_versions ApiVersionsRequest ApiVersionsResponse;
@@ -162,9 +172,24 @@ macro_rules! api_table {
             /// Describes log directories and the replicas in them.
             DescribeLogDirs = 35, versions 1-5, advertised from 1, flexible 2+;
                 describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse;
+            /// Exchanges SASL messages.
+            SaslAuthenticate = 36, versions 0-2, advertised from 0, flexible 2+;
+                sasl_authenticate SaslAuthenticateRequest SaslAuthenticateResponse;
             /// Adds partitions to topics.
             CreatePartitions = 37, versions 0-3, advertised from 0, flexible 2+;
                 create_partitions CreatePartitionsRequest CreatePartitionsResponse;
+            /// Issues a delegation token.
+            CreateDelegationToken = 38, versions 1-3, advertised from 1, flexible 2+;
+                create_delegation_token CreateDelegationTokenRequest CreateDelegationTokenResponse;
+            /// Renews a delegation token.
+            RenewDelegationToken = 39, versions 1-2, advertised from 1, flexible 2+;
+                renew_delegation_token RenewDelegationTokenRequest RenewDelegationTokenResponse;
+            /// Changes the expiry of a delegation token.
+            ExpireDelegationToken = 40, versions 1-2, advertised from 1, flexible 2+;
+                expire_delegation_token ExpireDelegationTokenRequest ExpireDelegationTokenResponse;
+            /// Describes delegation tokens.
+            DescribeDelegationToken = 41, versions 1-3, advertised from 1, flexible 2+;
+                describe_delegation_token DescribeDelegationTokenRequest DescribeDelegationTokenResponse;
             /// Deletes groups without members.
             DeleteGroups = 42, versions 0-3, advertised from 0, flexible 2+;
                 delete_groups DeleteGroupsRequest DeleteGroupsResponse;
@@ -192,6 +217,9 @@ macro_rules! api_table {
             /// Describes SCRAM credentials.
             DescribeUserScramCredentials = 50, versions 0-0, advertised from 0, flexible 0+;
                 describe_user_scram_credentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
+            /// Changes SCRAM credentials.
+            AlterUserScramCredentials = 51, versions 0-0, advertised from 0, flexible 0+;
+                alter_user_scram_credentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
             /// Describes the metadata quorum.
             DescribeQuorum = 55, versions 0-2, advertised from 0, flexible 0+;
                 describe_quorum DescribeQuorumRequest DescribeQuorumResponse;

@@ -6,6 +6,7 @@ mod groups;
 mod keys;
 mod listeners;
 mod per_listener;
+mod sasl;
 mod tls;
 mod transactions;
 mod values;
@@ -15,6 +16,7 @@ pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
 pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
+pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 pub(super) use tls::is_reloadable;
 pub use tls::{TlsRole, TlsSettings};
 pub use transactions::TransactionsConfig;
@@ -41,6 +43,7 @@ use core::fmt;
 use core::net::IpAddr;
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
+use sasl::SASL_KEYS;
 use tls::TLS_KEYS;
 use transactions::TRANSACTION_KEYS;
 
@@ -205,6 +208,8 @@ pub struct BrokerConfig {
     pub groups: GroupsConfig,
     /// ACL enforcement.
     pub authorizer: AuthorizerConfig,
+    /// SASL and delegation tokens.
+    pub sasl: SaslConfig,
     /// Transactional producers.
     pub transactions: TransactionsConfig,
     /// `corelog.memory.bytes`, divided by purpose.
@@ -263,6 +268,7 @@ impl Default for BrokerConfig {
             telemetry_bytes_max: 0,
             groups: GroupsConfig::default(),
             authorizer: AuthorizerConfig::default(),
+            sasl: SaslConfig::default(),
             transactions: TransactionsConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
@@ -285,6 +291,7 @@ impl Default for BrokerConfig {
         set_defaults(BROKER_KEYS, &mut config);
         set_defaults(AUTHORIZER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
+        set_defaults(SASL_KEYS, &mut config);
         set_defaults(TRANSACTION_KEYS, &mut config);
         set_defaults(GROUP_COORDINATOR_KEYS, &mut config);
         config.derive();
@@ -325,6 +332,7 @@ impl BrokerConfig {
     /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
+        self.sasl_listeners()?;
         // An oversized dynamic value is tolerated: see `TopicConfig::check_message_bytes`.
         if !self.dynamic.has(MESSAGE_MAX_BYTES) {
             self.check_message_bytes()?;
@@ -556,6 +564,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(AUTHORIZER_KEYS)
         .chain(groups)
         .chain(TLS_KEYS)
+        .chain(SASL_KEYS)
         .chain(ignored::keys())
 }
 

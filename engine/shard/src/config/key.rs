@@ -69,7 +69,9 @@ pub enum Kind {
 }
 
 /// A parsed and validated value. The typed accessors panic on another variant, which indicates a bug in a key table.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// `Debug` output omits strings, which may be passwords.
+#[derive(Clone, PartialEq)]
 pub enum Value {
     /// A boolean.
     Boolean(bool),
@@ -220,6 +222,15 @@ impl Value {
                 0.. => Self::Number(number.saturating_mul(factor)),
             },
             other => other.clone(),
+        }
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(_) => f.write_str("Text(..)"),
+            Self::Boolean(_) | Self::Number(_) | Self::Double(_) | Self::List(_) => write!(f, "{self}"),
         }
     }
 }

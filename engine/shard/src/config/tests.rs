@@ -363,8 +363,8 @@ fn combined_mode_listeners_are_accepted() {
 
 #[test]
 fn unsupported_listeners_are_rejected() {
-    let mapped = [("listeners", "SECRET://:9092"), ("listener.security.protocol.map", "SECRET:SASL_SSL")];
-    assert!(rejection(&mapped).contains("uses SASL_SSL"));
+    let sasl = [("listeners", "SASL_SSL://:9092"), ("inter.broker.listener.name", "SASL_SSL")];
+    assert!(rejection(&sasl).contains("GSSAPI (Kerberos), which is the default, is not supported"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];
     assert!(rejection(&mapped).starts_with("listener.security.protocol.map: "));
     assert!(

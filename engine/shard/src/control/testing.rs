@@ -105,6 +105,7 @@ impl TestCluster {
         let options = StartOptions {
             now,
             seed,
+            entropy: [9; 32],
             cluster_id: [7; 16],
             directory_id: state.directory_id.get_or_insert(DirectoryId(u128::from(seed).to_le_bytes())).0,
             advertised: vec![("broker.example".into(), host)],
@@ -283,6 +284,7 @@ impl TestCluster {
                 }
             }
             Action::PauseInput(_) | Action::ResumeInput(_) | Action::LimitConnections(_) | Action::LoadTls(_) => {}
+            Action::Verify { .. } | Action::Authenticated(_) => panic!("no listener uses SASL"),
         }
     }
 

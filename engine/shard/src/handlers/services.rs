@@ -16,6 +16,7 @@ use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::{Coordinator, Reply};
 use crate::limits;
 use crate::partition::fetch_session::FetchSessions;
+use crate::security::sasl::Entropy;
 use crate::telemetry::{Source, Telemetry};
 use crate::types::{ConnectionId, METADATA_SHARD, RequestId, ShardId};
 
@@ -36,13 +37,14 @@ pub(crate) struct Services {
     pub(crate) coordinator: Coordinator,
     pub(crate) transactions: TransactionCoordinator,
     pub(crate) telemetry: Telemetry,
+    pub(crate) entropy: Entropy,
     pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
 }
 
 impl Services {
     /// `seed` determines the generated session, topic, member and client instance ids.
-    pub(crate) fn new(config: &BrokerConfig, seed: u64, identity: Identity) -> Self {
+    pub(crate) fn new(config: &BrokerConfig, seed: u64, entropy: Entropy, identity: Identity) -> Self {
         Self {
             identity,
             sessions: FetchSessions::new(config.fetch_sessions_max, seed),
@@ -51,6 +53,7 @@ impl Services {
             coordinator: Coordinator::new(seed),
             transactions: TransactionCoordinator::new(),
             telemetry: Telemetry::new(seed),
+            entropy,
             clients: BTreeMap::new(),
             outbox: Outbox::default(),
         }

@@ -1,12 +1,13 @@
 //! Metadata log recovery. The log is read before the shards and appended to only after they are validated.
 
 use super::recovery_point::RecoveryPoint;
-use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
+use super::{NO_SHARD, Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
 use crate::config::BrokerConfig;
 use crate::control::{STALE_MARKER, STALE_MESSAGE};
 use crate::ids::Ids;
 use crate::io::{Action, IoResult, OpId, Step};
 use crate::metadata::{self, LocalNode, LogOptions, MetadataError, MetadataLog, RecoveredLog};
+use crate::security::sasl::{Entropy, initial_user};
 use crate::storage::journal::{Files, Journal};
 use crate::storage::superblock::Superblock;
 use crate::types::{Durability, METADATA_SHARD, ShardId, ShardTopology};
@@ -64,18 +65,19 @@ impl Recovery<'_> {
         };
         let cannot_register =
             |error: &dyn core::fmt::Display| start_error(format!("cannot register the broker: {error}"));
+        let mut entropy = Entropy::new(&self.options.entropy, NO_SHARD);
+        let mut records = initial_user(&config.sasl, metadata.image().credentials(), &mut entropy);
         let mut registration = None;
         if config.cluster.is_none() {
             self.drive_metadata(metadata)?;
-            metadata
-                .propose(&controller::start_broker(&broker, self.report.was_clean))
-                .map_err(|e| cannot_register(&e))?;
+            records.extend(controller::start_broker(&broker, self.report.was_clean));
+            metadata.propose(&records).map_err(|e| cannot_register(&e))?;
             self.drive_metadata(metadata)?;
         } else if is_broker {
             let record = broker.registration(self.previous_shutdown(metadata, config));
             let lost = self.repair.lost_replicas().filter(|partitions| !partitions.is_empty());
             let lost = lost.map(|partitions| MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
-            let records: Vec<_> = lost.into_iter().chain([record]).collect();
+            records.extend(lost.into_iter().chain([record]));
             registration = Some(encoding::encode(&records).map_err(|e| cannot_register(&e))?);
         }
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.

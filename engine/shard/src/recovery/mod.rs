@@ -27,6 +27,7 @@ use crate::ids::Ids;
 use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata, MetadataLog};
 use crate::node::Machine;
+use crate::security::sasl::Entropy;
 use crate::shard::apply_metadata::{set_dynamic, topic_config};
 use crate::shard::{Shard, StartError, StartErrorKind};
 use crate::storage::compaction::replacement;
@@ -57,12 +58,14 @@ use siphasher::sip::SipHasher24;
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Startup inputs other than the disk and the configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct StartOptions {
     /// Current time.
     pub now: Now,
-    /// Seed for all randomness in the shards.
+    /// Seed for all other randomness in the shards.
     pub seed: u64,
+    /// Secret random bytes, from which SASL nonces, salts and token ids are derived.
+    pub entropy: [u8; 32],
     /// Random cluster id, used only for a new data directory.
     pub cluster_id: [u8; 16],
     /// Random directory id, used only for a new data directory.
@@ -161,7 +164,7 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
-        let services = Services::new(&config, seed, identity);
+        let services = Services::new(&config, seed, Entropy::new(&options.entropy, topology.shard_id), identity);
         let (metadata, superblock) = match first.take() {
             Some((metadata, superblock)) => (metadata, Some(superblock)),
             None => (Metadata::follower(local, image.clone(), false), None),

@@ -19,6 +19,7 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
     let options = StartOptions {
         now: host.now,
         seed: 1,
+        entropy: [9; 32],
         cluster_id: [0; 16],
         directory_id: [0; 16],
         advertised: [("localhost".to_string(), 9092)].into(),

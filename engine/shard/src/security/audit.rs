@@ -14,10 +14,11 @@ use core::cell::RefCell;
 use core::fmt::{self, Display};
 
 use corelog_replication::controller::quota_entity_parts;
-use corelog_replication::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use corelog_replication::metadata::{ConfigResource, CredentialRecord, MetadataImage, MetadataRecord};
 use corelog_wire::acl::{AclBinding, AclOperation};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
+use corelog_wire::sasl::Mechanism;
 
 use super::authorizer::{Host, Resource, key_hash};
 use crate::config::BrokerConfig;
@@ -36,7 +37,6 @@ pub(crate) enum AuditEvent<'a> {
     /// The session's principal was authenticated by a SASL mechanism, or by a certificate (`SSL`).
     Login { mechanism: &'a str },
     /// `user` is the name that the client claimed, if it got that far.
-    #[allow(dead_code, reason = "used by SASL")]
     LoginFailed { mechanism: &'a str, user: Option<&'a str>, reason: &'a str },
     /// Repetitions within a window are not recorded.
     Denied { api: ApiKey, operation: AclOperation, resource: Resource<'a> },
@@ -187,6 +187,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         }
         MetadataRecord::Acl(acl) => format!("action=create_acl {}", describe_acl(acl)),
         MetadataRecord::RemoveAcl(acl) => format!("action=delete_acl {}", describe_acl(acl)),
+        MetadataRecord::Credential(record) => describe_credential(record)?,
         MetadataRecord::UnregisterBroker { broker_id } => format!("action=unregister_broker broker={broker_id}"),
         MetadataRecord::ElectLeaders { is_unclean, partitions } => {
             format!("action=elect_leaders unclean={is_unclean} partitions={}", partitions.len())
@@ -210,6 +211,23 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,
+    })
+}
+
+fn describe_credential(record: &CredentialRecord) -> Option<String> {
+    let scram =
+        |action, user, hash| format!("action={action} user={} mechanism={}", Quoted(user), Mechanism::Scram(hash));
+    Some(match record {
+        CredentialRecord::SetScram(user, credential) => scram("set_credential", user, credential.hash),
+        CredentialRecord::RemoveScram(user, hash) => scram("delete_credential", user, *hash),
+        CredentialRecord::CreateToken(token) => {
+            format!("action=create_token token={} owner={}", Quoted(&token.id), Quoted(&token.owner))
+        }
+        CredentialRecord::SetTokenExpiry(id, ms) => {
+            format!("action=set_token_expiry token={} expiry_ms={ms}", Quoted(id))
+        }
+        CredentialRecord::RemoveToken(id) => format!("action=delete_token token={}", Quoted(id)),
+        CredentialRecord::InitialUser(..) | CredentialRecord::DecoyKey(_) => return None,
     })
 }
 

@@ -13,6 +13,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_wire::api_key::ApiKey;
 
 use crate::handlers::ApiSpec;
 use crate::io::{FileId, Piece, Pieces};
@@ -29,6 +30,8 @@ const BACKLOG_RETAINED: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Connection {
     session: Session,
+    /// End of the SASL session: [`Instant::ZERO`] while there is none, [`Instant::MAX`] if it never ends or is not needed.
+    pub(super) authenticated_until: Instant,
     last_active: Instant,
     /// Time of the next idle check; [`Instant::ZERO`] if none is scheduled.
     pub(super) idle_check: Instant,
@@ -87,6 +90,7 @@ impl Connection {
     pub(crate) fn new(session: Session, now: Instant) -> Self {
         Self {
             session,
+            authenticated_until: Instant::MAX,
             last_active: now,
             idle_check: Instant::ZERO,
             first: 0,
@@ -111,6 +115,18 @@ impl Connection {
 
     pub(crate) fn session(&self) -> &Session {
         &self.session
+    }
+
+    /// Starts or renews a SASL session.
+    pub(crate) fn log_in(&mut self, session: Session, until: Instant) {
+        (self.session, self.authenticated_until) = (session, until);
+    }
+
+    /// Whether `frame` is for the authenticator instead of a handler.
+    #[inline]
+    pub(crate) fn must_authenticate(&self, frame: &[u8], now: Instant) -> bool {
+        self.authenticated_until != Instant::MAX
+            && (now >= self.authenticated_until || frame.starts_with(&ApiKey::SaslHandshake.key().to_be_bytes()))
     }
 
     /// Monotonic time of the last request or response.
@@ -362,7 +378,6 @@ mod tests {
     use alloc::vec;
     use core::net::{Ipv4Addr, SocketAddr};
 
-    use corelog_wire::api_key::ApiKey;
     use proptest::prelude::*;
     use smallvec::smallvec;
 

@@ -70,6 +70,9 @@ pub(crate) struct TestBroker {
     pub(crate) slow: BTreeSet<ConnectionId>,
     /// Bytes sent with zero-copy.
     pub(crate) spliced_bytes: usize,
+    /// Verifications that the test has not completed.
+    pub(crate) verifications: Vec<(ConnectionId, crate::io::Verification)>,
+    pub(crate) authenticated: BTreeSet<ConnectionId>,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
     pub(crate) tls_updates: Vec<crate::io::TlsUpdate>,
@@ -106,6 +109,7 @@ impl TestBroker {
         let options = StartOptions {
             now,
             seed: 7,
+            entropy: [9; 32],
             cluster_id: [7; 16],
             directory_id: [8; 16],
             advertised: (9092..)
@@ -137,6 +141,8 @@ impl TestBroker {
             spliced_bytes: 0,
             bounds: ConnectionBounds::default(),
             tls_updates: Vec::new(),
+            verifications: Vec::new(),
+            authenticated: BTreeSet::new(),
         };
         host.tick();
         host
@@ -233,6 +239,7 @@ impl TestBroker {
             | Event::ConnectionClosed { connection }
             | Event::ReplyFailed { connection, .. }
             | Event::Drained { connection }
+            | Event::Verified { connection, .. }
             | Event::Frame { connection, .. } => connection.shard(),
             Event::Completed { op, .. } => op.shard(),
             _ => METADATA_SHARD,
@@ -322,6 +329,8 @@ impl TestBroker {
                 // Other brokers exist only in the metadata.
                 Action::Connect { .. } => {}
                 Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
+                Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
                 Action::LoadTls(update) => self.tls_updates.push(*update),
                 Action::Log { level, message } => self.messages.push((level, message)),

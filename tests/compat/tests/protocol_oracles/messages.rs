@@ -599,6 +599,55 @@ both_crates! {
         DescribeUserScramCredentialsResult<'_> { user error_code error_message credential_infos }
         CredentialInfo { mechanism iterations }
     }
+    SaslHandshakeRequest sasl_handshake sasl_handshake_request {
+        SaslHandshakeRequest<'_> { mechanism }
+    }
+    SaslHandshakeResponse sasl_handshake sasl_handshake_response {
+        SaslHandshakeResponse<'_> { error_code mechanisms }
+    }
+    SaslAuthenticateRequest sasl_authenticate sasl_authenticate_request {
+        SaslAuthenticateRequest<'_> { auth_bytes }
+    }
+    SaslAuthenticateResponse sasl_authenticate sasl_authenticate_response {
+        SaslAuthenticateResponse<'_> { error_code error_message auth_bytes session_lifetime_ms }
+    }
+    AlterUserScramCredentialsRequest alter_user_scram_credentials alter_user_scram_credentials_request {
+        AlterUserScramCredentialsRequest<'_> { deletions upsertions }
+        ScramCredentialDeletion<'_> { name mechanism }
+        ScramCredentialUpsertion<'_> { name mechanism iterations salt salted_password }
+    }
+    AlterUserScramCredentialsResponse alter_user_scram_credentials alter_user_scram_credentials_response {
+        AlterUserScramCredentialsResponse<'_> { throttle_time_ms results }
+        AlterUserScramCredentialsResult<'_> { user error_code error_message }
+    }
+    CreateDelegationTokenRequest create_delegation_token create_delegation_token_request {
+        CreateDelegationTokenRequest<'_> { owner_principal_type owner_principal_name renewers max_lifetime_ms }
+        CreatableRenewers<'_> { principal_type principal_name }
+    }
+    CreateDelegationTokenResponse create_delegation_token create_delegation_token_response {
+        CreateDelegationTokenResponse<'_> { error_code principal_type principal_name token_requester_principal_type token_requester_principal_name issue_timestamp_ms expiry_timestamp_ms max_timestamp_ms token_id hmac throttle_time_ms }
+    }
+    RenewDelegationTokenRequest renew_delegation_token renew_delegation_token_request {
+        RenewDelegationTokenRequest<'_> { hmac renew_period_ms }
+    }
+    RenewDelegationTokenResponse renew_delegation_token renew_delegation_token_response {
+        RenewDelegationTokenResponse { error_code expiry_timestamp_ms throttle_time_ms }
+    }
+    ExpireDelegationTokenRequest expire_delegation_token expire_delegation_token_request {
+        ExpireDelegationTokenRequest<'_> { hmac expiry_time_period_ms }
+    }
+    ExpireDelegationTokenResponse expire_delegation_token expire_delegation_token_response {
+        ExpireDelegationTokenResponse { error_code expiry_timestamp_ms throttle_time_ms }
+    }
+    DescribeDelegationTokenRequest describe_delegation_token describe_delegation_token_request {
+        DescribeDelegationTokenRequest<'_> { owners }
+        DescribeDelegationTokenOwner<'_> { principal_type principal_name }
+    }
+    DescribeDelegationTokenResponse describe_delegation_token describe_delegation_token_response {
+        DescribeDelegationTokenResponse<'_> { error_code tokens throttle_time_ms }
+        DescribedDelegationToken<'_> { principal_type principal_name token_requester_principal_type token_requester_principal_name issue_timestamp expiry_timestamp max_timestamp token_id hmac renewers }
+        DescribedDelegationTokenRenewer<'_> { principal_type principal_name }
+    }
     DescribeQuorumRequest describe_quorum describe_quorum_request {
         DescribeQuorumRequest<'_> { topics }
         TopicData<'_> { topic_name partitions }

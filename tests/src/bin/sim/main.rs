@@ -59,6 +59,9 @@ struct Options {
     /// Simulate a cluster of three to seven nodes
     #[arg(long, conflicts_with = "steady")]
     cluster: bool,
+    /// Require SASL, and let some connections misbehave
+    #[arg(long)]
+    sasl: bool,
     /// Run a directed scenario
     #[arg(long, value_name = "NAME", conflicts_with = "steady")]
     scenario: Option<Scenario>,
@@ -85,6 +88,7 @@ impl Options {
             seed,
             is_steady: self.steady,
             is_cluster: self.cluster,
+            is_sasl: self.sasl,
             scenario: self.scenario,
             without: self.without.iter().copied().collect(),
             length: self.length,

@@ -25,6 +25,7 @@ pub(crate) struct Job {
     pub(crate) seed: u64,
     pub(crate) is_steady: bool,
     pub(crate) is_cluster: bool,
+    pub(crate) is_sasl: bool,
     pub(crate) scenario: Option<Scenario>,
     pub(crate) without: BTreeSet<usize>,
     pub(crate) length: Option<Duration>,
@@ -38,6 +39,7 @@ impl Job {
             None if self.is_steady => Plan::steady(self.seed),
             None => Plan::generate(self.seed),
         };
+        let whole = if self.is_sasl { whole.with_sasl() } else { whole };
         whole.without(&self.without, self.length)
     }
 
@@ -49,6 +51,9 @@ impl Job {
         }
         if self.is_cluster {
             command += " --cluster";
+        }
+        if self.is_sasl {
+            command += " --sasl";
         }
         if let Some(name) = self.scenario_name() {
             command += &format!(" --scenario {name}");
@@ -73,6 +78,7 @@ impl Job {
             "seed": self.seed,
             "steady": self.is_steady,
             "cluster": self.is_cluster,
+            "sasl": self.is_sasl,
             "scenario": self.scenario_name(),
             "without": self.without,
             "length": length,
@@ -88,6 +94,7 @@ impl Job {
             seed: value["seed"].as_u64()?,
             is_steady: value["steady"].as_bool()?,
             is_cluster: value["cluster"].as_bool()?,
+            is_sasl: value["sasl"].as_bool()?,
             scenario: value["scenario"].as_str().and_then(|name| Scenario::from_str(name, false).ok()),
             without: without.collect(),
             length,

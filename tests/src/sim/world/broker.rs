@@ -77,6 +77,7 @@ impl World {
         StartOptions {
             now: self.now(node),
             seed,
+            entropy: corelog_wire::sasl::derive(&seed.to_le_bytes(), &[]),
             cluster_id: [7; 16],
             directory_id: self.directory_id(node),
             advertised: [(host(node), PORT)].into(),
@@ -336,6 +337,8 @@ impl World {
                     self.process(node, incarnation).into_iter().for_each(|process| process.is_ready = true);
                 }
                 Action::LimitConnections(_) | Action::LoadTls(_) => {}
+                Action::Verify { connection, verification } => self.verify(connection, *verification),
+                Action::Authenticated(_) => {}
                 Action::Log { level, message } => {
                     self.report.count_log_line(&message);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
@@ -466,7 +469,11 @@ impl World {
         if self.peers.has_connection(connection) {
             return self.send_to_peer(connection, pieces);
         }
-        let Some(found) = self.links.get_mut(&link) else { return };
+        if !self.links.contains_key(&link) {
+            return;
+        }
+        let pieces = self.observe_response(link, node, pieces);
+        let found = self.links.get_mut(&link).expect("checked above");
         self.report.mix(pieces.iter().map(|piece| piece.len() as u64).sum());
         found.to_client.push_back(pieces);
         let us = self.latency();

@@ -54,6 +54,7 @@ impl World {
         let is_broker = |node: &NodePlan| node.is_initial && node.config.cluster.as_ref().is_none_or(|it| it.is_broker);
         let brokers = self.plan.nodes.iter().enumerate().filter(|(_, node)| is_broker(node));
         let mut config = ClientConfig::new(brokers.map(|(node, _)| Address::new(host(node), PORT)).collect());
+        config.security.sasl = self.sasl.as_ref().map(|sasl| sasl.credential(self.senders as usize));
         config.request_timeout = self.plan.request_timeout;
         config.producer.delivery_timeout = 4 * self.plan.request_timeout;
         config
@@ -337,11 +338,13 @@ impl World {
 
     pub(super) fn deliver_request(&mut self, link: u64) {
         let Some(entry) = self.links.get_mut(&link).filter(|link| link.state == State::Open) else { return };
-        let frame = entry.to_broker.pop_front().expect("one event per queued request");
+        let (node, frame) = (entry.node, entry.to_broker.pop_front().expect("one event per queued request"));
+        let frame = self.observe_request(link, node, frame);
+        let entry = self.links.get_mut(&link).expect("found above");
         if entry.is_paused {
             return entry.unread.push_back(frame);
         }
-        let (node, connection) = (entry.node, entry.broker_connection);
+        let connection = entry.broker_connection;
         self.report.requests += 1;
         self.report.mix(frame.len() as u64);
         if frame.starts_with(&ApiKey::DeleteRecords.key().to_be_bytes()) && self.random.chance(20) {
@@ -397,6 +400,7 @@ impl World {
     /// Closes a connection and notifies the ends that still exist.
     pub(super) fn close_link(&mut self, link: u64) {
         let Some(entry) = self.links.remove(&link) else { return };
+        self.sasl.iter_mut().for_each(|sasl| sasl.forget(link));
         let core = usize::from(entry.broker_connection.shard().0);
         if let Some(process) = &mut self.nodes[entry.node].process {
             process.cores[core].connections -= 1;

@@ -27,6 +27,7 @@ pub(crate) fn options(shards: u32) -> StartOptions {
     StartOptions {
         now: NOW,
         seed: 7,
+        entropy: [9; 32],
         cluster_id: [7; 16],
         directory_id: [8; 16],
         advertised: [("broker.example".to_owned(), 9092)].into(),

@@ -73,6 +73,7 @@ impl Store {
         StartOptions {
             now,
             seed: 7,
+            entropy: [9; 32],
             cluster_id: [7; 16],
             directory_id: [8; 16],
             advertised: vec![advertised],

@@ -136,21 +136,13 @@ impl Listeners {
 
     /// Checks that every client listener has a security protocol.
     fn check_protocols(&self) -> Result<(), ConfigError> {
-        for NamedEndpoint { name, .. } in self.iter() {
-            let message = match self.protocol_of(name) {
-                // Unauthenticated clients must not be served on a SASL listener.
-                Some(protocol) if protocol.is_sasl() => {
-                    format!("listener {name} uses {}, which is not supported", protocol.name())
-                }
-                Some(_) => continue,
-                None => format!(
-                    "no security protocol defined for listener {name}; add {name}:PLAINTEXT to \
-                     listener.security.protocol.map"
-                ),
-            };
-            return Err(ConfigError::new("listeners", message));
-        }
-        Ok(())
+        let Some(NamedEndpoint { name, .. }) = self.iter().find(|it| self.protocol_of(&it.name).is_none()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "no security protocol defined for listener {name}; add {name}:PLAINTEXT to listener.security.protocol.map"
+        );
+        Err(ConfigError::new("listeners", message))
     }
 
     /// Returns the first controller listener.

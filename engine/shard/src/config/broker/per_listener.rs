@@ -20,7 +20,9 @@ impl ListenerKey {
     /// Returns `None` unless `name` is a known broker key with a listener prefix.
     pub(in crate::config) fn parse(name: &str) -> Option<Self> {
         let (_listener, key) = name.strip_prefix(PREFIX)?.split_once('.')?;
-        let row = row(key).or_else(|| row(key.split_once('.')?.1).filter(|row| row.name.starts_with("sasl.")))?;
+        let is_per_mechanism =
+            |row: &&ConfigKey<_>| row.name.starts_with("sasl.") || row.name == "connections.max.reauth.ms";
+        let row = row(key).or_else(|| row(key.split_once('.')?.1).filter(is_per_mechanism))?;
         Some(Self { name: name.to_ascii_lowercase(), row })
     }
 

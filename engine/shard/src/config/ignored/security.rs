@@ -3,26 +3,10 @@
 use super::*;
 
 pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
-    "connection.failed.authentication.delay.ms", Int(0, I32_MAX) => Some("100"),
-        "Delay before closing a connection that failed authentication.";
-    "connections.max.reauth.ms", Long(i64::MIN, i64::MAX) => Some("0"),
-        "Session lifetime before reauthentication is required; 0 for unlimited.";
-    "delegation.token.expiry.check.interval.ms", Long(1, i64::MAX) => Some("3600000"),
-        "Interval between checks for expired delegation tokens.";
-    "delegation.token.expiry.time.ms", Long(1, i64::MAX) => Some("86400000"),
-        "Validity period of a delegation token between renewals.";
-    "delegation.token.max.lifetime.ms", Long(1, i64::MAX) => Some("604800000"),
-        "Maximum lifetime of a delegation token.";
-    "delegation.token.secret.key", Password => None,
-        "The secret with which delegation tokens are signed.";
     "early.start.listeners", List(&[]) => None,
         "Listeners that serve before the authorizer is ready.";
     "sasl.client.callback.handler.class", Class => None,
         "SASL client callback handler class.";
-    "sasl.enabled.mechanisms", List(&[]) => Some("GSSAPI"),
-        "Enabled SASL mechanisms.";
-    "sasl.jaas.config", Password => None,
-        "JAAS login configuration.";
     "sasl.kerberos.kinit.cmd", Text => Some("/usr/bin/kinit"),
         "The command that gets a Kerberos ticket.";
     "sasl.kerberos.min.time.before.relogin", Long(i64::MIN, i64::MAX) => Some("60000"),
@@ -59,10 +43,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "SASL mechanism for connections to controllers.";
     "sasl.mechanism.inter.broker.protocol", Text => Some("GSSAPI"),
         "The SASL mechanism between brokers.";
-    "sasl.oauthbearer.allow.unverified.audience", Kind::Boolean => Some("false"),
-        "Whether token audience verification may be skipped.";
-    "sasl.oauthbearer.allow.unverified.issuer", Kind::Boolean => Some("false"),
-        "Whether token issuer verification may be skipped.";
     "sasl.oauthbearer.assertion.algorithm", AnyCase(&["ES256", "RS256"]) => Some("RS256"),
         "The algorithm that signs an OAuth assertion.";
     "sasl.oauthbearer.assertion.claim.aud", Text => None,
@@ -89,36 +69,14 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "The client id for OAuth's client credentials.";
     "sasl.oauthbearer.client.credentials.client.secret", Password => None,
         "Client secret for the OAuth client credentials grant.";
-    "sasl.oauthbearer.clock.skew.seconds", Int(I32_MIN, I32_MAX) => Some("30"),
-        "Tolerated clock skew of the OAuth provider.";
-    "sasl.oauthbearer.expected.audience", List(&[]) => Some(""),
-        "Accepted token audiences.";
-    "sasl.oauthbearer.expected.issuer", Text => None,
-        "Required token issuer.";
-    "sasl.oauthbearer.jwks.endpoint.refresh.ms", Long(i64::MIN, i64::MAX) => Some("3600000"),
-        "JWKS refresh interval.";
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Long(i64::MIN, i64::MAX) => Some("10000"),
-        "Maximum backoff between JWKS requests.";
-    "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Long(i64::MIN, i64::MAX) => Some("100"),
-        "Initial backoff between JWKS requests.";
-    "sasl.oauthbearer.jwks.endpoint.url", Text => None,
-        "URL of the OAuth provider's JWKS.";
     "sasl.oauthbearer.jwt.retriever.class", Class => Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtRetriever"),
         "Class that gets OAuth tokens.";
-    "sasl.oauthbearer.jwt.validator.class", Class => Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
-        "Class that checks OAuth tokens.";
     "sasl.oauthbearer.scope", Text => None,
         "Scope requested for OAuth tokens.";
     "sasl.oauthbearer.scope.claim.name", Text => Some("scope"),
         "Name of the token's scope claim.";
-    "sasl.oauthbearer.sub.claim.name", Text => Some("sub"),
-        "Name of the token's subject claim.";
     "sasl.oauthbearer.token.endpoint.url", Text => None,
         "URL of the OAuth token endpoint.";
-    "sasl.server.callback.handler.class", Class => None,
-        "SASL server callback handler class.";
-    "sasl.server.max.receive.size", Int(I32_MIN, I32_MAX) => Some("524288"),
-        "Maximum request size before authentication.";
     "security.inter.broker.protocol", Choice(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]) => Some("PLAINTEXT"),
         "The protocol between brokers.";
     "security.providers", Text => None,

@@ -1,17 +1,19 @@
-//! DescribeUserScramCredentials handler (KIP-554). SCRAM is not implemented, so no user has credentials.
+//! DescribeUserScramCredentials handler (KIP-554). Reports mechanisms and iteration counts, but no salts or keys.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+use corelog_wire::api::describe_user_scram_credentials::{
+    CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    DescribeUserScramCredentialsResult,
+};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::sasl::scram::ScramHash;
 
 use crate::context::Context;
 use crate::handlers::access::CLUSTER_DENIED;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-
-use corelog_wire::api::describe_user_scram_credentials::{
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
-};
-use corelog_wire::error_code::ErrorCode;
 
 /// As in Kafka, each requested user gets a row without a name.
 pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
@@ -31,24 +33,40 @@ pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, Req
 
 pub(crate) fn handle(
     _: &mut Services,
-    _: &mut Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeUserScramCredentialsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.users.map_or(0, |users| users.len()))?;
+    let credentials = cx.metadata.image().credentials();
     // Maps each user to whether it appears only once.
     let mut users: BTreeMap<&str, bool> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
         users.entry(user.name).and_modify(|is_unique| *is_unique = false).or_insert(true);
     }
-    let rejections: Vec<(&str, ErrorCode, String)> = users.into_iter().map(user_error).collect();
-    let results: Vec<_> = rejections
-        .iter()
-        .map(|(user, error_code, message)| DescribeUserScramCredentialsResult {
+    if users.is_empty() {
+        users.extend(credentials.scram_users().map(|(user, _)| (user, true)));
+    }
+    let describe = |(user, is_unique)| {
+        let found = ScramHash::ALL.into_iter().filter_map(|hash| credentials.scram(user, hash));
+        let infos: Vec<_> =
+            found.map(|it| CredentialInfo { mechanism: it.hash as i8, iterations: it.iterations as i32 }).collect();
+        let (code, problem) = match (is_unique, infos.is_empty()) {
+            (true, false) => return (user, ErrorCode::NONE, None, infos),
+            (true, true) => {
+                (ErrorCode::RESOURCE_NOT_FOUND, "Attempt to describe a user credential that does not exist")
+            }
+            (false, _) => (ErrorCode::DUPLICATE_RESOURCE, "Cannot describe SCRAM credentials for the same user twice"),
+        };
+        (user, code, Some(format!("{problem}: {user}")), Vec::new())
+    };
+    let described: Vec<_> = users.into_iter().map(describe).collect();
+    let results: Vec<_> = (described.iter())
+        .map(|(user, error_code, message, infos)| DescribeUserScramCredentialsResult {
             user,
             error_code: *error_code,
-            error_message: Some(message),
-            ..Default::default()
+            error_message: Some(message.as_deref().unwrap_or_default()),
+            credential_infos: infos.into(),
         })
         .collect();
     Ok(request_cx.to.respond(&DescribeUserScramCredentialsResponse {
@@ -57,53 +75,4 @@ pub(crate) fn handle(
         results: (&results).into(),
         ..Default::default()
     }))
-}
-
-fn user_error((user, is_unique): (&str, bool)) -> (&str, ErrorCode, String) {
-    match is_unique {
-        true => {
-            let message = format!("Attempt to describe a user credential that does not exist: {user}");
-            (user, ErrorCode::RESOURCE_NOT_FOUND, message)
-        }
-        false => (
-            user,
-            ErrorCode::DUPLICATE_RESOURCE,
-            format!("Cannot describe SCRAM credentials for the same user twice: {user}"),
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use corelog_wire::api::describe_user_scram_credentials::UserName;
-    use corelog_wire::api_key::ApiKey;
-
-    use super::*;
-    use crate::server::testing::{TestBroker, decode};
-
-    #[test]
-    fn reports_no_credentials() {
-        let mut host = TestBroker::new();
-        let id = host.open(1);
-        let mut describe = |names: Option<&[&str]>| {
-            let users: Option<Vec<UserName<'_>>> =
-                names.map(|names| names.iter().map(|name| UserName { name }).collect());
-            let request = DescribeUserScramCredentialsRequest { users: users.as_ref().map(Into::into) };
-            let reply = host.round_trip(id, 0, &request);
-            let response: DescribeUserScramCredentialsResponse<'_> =
-                decode(ApiKey::DescribeUserScramCredentials, 0, &reply);
-            assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, Some("")));
-            assert!(response.results.iter().all(|it| it.credential_infos.is_empty()));
-            let row = |it: DescribeUserScramCredentialsResult<'_>| {
-                (String::from(it.user), it.error_code, String::from(it.error_message.unwrap()))
-            };
-            response.results.iter().map(row).collect::<Vec<_>>()
-        };
-        assert!(describe(None).is_empty() && describe(Some(&[])).is_empty());
-        let found = describe(Some(&["b", "a", "c", "a"]));
-        let codes: Vec<_> = found.iter().map(|(user, code, _)| (user.as_str(), *code)).collect();
-        let missing = ErrorCode::RESOURCE_NOT_FOUND;
-        assert_eq!(codes, [("a", ErrorCode::DUPLICATE_RESOURCE), ("b", missing), ("c", missing)]);
-        assert_eq!(found[1].2, "Attempt to describe a user credential that does not exist: b");
-    }
 }
