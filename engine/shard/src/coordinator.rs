@@ -84,6 +84,8 @@ pub(crate) struct Coordinator {
     changed: BTreeSet<(i32, Arc<str>)>,
     /// The rest of [`limits::GROUP_WORK_PER_ITERATION`].
     budget: usize,
+    /// The number of topic creations and deletions so far.
+    topic_changes: u64,
     replies: VecDeque<Reply>,
     /// Number of groups in all partitions.
     groups: usize,
@@ -108,6 +110,7 @@ impl Coordinator {
             deadlines: BTreeSet::new(),
             changed: BTreeSet::new(),
             budget: limits::GROUP_WORK_PER_ITERATION,
+            topic_changes: 0,
             replies: VecDeque::new(),
             groups: 0,
             memory: 0,
@@ -164,8 +167,14 @@ impl Coordinator {
         }
     }
 
+    /// Lets groups match their regular expressions again.
+    pub(crate) fn topic_created(&mut self) {
+        self.topic_changes += 1;
+    }
+
     /// Schedules removal of a deleted topic's offsets.
     pub(crate) fn topic_deleted(&mut self, topic: &Arc<TopicImage>) {
+        self.topic_changes += 1;
         self.expiration.topic_deleted(topic.name().into(), topic.id());
     }
 

@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Args;
-use corelog_client::group_member::{GroupConfig, GroupEvent};
+use corelog_client::client::Client;
+use corelog_client::group_member::{GroupConfig, GroupEvent, GroupProtocol};
 
 use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::Topic;
@@ -37,7 +38,10 @@ pub struct Groups {
     /// Number of rounds; --duration and --warm-up are ignored
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Heartbeat interval, which determines how soon members notice a rebalance
+    /// Rebalance protocol (group.protocol)
+    #[arg(long, value_name = "NAME", default_value = "classic", value_parser = ["classic", "consumer"])]
+    protocol: String,
+    /// Heartbeat interval of the classic protocol, which determines how soon members notice a rebalance
     #[arg(long, value_name = "MS", default_value = "3000", value_parser = clap::value_parser!(u64).range(1..))]
     heartbeat: u64,
     #[command(flatten)]
@@ -112,6 +116,7 @@ impl Groups {
             measured.cost = before.zip(after).map(|(before, after)| before.until(&after));
             let recorded = RecordedOptions::default()
                 .with("members", self.members)
+                .with("protocol", &self.protocol)
                 .with("replace", self.replace)
                 .with("heartbeat", self.heartbeat)
                 .with("partitions", topic.leaders.len());
@@ -128,13 +133,16 @@ impl Groups {
         let index = group.client_set.add(config);
         let mut member = GroupConfig::new(&group.id, vec![group.topic.name.to_string()]);
         member.heartbeat_interval = Duration::from_millis(self.heartbeat);
+        if self.protocol == "consumer" {
+            member.protocol = GroupProtocol::Consumer { member_id: format!("{}-{index}", group.id) };
+        }
         group.client_set.client_mut(index).join_group(member);
         group.members.push(index);
     }
 }
 
 impl Group<'_> {
-    /// Waits until all members are stable and all partitions are assigned.
+    /// Waits until all members are stable and all partitions are assigned evenly.
     fn await_stable(&mut self, bench: &Bench<'_>) -> Result<()> {
         let deadline = self.client_set.now() + REBALANCE_TIMEOUT;
         let mut polled = Vec::new();
@@ -153,7 +161,11 @@ impl Group<'_> {
             }
             let members = || self.members.iter().map(|index| self.client_set.client(*index));
             let partitions: usize = members().map(|member| member.group_partitions().count()).sum();
-            if partitions == self.topic.leaders.len() && members().all(|member| member.is_group_stable()) {
+            // With the consumer protocol, a member is also stable while it waits for the partitions of others.
+            let even = partitions / self.members.len()..=partitions.div_ceil(self.members.len());
+            let is_settled =
+                |member: &Client| member.is_group_stable() && even.contains(&member.group_partitions().count());
+            if partitions == self.topic.leaders.len() && members().all(is_settled) {
                 return Ok(());
             }
         }

@@ -7,6 +7,7 @@
 //	go-client HOST:PORT read TOPIC COUNT     print COUNT values of partition 0
 //	go-client HOST:PORT,... copy NAME ID     copy NAME-in to NAME-out in transactions
 //	go-client HOST:PORT sasl ARGUMENT...     see sasl.go
+//	go-client HOST:PORT,... member NAME ID   read NAME-in in the group NAME, with the consumer protocol
 package main
 
 import (
@@ -363,6 +364,8 @@ func main() {
 	case len(os.Args) == 5 && os.Args[2] == "copy":
 		copyTopic(strings.Split(broker, ","), os.Args[3], os.Args[4])
 		return
+	case len(os.Args) == 5 && os.Args[2] == "member":
+		consumeInGroup(strings.Split(broker, ","), os.Args[3], os.Args[4])
 	case len(os.Args) == 5 && os.Args[2] == "read":
 		fmt.Println(strings.Join(values(consume(os.Args[3], 0, must(strconv.Atoi(os.Args[4])))), "\n"))
 		return

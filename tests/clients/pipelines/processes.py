@@ -56,8 +56,8 @@ class Process:
             child.wait()
 
 
-def start_cluster(system, directory):
-    """Starts three nodes of `system`, corelog or kafka. Returns them and the bootstrap servers."""
+def start_cluster(system, directory, settings=""):
+    """Starts three nodes of `system`, corelog or kafka, with further `settings` lines. Returns them and the bootstrap servers."""
     clients, peers = ([f"127.0.0.1:{free_port()}" for _ in range(3)] for _ in range(2))
     nodes = []
     for node, (client, peer) in enumerate(zip(clients, peers), 1):
@@ -76,7 +76,7 @@ min.insync.replicas=2
 offsets.topic.num.partitions=6
 transaction.state.log.num.partitions=6
 group.initial.rebalance.delay.ms=500
-""")
+{settings}""")
         if system == "kafka":
             java = [*JAVA, "-Xmx512m", "-cp", f"{CACHE}/jars/*"]
             voters = ",".join(f"{voter}@{at}:node{voter}{'A' * 17}" for voter, at in enumerate(peers, 1))

@@ -8,12 +8,13 @@
 //! - The log has no gaps. A compacted log keeps the latest record of each key.
 //! - An idempotent producer's records appear at most once and in order.
 //! - The log start offset never decreases, and advances only by DeleteRecords or retention.
-//! - A group never skips records, and its committed offsets never decrease.
+//! - A group never skips records, and its committed offsets never decrease. See also [`ownership`].
 //!
 //! The first violation ends the simulation.
 
 mod cluster;
 mod known_batches;
+mod ownership;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use corelog_wire::record_batch::{Record, batches};
 use super::values;
 pub use cluster::OFFSETS_TOPIC;
 use known_batches::KnownBatches;
+pub use ownership::Claim;
 pub use transactions::{ProducerIdentity, TRANSACTION_STATE_TOPIC, Transactions};
 
 /// No record is known at an offset.
@@ -138,6 +140,7 @@ pub struct History {
     has_new_creation: bool,
     /// Acknowledgements not yet checked: topic, partition and end offset.
     acknowledged_to: Vec<(String, i32, i64)>,
+    ownership: ownership::Ownership,
     violation: Option<String>,
     /// The partitions of a cluster that may have lost committed records, by topic.
     lossy: BTreeMap<String, BTreeSet<i32>>,

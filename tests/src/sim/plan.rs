@@ -4,6 +4,7 @@
 //! while keeping the rest.
 
 mod cluster;
+mod consumer_groups;
 mod scenarios;
 mod steady;
 mod transactions;
@@ -293,7 +294,7 @@ pub struct Plan {
 impl Plan {
     /// Generates a random plan.
     pub fn generate(seed: u64) -> Self {
-        Self::without_transactions(seed).with_some_transactions()
+        Self::without_transactions(seed).with_some_transactions().with_some_consumer_protocol()
     }
 
     fn without_transactions(seed: u64) -> Self {

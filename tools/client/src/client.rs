@@ -351,6 +351,11 @@ impl Client {
         self.group.as_ref().is_some_and(GroupMember::is_waiting_for_members)
     }
 
+    /// Returns a time at or after which the coordinator renewed the member's session, if it has.
+    pub fn group_renewed_at(&self) -> Option<Duration> {
+        self.group.as_ref()?.renewed_at()
+    }
+
     /// Returns the partitions assigned to this member.
     pub fn group_partitions(&self) -> impl Iterator<Item = &(std::sync::Arc<str>, i32)> {
         self.group.iter().flat_map(GroupMember::partitions)

@@ -1,4 +1,4 @@
-//! Consumer group member for the classic rebalance protocol.
+//! Consumer group member for the classic rebalance protocol, and for the [consumer protocol](consumer_protocol).
 //!
 //! ```text
 //! Joining -> (leader: Assigning ->) Syncing -> Stable -> Revoking -> Joining ...
@@ -15,6 +15,7 @@
 //! - Every retry backs off. A malformed response ends the membership with an error.
 
 pub mod assignor;
+mod consumer_protocol;
 mod coordinator;
 mod membership;
 mod offsets;
@@ -34,9 +35,23 @@ use crate::connection::{ConnectionError, Response, SendError};
 use crate::consumer::{Consumer, Position};
 use crate::limits::{COMMIT_BEFORE_REBALANCE_MAX, RETRY_BACKOFF, TOPIC_NAME_BYTES_MAX};
 use assignor::{Assignor, Member, PartitionCounts};
+use consumer_protocol::Reconciliation;
 pub(crate) use coordinator::{CoordinatorLookup, find_coordinator, read_coordinator};
 use coordinator::{ErrorAction, classify};
 use subscription::Partitions;
+
+/// The rebalance protocol (`group.protocol`).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GroupProtocol {
+    /// JoinGroup and SyncGroup, with assignment by the group leader.
+    Classic,
+    /// KIP-848. The broker's settings replace the assignors, session timeout and heartbeat interval. A static member
+    /// waits until its predecessor has left or expired.
+    Consumer {
+        /// An id that no other member has, or has had.
+        member_id: String,
+    },
+}
 
 /// Consumer group configuration.
 #[derive(Clone, Debug)]
@@ -46,6 +61,8 @@ pub struct GroupConfig {
     /// The `group.instance.id` of a static member (KIP-345), which sends no LeaveGroup and keeps its partitions if it
     /// restarts within the session timeout.
     pub instance_id: Option<String>,
+    /// The rebalance protocol.
+    pub protocol: GroupProtocol,
     /// Subscribed topics.
     pub topics: Vec<String>,
     /// Supported assignors in order of preference. Rebalancing is cooperative only if all of them are.
@@ -70,6 +87,7 @@ impl GroupConfig {
         Self {
             group_id: group_id.to_owned(),
             instance_id: None,
+            protocol: GroupProtocol::Classic,
             topics,
             assignors: Assignor::ALL.to_vec(),
             session_timeout: Duration::from_secs(45),
@@ -180,6 +198,11 @@ pub(crate) struct GroupMember {
     owned: BTreeMap<(Arc<str>, i32), OwnedPartition>,
     /// Present while this member is the group leader.
     leader_state: Option<LeaderState>,
+    reconciliation: Reconciliation,
+    /// The time at which the latest request that renews the session was sent.
+    renewal_sent_at: Duration,
+    /// The same for the latest one that succeeded.
+    renewed_at: Option<Duration>,
     /// Serial of the in-flight FindCoordinator request.
     find_request: Option<u64>,
     /// Serial of the in-flight JoinGroup, SyncGroup or LeaveGroup request.
@@ -220,17 +243,23 @@ impl GroupMember {
         let topics = config.topics.iter().map(|topic| cluster.metadata.track(topic)).collect();
         Self {
             assignor: config.assignors[0],
+            member_id: match &config.protocol {
+                GroupProtocol::Classic => String::new(),
+                GroupProtocol::Consumer { member_id } => member_id.clone(),
+            },
             config,
             topics,
             coordinator: None,
             lost_coordinator: None,
             not_before: Duration::ZERO,
             phase: Phase::Joining,
-            member_id: String::new(),
             generation: -1,
             assignment_generation: None,
             owned: BTreeMap::new(),
             leader_state: None,
+            reconciliation: Reconciliation::default(),
+            renewal_sent_at: Duration::ZERO,
+            renewed_at: None,
             find_request: None,
             phase_request: None,
             heartbeat: None,
@@ -304,7 +333,15 @@ impl GroupMember {
 
     /// Returns whether the member is stable and has fetched all committed offsets.
     pub(crate) fn is_stable(&self) -> bool {
-        matches!(self.phase, Phase::Stable) && self.owned.values().all(|owned| owned.has_position)
+        matches!(self.phase, Phase::Stable) && !self.is_reconciling() && self.owned.values().all(|it| it.has_position)
+    }
+
+    fn is_classic(&self) -> bool {
+        self.config.protocol == GroupProtocol::Classic
+    }
+
+    pub(crate) fn renewed_at(&self) -> Option<Duration> {
+        self.renewed_at
     }
 
     /// Returns whether JoinGroup or SyncGroup is in flight.
@@ -378,7 +415,8 @@ impl GroupMember {
             Phase::Closed => return,
             Phase::Revoking { until, .. } if until <= now => return self.finish_revoke(consumer),
             Phase::Leaving { until, has_committed } => {
-                let is_static = self.config.instance_id.is_some() && (has_committed || self.is_committed());
+                let is_static =
+                    self.is_classic() && self.config.instance_id.is_some() && (has_committed || self.is_committed());
                 if until <= now || self.member_id.is_empty() || is_static {
                     return self.finish_leave(cluster, GroupError::TimedOut);
                 }
@@ -398,7 +436,8 @@ impl GroupMember {
                     self.finish_revoke(consumer);
                 }
             }
-            _ => self.advance(now, cluster, consumer),
+            _ if self.is_classic() => self.advance(now, cluster, consumer),
+            _ => self.advance_consumer(now, cluster, consumer),
         }
     }
 
@@ -442,8 +481,10 @@ impl GroupMember {
         let Ok(response) = result else { return self.lose_coordinator(now, cluster) };
         let status = if let Some((_, offsets)) = committing {
             self.handle_commit_response(response, &offsets)
+        } else if is_heartbeat && self.is_classic() {
+            self.handle_heartbeat_response(response)
         } else if is_heartbeat {
-            Self::handle_heartbeat_response(response)
+            self.handle_consumer_heartbeat_response(now, response)
         } else if is_fetch {
             self.handle_offset_fetch_response(cluster, consumer, response)
         } else {
@@ -508,9 +549,10 @@ impl GroupMember {
         self.phase = Phase::Revoking { revoked, until: now + COMMIT_BEFORE_REBALANCE_MAX, has_committed: false };
     }
 
-    /// Unassigns the revoked partitions and moves to [`Phase::Joining`].
+    /// Unassigns the revoked partitions and, in the classic protocol, rejoins.
     fn finish_revoke(&mut self, consumer: &mut Consumer) {
-        let Phase::Revoking { revoked, .. } = std::mem::replace(&mut self.phase, Phase::Joining) else {
+        let next = if self.is_classic() { Phase::Joining } else { Phase::Stable };
+        let Phase::Revoking { revoked, .. } = std::mem::replace(&mut self.phase, next) else {
             unreachable!("not revoking")
         };
         for (topic, partition) in &revoked {
@@ -524,7 +566,7 @@ impl GroupMember {
 
     /// Drops all partitions and rejoins after UNKNOWN_MEMBER_ID or ILLEGAL_GENERATION.
     fn handle_eviction(&mut self, now: Duration, consumer: &mut Consumer, keeps_id: bool) {
-        if !keeps_id {
+        if !keeps_id && self.is_classic() {
             self.member_id.clear();
         }
         self.generation = -1;
@@ -538,6 +580,7 @@ impl GroupMember {
         let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
         lost.iter().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
         (self.assignment_generation, self.leader_state) = (None, None);
+        self.reconciliation = Reconciliation::default();
         (self.phase_request, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
         if !lost.is_empty() {
             self.emit(GroupEvent::Lost(lost));

@@ -6,6 +6,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog_wire::api::consumer_group_describe::{
+    Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
+};
 use corelog_wire::api::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::api::describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
 use corelog_wire::api::find_coordinator::GROUP_KEY;
@@ -19,6 +22,7 @@ use corelog_wire::api::offset_delete::{
 use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, OffsetFetchResponse,
 };
+use corelog_wire::api::share_group_describe::{ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
 use corelog_wire::decoder::DecodeError;
@@ -99,7 +103,7 @@ pub struct MemberDescription {
     pub assigned: Option<Partitions>,
 }
 
-/// A group in a DescribeGroups response.
+/// A group in the response to one of the describe requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDescription {
     /// Group id.
@@ -108,12 +112,14 @@ pub struct GroupDescription {
     pub error: ErrorCode,
     /// The broker's error message.
     pub message: Option<String>,
-    /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable` or `Dead`.
+    /// The state, such as `Empty` or `Stable`.
     pub state: String,
     /// Protocol type, such as `consumer`.
     pub protocol_type: String,
     /// The selected assignor, or empty.
     pub protocol: String,
+    /// The group epoch; `None` for a classic group.
+    pub epoch: Option<i32>,
     /// Members, sorted by id.
     pub members: Vec<MemberDescription>,
 }
@@ -147,8 +153,62 @@ pub fn decode_describe_group(response: &Response) -> Result<Option<GroupDescript
         state: group.group_state.to_owned(),
         protocol_type: group.protocol_type.to_owned(),
         protocol: group.protocol_data.to_owned(),
+        epoch: None,
         members,
     }))
+}
+
+/// Builds a ConsumerGroupDescribe request (KIP-848).
+pub fn describe_consumer_group(coordinator: i32, group: Arc<str>) -> Call {
+    let call = Call::new(ApiKey::ConsumerGroupDescribe, move |header| {
+        encode_request(header, &ConsumerGroupDescribeRequest { group_ids: (&[&*group]).into(), ..Default::default() })
+    });
+    call.to(Target::Broker(coordinator))
+}
+
+/// Builds a ShareGroupDescribe request (KIP-932).
+pub fn describe_share_group(coordinator: i32, group: Arc<str>) -> Call {
+    let call = Call::new(ApiKey::ShareGroupDescribe, move |header| {
+        encode_request(header, &ShareGroupDescribeRequest { group_ids: (&[&*group]).into(), ..Default::default() })
+    });
+    call.to(Target::Broker(coordinator))
+}
+
+/// Decodes the response to [`describe_consumer_group`] or [`describe_share_group`]. Returns `None` if it lists no group.
+pub fn decode_describe_modern_group(response: &Response) -> Result<Option<GroupDescription>, DecodeError> {
+    fn partitions(assignment: Assignment<'_>) -> Partitions {
+        let topics = assignment.topic_partitions.iter().map(|it| (Arc::<str>::from(it.topic_name), it.partitions));
+        topics.flat_map(|(name, indexes)| indexes.iter().map(move |index| (name.clone(), index))).collect()
+    }
+    macro_rules! decode {
+        ($response:ident, $protocol_type:literal, |$member:ident| $instance_id:expr) => {
+            response.decode::<$response<'_>>()?.groups.first().map(|group| {
+                let members = group.members.iter().map(|$member| MemberDescription {
+                    id: $member.member_id.to_owned(),
+                    instance_id: $instance_id,
+                    client_id: $member.client_id.to_owned(),
+                    host: $member.client_host.trim_start_matches('/').to_owned(),
+                    assigned: Some(partitions($member.assignment)),
+                });
+                GroupDescription {
+                    id: group.group_id.to_owned(),
+                    error: group.error_code,
+                    message: group.error_message.map(str::to_owned),
+                    state: group.group_state.to_owned(),
+                    protocol_type: $protocol_type.to_owned(),
+                    protocol: group.assignor_name.to_owned(),
+                    epoch: Some(group.group_epoch),
+                    members: members.collect(),
+                }
+            })
+        };
+    }
+    let mut group = match response.api {
+        ApiKey::ShareGroupDescribe => decode!(ShareGroupDescribeResponse, "share", |member| None),
+        _ => decode!(ConsumerGroupDescribeResponse, "consumer", |member| member.instance_id.map(str::to_owned)),
+    };
+    group.iter_mut().for_each(|group| group.members.sort_by(|a, b| a.id.cmp(&b.id)));
+    Ok(group)
 }
 
 /// Builds a DeleteGroups request. The group must be empty.

@@ -158,15 +158,44 @@ impl GroupAdmin {
         Ok(all)
     }
 
-    /// Describes a group, or returns `None` if it does not exist. Members are only listed for classic groups.
+    /// Describes a group, or returns `None` if it does not exist. Members are not listed for unknown group types.
     fn describe(&mut self, group: &Arc<str>) -> Result<Option<GroupDescription>, Failure> {
-        let described = self.request_coordinator(
-            group,
-            |broker| groups::describe_group(broker, group.clone()),
-            groups::decode_describe_group,
-            |described| described.as_ref().map_or(ErrorCode::NONE, |described| described.error),
-        )?;
-        match described {
+        if let Some(classic) = self.describe_as(group, groups::describe_group, groups::decode_describe_group)? {
+            return Ok(Some(classic));
+        }
+        let Some(listed) = self.list(&[])?.into_iter().find(|listed| *listed.id == **group) else { return Ok(None) };
+        match &*listed.kind.to_lowercase() {
+            "consumer" => {
+                return self.describe_as(group, groups::describe_consumer_group, groups::decode_describe_modern_group);
+            }
+            "share" => {
+                return self.describe_as(group, groups::describe_share_group, groups::decode_describe_modern_group);
+            }
+            "" | "classic" => {}
+            _ if listed.state == "Empty" => {}
+            kind => notice(format_args!("group {group} uses the {kind} protocol; its members are not shown")),
+        }
+        Ok(Some(GroupDescription {
+            id: listed.id,
+            error: ErrorCode::NONE,
+            message: None,
+            state: listed.state,
+            protocol_type: listed.protocol_type,
+            protocol: String::new(),
+            epoch: None,
+            members: Vec::new(),
+        }))
+    }
+
+    /// Describes a group with the request for one group type. Returns `None` if there is no such group of that type.
+    fn describe_as(
+        &mut self,
+        group: &Arc<str>,
+        call: fn(i32, Arc<str>) -> Call,
+        decode: fn(&Response) -> Result<Option<GroupDescription>, DecodeError>,
+    ) -> Result<Option<GroupDescription>, Failure> {
+        let error = |described: &Option<GroupDescription>| described.as_ref().map_or(ErrorCode::NONE, |it| it.error);
+        match self.request_coordinator(group, |broker| call(broker, group.clone()), decode, error)? {
             Some(described) if described.error.is_none() && described.state != "Dead" => Ok(Some(described)),
             Some(GroupDescription { error, message, .. })
                 if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND =>
@@ -174,25 +203,7 @@ impl GroupAdmin {
                 let detail = message.map_or(String::new(), |message| format!(": {message}"));
                 Err(Failure::new(format!("cannot describe group {group}{detail} ({error})")))
             }
-            _ => {
-                let listed = self.list(&[])?.into_iter().find(|listed| *listed.id == **group);
-                let is_non_classic = |listed: &&ListedGroup| {
-                    !listed.kind.is_empty() && !listed.kind.eq_ignore_ascii_case("classic") && listed.state != "Empty"
-                };
-                if let Some(ListedGroup { kind, .. }) = listed.as_ref().filter(is_non_classic) {
-                    let kind = kind.to_lowercase();
-                    notice(format_args!("group {group} uses the {kind} protocol; its members are not shown"));
-                }
-                Ok(listed.map(|listed| GroupDescription {
-                    id: listed.id,
-                    error: ErrorCode::NONE,
-                    message: None,
-                    state: listed.state,
-                    protocol_type: listed.protocol_type,
-                    protocol: String::new(),
-                    members: Vec::new(),
-                }))
-            }
+            _ => Ok(None),
         }
     }
 

@@ -139,7 +139,10 @@ fn every_workload_produces_a_result() {
     assert!(latencies(&outcome).contains(&"connect") && latencies(&outcome).contains(&"end to end"), "{outcome}");
     assert!(number(&outcome["figures"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
     let groups = ["groups", "--members", "4", "--replace", "1", "--rounds", "1", "--heartbeat", "100"];
-    assert_eq!(latencies(&cluster.bench(&[&groups, &topic_args[..]].concat())), ["rebalance"]);
+    for protocol in ["classic", "consumer"] {
+        let arguments = [&groups, &["--protocol", protocol][..], &topic_args].concat();
+        assert_eq!(latencies(&cluster.bench(&arguments)), ["rebalance"]);
+    }
     let outcome = cluster.bench(&[&["commits", "--commits", "200", "--groups", "3"], &topic_args[..]].concat());
     assert!(number(&outcome["figures"]["commits/s"]) > 0.0);
 }

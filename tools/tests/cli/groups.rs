@@ -1,6 +1,9 @@
 //! `corelog group` and `corelog consume --group`.
 
 use super::*;
+use corelog_client::client::{Client, ClientConfig};
+use corelog_client::driver::Driver;
+use corelog_client::group_member::{GroupConfig, GroupProtocol};
 
 #[test]
 fn resumes_at_committed_offsets() {
@@ -218,4 +221,37 @@ fn group_errors() {
         assert_eq!((result.status, result.out.as_str()), (status, ""), "{arguments:?}: {}", result.err);
         assert!(result.err.contains(&expected_text), "{arguments:?}: {}", result.err);
     }
+}
+
+#[test]
+fn manages_groups_of_the_consumer_protocol() {
+    let cluster = Cluster::start();
+    let (topic, group) = (unique_name("modern"), unique_name("modern"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
+    fill(&cluster, &topic, 2, 5);
+    let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+    let protocol = GroupProtocol::Consumer { member_id: "first".into() };
+    driver.client_mut().0.join_group(GroupConfig { protocol, ..GroupConfig::new(&group, vec![topic.clone()]) });
+    let is_settled = |client: &Client| client.is_group_stable() && client.group_partitions().count() == 2;
+    driver.until(WAIT_MAX, |client| is_settled(client).then_some(())).unwrap();
+
+    assert!(cluster.run_ok(&["group", "list", "--type", "consumer"]).contains(&format!("{group}\tStable\tconsumer")));
+    assert!(!cluster.run_ok(&["group", "list", "--type", "classic,share"]).contains(&group));
+    let members = cluster.run_ok(&["group", "describe", &group, "--members"]);
+    assert_eq!((rows(&members)[0][0], rows(&members)[0][4]), ("first", &*format!("{topic}:0,1")));
+    let reset = ["group", "reset-offsets", &group, "--topic", &topic, "--to", "latest", "--execute"];
+    for refused in [&reset[..], &["group", "delete", &group]] {
+        let output = cluster.command(refused).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("stop its members"), "{output:?}");
+    }
+
+    let (client, now) = driver.client_mut();
+    client.leave_group(now, WAIT_MAX);
+    driver.until(WAIT_MAX, |client| client.is_out_of_group().then_some(())).unwrap();
+    cluster.run_ok(&reset);
+    let described = cluster.json(&["group", "describe", &group]);
+    assert_eq!((&described["state"], &described["epoch"]), (&"Empty".into(), &3.into()));
+    assert_eq!(described["partitions"][1]["committed"], 5);
+    cluster.run_ok(&["group", "delete", &group]);
+    assert!(!cluster.run_ok(&["group", "list"]).contains(&group));
 }

@@ -269,3 +269,53 @@ message! {
         timestamp: i64 [0+],
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Decodes a value that is given in hexadecimal, and checks that encoding reproduces it.
+    macro_rules! assert_round_trip {
+        ($($name:ident $hex:literal)*) => {$(
+            let bytes: Vec<_> = (0..$hex.len() / 2).map(|at| u8::from_str_radix(&$hex[2 * at..][..2], 16).unwrap()).collect();
+            assert_eq!(write_value(&read_value::<$name>(&bytes).unwrap()).unwrap(), bytes, stringify!($name));
+        )*};
+    }
+
+    #[test]
+    #[allow(elided_lifetimes_in_paths)]
+    fn values_written_by_kafka_4_4_0_round_trip() {
+        assert_round_trip! {
+            ConsumerGroupMemberMetadataValue
+                "0000000002630b2f3132372e302e302e3102086770303030307401000075300001000100"
+            ConsumerGroupMemberMetadataValue
+                "00000363690002630b2f3132372e302e302e310208677030303030740100007530000100260100007530020672616e67\
+                 6518000100000001000767703030303074ffffffff000000000000"
+            ConsumerGroupMetadataValue
+                "00000000000201000862a023f8c56dc37b"
+            TargetAssignmentMemberValue
+                "000002eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee05000000000000000100000002000000030000"
+            TargetAssignmentMetadataValue
+                "000000000002010008000001a2af29d257"
+            ConsumerGroupCurrentMemberAssignmentValue
+                "00000000000200000002010102eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee05000000000000000100000002000000030100\
+                 11050000000200000002000000020000000200"
+            ConsumerGroupRegularExpressionValue
+                "000002086770303030307400000000000000ad000001a2af29d0fc00"
+            ShareGroupMemberMetadataValue
+                "00000002630b2f3132372e302e302e3102086770303030307400"
+            ShareGroupMetadataValue
+                "00000000000262a023f8c56dc37b00"
+            ShareGroupCurrentMemberAssignmentValue
+                "000000000003000000020002eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee05000000000000000100000002000000030000"
+        }
+    }
+
+    #[test]
+    fn keys_round_trip() {
+        for (name, bytes) in [(None, &b"\0\x05\0\x01g"[..]), (Some("m"), b"\0\x05\0\x01g\0\x01m")] {
+            let key = ModernGroupKey { record_type: 5, group: "g", name };
+            assert_eq!((&key.to_bytes().unwrap()[..], ModernGroupKey::from_bytes(bytes)), (bytes, Ok(key)));
+        }
+    }
+}

@@ -17,6 +17,7 @@ use super::writer::Held;
 use super::{Coordinator, Waiter, records, settings};
 use crate::context::Context;
 use crate::io::LogLevel;
+use crate::security::Authorizer;
 use crate::types::RequestId;
 
 /// Decides whether a group of another type may be replaced, and builds its replacement.
@@ -158,7 +159,9 @@ impl Coordinator {
         let may_grow = self.has_memory_for_member(cx, 1, usize::MAX);
         let entry = self.partitions.get_mut(&index)?.entry_mut(group)?;
         let config = cx.group_config(group);
-        Some(operation(&mut entry.group, &mut GroupContext { cx, config: &config, budget: &mut self.budget, may_grow }))
+        let topics_version = self.topic_changes + cx.authorizer.map_or(0, Authorizer::version);
+        let mut gx = GroupContext { cx, config: &config, budget: &mut self.budget, may_grow, topics_version };
+        Some(operation(&mut entry.group, &mut gx))
     }
 
     /// Logs, converts, accounts for and schedules a group after it may have changed.

@@ -36,7 +36,10 @@ use crate::server::testing::{TestBroker, batch, decode, on_shard};
 use crate::shard::Event;
 use crate::types::{ConnectionId, Micros};
 
+mod consumer_groups;
 mod fixtures;
+mod members;
+mod migration;
 mod offset_removal;
 mod replication;
 

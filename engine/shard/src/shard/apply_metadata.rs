@@ -74,6 +74,7 @@ impl Shard {
                     self.services.coordinator.topic_deleted(topic);
                 }
                 MetadataChange::TopicCreated(topic) => {
+                    self.services.coordinator.topic_created();
                     let config = topic_config(&self.config, topic, actions);
                     warn_if_message_bytes_capped(topic, &config, self.topology.is_metadata_shard(), actions);
                     self.reconcile(now, topic, topic.partitions(), actions);

@@ -3,6 +3,7 @@
 //! Invariants: each `original` occurs exactly once in its file, ignoring whitespace. Patterns do not overlap, and names
 //! are unique.
 
+mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
@@ -26,12 +27,13 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 8] = [
+const LISTS: [(&[Mutant], &[&str]); 9] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),
     (groups::MUTANTS, &[]),
+    (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
     (replication::MUTANTS, &["--cluster"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),

@@ -8,7 +8,7 @@ use super::super::workload::Operation;
 use super::cluster::{ALL, Roles, member, producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 
-/// A fixed sequence of faults, or a dense transactional workload.
+/// A fixed sequence of faults, or a dense workload with random faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
     /// The leader is cut off while clients still reach it, then loses power
@@ -37,6 +37,8 @@ pub enum Scenario {
     Transactions,
     /// Transactions on one node with random faults
     StandaloneTransactions,
+    /// A consumer group (KIP-848) with some classic members, on a cluster with random faults
+    ConsumerGroups,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -62,7 +64,7 @@ impl Scenario {
         };
         let broker = |index: u64| Target::Node(3 + index as usize);
         Some(match self {
-            Self::Transactions | Self::StandaloneTransactions => return None,
+            Self::Transactions | Self::StandaloneTransactions | Self::ConsumerGroups => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -109,7 +111,10 @@ impl Plan {
     /// lose committed records.
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
         let Some(faults) = scenario.faults() else {
-            let plan = Self::dense_transactions(seed, scenario == Scenario::Transactions);
+            let plan = match scenario {
+                Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
+            };
             return Self { scenario: Some(scenario), ..plan };
         };
         let mut random = Random::for_stream(seed, 0);

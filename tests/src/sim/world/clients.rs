@@ -106,7 +106,7 @@ impl World {
                 config.consumer.wait_max = LONG_TIMEOUT;
                 Role::Reader(Reader::of_partition(topic.clone(), *partition))
             }
-            ClientPlan::Member(group) => Role::Member(Member::new(group.clone())),
+            ClientPlan::Member(group) => Role::Member(Member::new(group.clone(), self.senders)),
             ClientPlan::Admin(interval, trimmed) => Role::Admin(Admin::new(self.senders, *interval, trimmed.clone())),
             ClientPlan::DuplicateProducer(topic) => {
                 Role::DuplicateProducer(DuplicateProducer::new(topic, self.senders))

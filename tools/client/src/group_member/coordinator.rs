@@ -44,7 +44,8 @@ pub(super) fn classify(error: ErrorCode) -> ErrorAction {
         }
         ErrorCode::REBALANCE_IN_PROGRESS => ErrorAction::Rejoin,
         ErrorCode::UNKNOWN_MEMBER_ID => ErrorAction::Evicted { keeps_id: false },
-        ErrorCode::ILLEGAL_GENERATION => ErrorAction::Evicted { keeps_id: true },
+        ErrorCode::ILLEGAL_GENERATION | ErrorCode::FENCED_MEMBER_EPOCH => ErrorAction::Evicted { keeps_id: true },
+        ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::UNRELEASED_INSTANCE_ID => ErrorAction::Retry,
         error if error.is_retriable() => ErrorAction::Retry,
         _ => ErrorAction::Fatal,
     }

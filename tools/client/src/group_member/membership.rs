@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
@@ -27,7 +28,7 @@ const PROTOCOL_TYPE: &str = "consumer";
 /// First LeaveGroup version that uses `members` instead of `member_id`.
 const BATCHED_LEAVE_VERSION: i16 = 3;
 
-fn millis(time: Duration) -> i32 {
+pub(super) fn millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
 }
 
@@ -51,7 +52,7 @@ impl GroupMember {
         };
         match sent {
             Ok(Some(serial)) => {
-                self.phase_request = Some(serial);
+                (self.phase_request, self.renewal_sent_at) = (Some(serial), now);
                 self.next_serial += 1;
             }
             Ok(None) => {}
@@ -205,6 +206,7 @@ impl GroupMember {
             return Ok(ErrorCode::REBALANCE_IN_PROGRESS);
         }
         self.assignment_generation = Some(self.generation);
+        self.renewed_at = Some(self.renewal_sent_at);
         self.heartbeat_at = now + self.config.heartbeat_interval;
         self.commit_at = now + self.config.commit_interval.unwrap_or_default();
         let revoked: Partitions = self.owned.keys().filter(|key| !assigned.contains(*key)).cloned().collect();
@@ -246,7 +248,7 @@ impl GroupMember {
         match sent {
             Ok(None) => {}
             Ok(serial) => {
-                self.heartbeat = serial;
+                (self.heartbeat, self.renewal_sent_at) = (serial, now);
                 self.next_serial += 1;
                 self.heartbeat_at = now + self.config.heartbeat_interval;
             }
@@ -254,8 +256,13 @@ impl GroupMember {
         }
     }
 
-    pub(super) fn handle_heartbeat_response(response: &Response) -> Result<ErrorCode, GroupError> {
+    pub(super) fn handle_heartbeat_response(&mut self, response: &Response) -> Result<ErrorCode, GroupError> {
         let response: HeartbeatResponse = response.decode().map_err(|error| malformed(ApiKey::Heartbeat, error))?;
+        // A loading coordinator accepts all heartbeats, so success does not revive a session that may have expired.
+        let is_alive = self.renewed_at.is_some_and(|at| self.renewal_sent_at < at + self.config.session_timeout / 2);
+        if response.error_code.is_none() && is_alive && matches!(self.phase, Phase::Stable) {
+            self.renewed_at = Some(self.renewal_sent_at);
+        }
         Ok(response.error_code)
     }
 
@@ -284,11 +291,15 @@ impl GroupMember {
         cluster: &mut Cluster,
         response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let error = response.decode::<LeaveGroupResponse<'_>>().map_or(ErrorCode::NONE, |response| response.error_code);
+        let error = match response.api {
+            ApiKey::LeaveGroup => response.decode().map(|it: LeaveGroupResponse<'_>| it.error_code),
+            _ => response.decode().map(|it: ConsumerGroupHeartbeatResponse<'_>| it.error_code),
+        };
+        let error = error.unwrap_or(ErrorCode::NONE);
         if matches!(classify(error), ErrorAction::Retry | ErrorAction::Rediscover) {
             return Ok(error);
         }
-        self.finish_leave(cluster, GroupError::Rejected(ApiKey::LeaveGroup, error));
+        self.finish_leave(cluster, GroupError::Rejected(response.api, error));
         Ok(ErrorCode::NONE)
     }
 }

@@ -208,6 +208,7 @@ fn as_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
         "state": group.state,
         "protocolType": group.protocol_type,
         "protocol": group.protocol,
+        "epoch": group.epoch,
         "members": members,
         "partitions": partitions,
     })

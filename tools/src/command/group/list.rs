@@ -16,6 +16,9 @@ pub(super) struct List {
     /// Filter by comma-separated states: stable, empty, preparing-rebalance, completing-rebalance, ...
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = state)]
     state: Vec<String>,
+    /// Filter by comma-separated group types
+    #[arg(long = "type", value_name = "TYPE", value_delimiter = ',', value_parser = ["classic", "consumer", "share", "streams"])]
+    types: Vec<String>,
 }
 
 /// Parses a group state, ignoring case, `-` and `_`.
@@ -29,7 +32,11 @@ fn state(text: &str) -> Result<String, String> {
 
 impl List {
     pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
-        let groups = group_admin.list(&self.state)?;
+        let mut groups = group_admin.list(&self.state)?;
+        // Older brokers have only classic groups, and report no type.
+        let has_type =
+            |kind: &str, it: &String| it.eq_ignore_ascii_case(if kind.is_empty() { "classic" } else { kind });
+        groups.retain(|group| self.types.is_empty() || self.types.iter().any(|it| has_type(&group.kind, it)));
         show(|out| {
             if group_admin.json {
                 let groups: Vec<_> = groups

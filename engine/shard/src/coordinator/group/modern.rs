@@ -134,6 +134,8 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) budget: &'a mut usize,
     /// False if the coordinator has no memory for larger assignments.
     pub(crate) may_grow: bool,
+    /// Changes whenever a topic is created or deleted, or the ACLs change.
+    pub(crate) topics_version: u64,
 }
 
 /// A failed request.

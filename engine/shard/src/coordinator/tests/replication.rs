@@ -171,3 +171,51 @@ fn followers_are_described_but_not_counted_as_leaders() {
     let roles: Vec<_> = metrics.partitions.iter().map(|it| (it.is_leader, it.is_in_sync)).collect();
     assert_eq!((roles, metrics.topics[1].partitions), (vec![(true, true), (false, true), (true, true)], 1));
 }
+
+fn send_heartbeat(host: &mut TestBroker, id: ConnectionId, request: members::Request<'_>) -> Option<members::Outcome> {
+    host.send(id, 1, &members::Request { group_id: REPLICATED, ..request });
+    host.commit();
+    host.try_reply(id).map(|reply| members::outcome(&reply).0)
+}
+
+#[test]
+fn heartbeats_wait_for_the_high_watermark() {
+    let (mut host, id) = replicated_host();
+    assert_eq!(send_heartbeat(&mut host, id, members::join("a")), None);
+    host.advance_ms(5_000);
+    let unavailable = Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+    assert_eq!(members::outcome(&host.reply(id)).0, unavailable);
+    assert_eq!(send_heartbeat(&mut host, id, members::join("a")), Some(unavailable));
+    replicate(&mut host);
+    assert_eq!(send_heartbeat(&mut host, id, members::join("a")), Some(members::assigned(2, &[0])));
+
+    assert_eq!(send_heartbeat(&mut host, id, members::join("b")), None);
+    elect(&mut host, [OTHER, LOCAL]);
+    assert_eq!(members::outcome(&host.reply(id)).0, Err(ErrorCode::NOT_COORDINATOR));
+    elect(&mut host, [LOCAL, OTHER]);
+    replicate(&mut host);
+    assert_eq!(send_heartbeat(&mut host, id, members::beat("a", 2)), None);
+    replicate(&mut host);
+    assert_eq!(members::outcome(&host.reply(id)).0, Ok((3, None)));
+}
+
+#[test]
+fn failed_group_writes_are_retried() {
+    let (mut host, id) = replicated_host();
+    let epoch = host.image().brokers()[&OTHER].epoch;
+    host.propose(&[MetadataRecord::FenceBrokers { brokers: vec![(OTHER, epoch)] }]);
+    host.commit();
+    for member in ["a", "b"] {
+        assert_eq!(
+            send_heartbeat(&mut host, id, members::join(member)),
+            Some(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+        );
+    }
+    assert_eq!(list(&mut host, id, &[], &[]), Ok(vec![]));
+    host.propose(&[MetadataRecord::TopicConfig { topic_id: OFFSETS, key: "min.insync.replicas".into(), value: None }]);
+    host.commit();
+    host.advance_ms(200);
+    replicate(&mut host);
+    assert_eq!(list(&mut host, id, &[], &[]), Ok(vec![(REPLICATED.into(), "Stable".into())]));
+    assert_eq!(send_heartbeat(&mut host, id, members::join("a")), Some(members::assigned(2, &[0])));
+}

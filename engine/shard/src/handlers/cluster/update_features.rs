@@ -127,7 +127,7 @@ mod tests {
         for kind in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
             assert_eq!(reason("metadata.version", 30, kind), None);
             assert!(reason("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-30"));
-            assert!(reason("group.version", 1, kind).unwrap().ends_with("does not support this feature"));
+            assert!(reason("unknown.version", 1, kind).unwrap().ends_with("does not support this feature"));
         }
         assert!(reason("metadata.version", 29, UPGRADE).unwrap().contains("Can't downgrade"));
         assert!(reason("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("might delete metadata"));

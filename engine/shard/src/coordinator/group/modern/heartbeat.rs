@@ -47,7 +47,9 @@ impl<U> Heartbeat<'_, U> {
         }
         match self.epoch {
             ..STATIC_LEAVE_EPOCH => invalid("MemberEpoch is invalid.".into()),
-            STATIC_LEAVE_EPOCH if self.instance_id.is_none() => invalid("InstanceId can't be null.".into()),
+            STATIC_LEAVE_EPOCH if self.instance_id.is_none() => {
+                invalid("MemberEpoch -2 requires an InstanceId.".into())
+            }
             _ => Ok(()),
         }
     }

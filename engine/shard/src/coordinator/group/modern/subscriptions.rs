@@ -57,7 +57,7 @@ impl Subscription {
 pub(crate) struct Resolution {
     /// Sorted and distinct.
     pub(crate) topics: Vec<Arc<str>>,
-    /// The metadata offset at which the search began.
+    /// The metadata offset at which the search ended.
     pub(crate) version: i64,
     pub(crate) timestamp_ms: i64,
 }
@@ -67,7 +67,7 @@ struct Regex {
     /// The number of distinct subscriptions that have it.
     references: usize,
     resolution: Option<Resolution>,
-    /// The metadata offset and time at which the last search began.
+    /// The [`GroupContext::topics_version`] and time at which the last search began.
     searched: Option<(u64, Instant)>,
 }
 
@@ -235,14 +235,14 @@ impl Subscriptions {
     /// Starts to search for the topics of a regular expression if topics or ACLs may have changed. Returns whether it
     /// did; [`Self::continue_searches`] does the work.
     pub(crate) fn start_search(&mut self, gx: &GroupContext<'_>, regex: &Arc<str>, session: &Session) -> bool {
-        let (offset, now) = (gx.cx.metadata.image().offset().0, gx.cx.now.monotonic);
+        let (version, now) = (gx.topics_version, gx.cx.now.monotonic);
         let Some(state) = self.regexes.get_mut(regex) else { return false };
         let is_due =
-            state.searched.is_none_or(|(at, time)| at != offset && now >= time.saturating_add(REGEX_REFRESH_INTERVAL));
+            state.searched.is_none_or(|(at, time)| at != version && now >= time.saturating_add(REGEX_REFRESH_INTERVAL));
         if !is_due || !gx.may_grow || self.searches.contains_key(regex) {
             return false;
         }
-        state.searched = Some((offset, now));
+        state.searched = Some((version, now));
         let search = Search { session: session.clone(), pattern: None, after: String::new(), topics: Vec::new() };
         self.searches.insert(Arc::clone(regex), search);
         true
@@ -265,7 +265,7 @@ impl Subscriptions {
                 break;
             }
             let (regex, Search { topics, .. }) = entry.remove_entry();
-            let version = self.regexes[&regex].searched.map_or(0, |(offset, _)| offset.cast_signed());
+            let version = gx.cx.metadata.image().offset().0.cast_signed();
             if self.resolve(&regex, Resolution { topics, version, timestamp_ms: gx.cx.now.wall_ms }) {
                 changed.push(regex);
             }

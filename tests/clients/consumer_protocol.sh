@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Runs Java, librdkafka and franz-go members of the consumer protocol (KIP-848) and a classic member in one group on
+# three nodes, kills members and nodes, and inspects the group with Kafka's tools.
+#
+# usage: consumer_protocol.sh [--kafka]      (--kafka starts Apache Kafka instead of Corelog, to verify the expectations)
+set -euo pipefail
+cd "$(dirname "$0")"
+. ./dependencies.sh
+
+system=${1:-corelog}
+install_jars
+install_venv
+install_go
+[ "$cache/member/Member.class" -nt java/Member.java ] ||
+    javac -J-XX:TieredStopAtLevel=1 -proc:none -nowarn -cp "$jars/*" -d "$cache/member" java/Member.java
+CORELOG_BIN=$corelog CLIENTS_CACHE=$cache exec "$venv/bin/python" -B -u pipelines/consumer_protocol.py "${system#--}"

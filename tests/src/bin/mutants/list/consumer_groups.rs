@@ -1,0 +1,51 @@
+//! Mutants of the consumer protocol (KIP-848).
+
+use super::Mutant;
+
+const CONSUMER: &str = "engine/shard/src/coordinator/group/consumer.rs";
+const MODERN: &str = "engine/shard/src/coordinator/group/modern.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "revocation-not-awaited",
+        breaks: "a partition is released before its owner has confirmed the revocation",
+        file: "engine/shard/src/coordinator/group/modern/reconcile.rs",
+        original: "if is_unconfirmed || is_in_use(&revoking) {",
+        mutated: "if !MUTANT && (is_unconfirmed || is_in_use(&revoking)) {",
+    },
+    Mutant {
+        name: "claims-ignored",
+        breaks: "a member gets its target while other members still own it",
+        file: CONSUMER,
+        original: "claims.is_none_or(|claims| *claims == 0)",
+        mutated: "MUTANT || claims.is_none_or(|claims| *claims == 0)",
+    },
+    Mutant {
+        name: "expiry-keeps-epoch",
+        breaks: "the partitions of an expired member are not reassigned",
+        file: MODERN,
+        original: "if !expired.is_empty() {",
+        mutated: "if !MUTANT && !expired.is_empty() {",
+    },
+    Mutant {
+        name: "upgrade-drops-assignment",
+        breaks: "converting a classic group forgets the partitions of its members",
+        file: "engine/shard/src/coordinator/group/consumer/migration.rs",
+        original: "target.iter().map(|partition| (*partition, epoch))",
+        mutated: "target.iter().filter(|_| !MUTANT).map(|partition| (*partition, epoch))",
+    },
+    Mutant {
+        name: "assignment-not-durable",
+        breaks: "a heartbeat response does not wait for the group's records",
+        file: "engine/shard/src/coordinator/membership.rs",
+        original: "Some((name, entry)) if entry.is_writing() => {",
+        mutated: "Some((name, entry)) if !MUTANT && entry.is_writing() => {",
+    },
+    Mutant {
+        name: "evicted-member-commits",
+        breaks: "a consumer group accepts offsets from any member",
+        file: CONSUMER,
+        original: "let (_, member) = self.find(member_id, None)?;",
+        mutated: "if MUTANT { return Ok(()); } let (_, member) = self.find(member_id, None)?;",
+    },
+];
