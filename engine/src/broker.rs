@@ -12,8 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_replication::ids::{BrokerId, ClusterId};
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads, TlsRole};
+use corelog_shard::config::{
+    BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads, TlsRole,
+};
 use corelog_shard::io::Action;
+use corelog_shard::limits::BATCH_BYTES_MAX;
 use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
@@ -26,6 +29,7 @@ use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer};
 use crate::config::host_name;
+use crate::log_dirs;
 use crate::membership;
 use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
@@ -36,6 +40,7 @@ use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMa
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
+use crate::runtime::host::qualified_host_name;
 use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
@@ -116,6 +121,12 @@ pub enum BrokerError {
     /// Another process holds the lock on the data directory.
     #[error("the data directory {} is in use by another process: stop it, or choose another --data-dir", .0.display())]
     Locked(PathBuf),
+    /// This log directory belongs to a set of which another is not configured, or is empty.
+    #[error("{0} is one of several log directories, and another is missing or empty; check log.dirs and the mounts")]
+    IncompleteLogDirs(String),
+    /// Two log directories claim the same number.
+    #[error("log directories {0} and {1} belong to different brokers, or one is a copy of the other")]
+    ConflictingLogDirs(String, String),
     /// The seeds contradict the configuration or the data directory.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
@@ -156,14 +167,10 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls)?;
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
     let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
+    let lock = |dir| lock_directory(Path::new(dir));
+    let _locks = stop.run_interruptible(|| options.config.log_dirs().map(lock).collect::<Result<Vec<_>, _>>())?;
+    log_dirs::arrange(&mut options.config)?;
     let directory = PathBuf::from(&options.config.data_dir);
-    // DescribeLogDirs reports the path to clients, so make it absolute.
-    if let Some(absolute) =
-        std::path::absolute(&directory).ok().and_then(|path| path.into_os_string().into_string().ok())
-    {
-        options.config.data_dir = absolute;
-    }
-    let _lock = stop.run_interruptible(|| lock_directory(&directory))?;
     let (mut peers, mut known_cluster) = (None, None);
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
         collector.iter().for_each(MetricsCollector::begin_discovery);
@@ -314,8 +321,8 @@ fn recover(
     cluster_id[0] &= 0x7f;
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
-        let mut disk =
-            DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
+        let disk = DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(options.config.log_dir_count()));
+        let mut disk = disk.map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
         let start_options = StartOptions {
             now: clock::now(),
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
@@ -329,7 +336,8 @@ fn recover(
             force_new_quorum: options.force_new_quorum,
         };
         let mut config = options.config.clone();
-        if !is_single_file_system(directory) || !disk.has_reliable_syncfs() {
+        if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
+        {
             // Sync each file separately instead.
             config.syncfs_partitions_min = usize::MAX;
         }
@@ -343,12 +351,15 @@ fn recover(
     }
 }
 
-/// Whether all partition directories are on the data directory's file system. They may be mounts or symlinks.
-fn is_single_file_system(directory: &Path) -> bool {
+/// Whether a log directory and its partition directories, which may be mounts or symlinks, are on the file system of `root`.
+fn is_on_file_system_of(directory: &Path, root: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let (topics, root_device) = (directory.join(TOPICS), device(directory));
+    let (topics, root_device) = (directory.join(TOPICS), device(root));
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|id| Some(id) == root_device))
+    [directory.to_owned(), topics]
+        .into_iter()
+        .chain(partitions)
+        .all(|path| device(&path).is_none_or(|id| Some(id) == root_device))
 }
 
 /// Resolves an endpoint, preferring IPv4 as most clients do.
@@ -373,7 +384,12 @@ fn wildcard_address() -> IpAddr {
 
 /// Returns the host and port advertised to the clients of each listener.
 fn advertised(config: &BrokerConfig, sockets: &[Listener]) -> Result<Vec<(String, u16)>, BrokerError> {
-    let host_name = host_name().map_err(|error| BrokerError::System("cannot read the host name", error))?;
+    let mut host_name = host_name().map_err(|error| BrokerError::System("cannot read the host name", error))?;
+    let has_no_host =
+        |it: &NamedEndpoint| config.listeners.advertised(&it.name).unwrap_or(&it.endpoint).host.is_empty();
+    if config.listeners.iter().any(has_no_host) {
+        host_name = qualified_host_name(host_name);
+    }
     let bound = config.listeners.iter().zip(sockets.iter().map(|socket| socket.address().port()));
     Ok(bound.map(|(listener, port)| config.listeners.resolve_advertised(listener, &host_name, port)).collect())
 }
@@ -389,8 +405,10 @@ fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
         connections: ConnectionLimits {
             unsent_pressure_bytes: (per_shard.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
-            peer_frame_bytes_max: (config.journal.file_bytes as usize / 4 + PEER_FRAME_OVERHEAD_BYTES)
-                .max(ConnectionLimits::default().peer_frame_bytes_max),
+            // Independent of this node's settings, because a follower must store whatever its leader has accepted.
+            peer_frame_bytes_max: BATCH_BYTES_MAX + PEER_FRAME_OVERHEAD_BYTES,
+            unsent_bytes_max: BATCH_BYTES_MAX + ConnectionLimits::default().unsent_bytes_max,
+            idle_us: config.connections_idle_ms_max.map_or(u64::MAX, |ms| ms.saturating_mul(1_000)),
             ..ConnectionLimits::default()
         },
         // Bounded by the quota and the open file limit instead.
@@ -500,11 +518,11 @@ mod tests {
     #[test]
     fn detects_partitions_on_other_file_systems() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(is_single_file_system(dir.path()));
+        assert!(is_on_file_system_of(dir.path(), dir.path()));
         std::fs::create_dir_all(dir.path().join("topics/here-0")).unwrap();
-        assert!(is_single_file_system(dir.path()));
+        assert!(is_on_file_system_of(dir.path(), dir.path()));
         std::os::unix::fs::symlink("/proc", dir.path().join("topics/there-0")).unwrap();
-        assert!(!is_single_file_system(dir.path()));
+        assert!(!is_on_file_system_of(dir.path(), dir.path()));
     }
 
     #[test]

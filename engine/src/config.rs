@@ -326,13 +326,14 @@ mod tests {
 
     #[test]
     fn unknown_keys_are_listed_without_values() {
-        let text = "port=9092\nnum.partition=3\nvendor.ssl.password=hunter2\nMIIEvQIBADANBg==\nsasl.mechanism=PLAIN";
+        let text = "port=9092\nnum.partition=3\nconfluent.ssl.key.password=hunter2\nzk.ssl.key.password=x\nMIIEvQIBADANBg==\nsasl.mechanism=PLAIN";
         let (_, unknown) = loaded(text, "KAFKA_CLIENT_PASSWORDS=hunter2 KAFKA_HEAP_OPTS=-Xmx1G PATH=/bin").unwrap();
         let expected = [
             "port (did you mean listeners?)",
             "num.partition (did you mean num.partitions?)",
-            "vendor.ssl.password",
-            "line 4",
+            "confluent.ssl.key.password",
+            "zk.ssl.key.password",
+            "line 5",
             "sasl.mechanism",
             "KAFKA_CLIENT_PASSWORDS",
         ];
@@ -343,6 +344,7 @@ mod tests {
     fn unknown_security_keys_are_rejected() {
         for (text, variables) in [
             ("ssl.client.authentication=hunter2", ""),
+            ("listener.name.a.ssl.client.authentication=hunter2", ""),
             ("authoriser.class.name=hunter2", ""),
             ("", "KAFKA_TLS_CLIENT_AUTH=hunter2"),
             ("", "KAFKA_CORELOG_PEER_SECRETS=hunter2"),

@@ -150,7 +150,6 @@ impl Node {
             shards.iter().map(|_| Notifier::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let pool_notifiers = notifiers.iter().cloned().map(Some).collect();
         let memories = FrameMemory::shared(config.frame_memory_bytes, config.request_bytes_max, pool_notifiers);
-        reactor::warn_if_requests_capped(&config, &memories[0]);
         let inboxes: Vec<_> =
             notifiers.iter().map(|notifier| Arc::new(ReactorInbox::new(Arc::clone(notifier)))).collect();
         let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);

@@ -91,7 +91,7 @@ pub trait StateMachine {
 pub struct ReactorConfig {
     /// Core to pin the thread to.
     pub cpu: Option<usize>,
-    /// `socket.request.max.bytes`, capped at half of `frame_memory_bytes`.
+    /// `socket.request.max.bytes`. One request at a time may exceed `frame_memory_bytes`.
     pub request_bytes_max: usize,
     /// Node-wide budget for requests above 16 KiB, charged until the shard drops them.
     pub frame_memory_bytes: usize,
@@ -185,7 +185,6 @@ pub fn run<D: StateMachine>(
     ready: impl FnOnce(SocketAddr),
 ) -> Result<Exit, ReactorError> {
     let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
-    warn_if_requests_capped(&config, &memory);
     let address = first_address(&config, &listeners);
     let acceptors =
         (0..=u8::MAX).zip(listeners).map(|(id, listener)| Acceptor::new(ListenerId(id), listener)).collect();
@@ -229,16 +228,6 @@ pub(crate) fn limiter(config: &ReactorConfig) -> ConnectionLimiter {
     let descriptors = limits::raise_open_files();
     let capacity = descriptors - DESCRIPTORS_FOR_FILES.min(descriptors / 4);
     ConnectionLimiter::new(config.quota.clone(), config.connections_max.min(capacity as usize).min(CONNECTIONS_MAX))
-}
-
-pub(crate) fn warn_if_requests_capped(config: &ReactorConfig, memory: &FrameMemory) {
-    if memory.frame_bytes_max() < config.request_bytes_max {
-        tracing::warn!(
-            "requests are limited to {} bytes (half of the request memory) instead of {}",
-            memory.frame_bytes_max(),
-            config.request_bytes_max
-        );
-    }
 }
 
 enum State {
@@ -636,8 +625,14 @@ impl<D: StateMachine> Reactor<D> {
 
     fn deliver_free_space(&mut self) {
         self.free_space_at_us = self.now.monotonic.0 + FREE_SPACE_US;
-        match self.files.free_bytes() {
-            Ok((bytes, total_bytes)) => self.deliver(Event::FreeSpace { bytes, total_bytes }),
+        match self.files.free_bytes().collect::<Result<Vec<_>, _>>() {
+            Ok(space) => {
+                let (bytes, total_bytes) = *space.iter().min().expect("there is a data directory");
+                self.deliver(Event::FreeSpace { bytes, total_bytes });
+                if space.len() > 1 {
+                    self.deliver(Event::LogDirSpace(space));
+                }
+            }
             // The shard assumes unlimited space until it is told otherwise.
             Err(nix::errno::Errno::ENOTSUP) => {}
             Err(errno) => tracing::warn!("cannot read the free space of the data directory: {}", errno.desc()),

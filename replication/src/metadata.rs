@@ -21,7 +21,7 @@ pub use acl::{Acls, Cidr};
 pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
-pub use image::{CORDONED_LOG_DIRS, MIN_INSYNC_REPLICAS, MetadataImage};
+pub use image::{CORDONED_LOG_DIRS, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use partition::{BrokerList, PartitionAssignment};
 pub use record::{BrokerEndpoint, IsrChange, MetadataRecord};
 pub use replay::ApplyError;

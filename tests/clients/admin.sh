@@ -67,6 +67,10 @@ assert_equal "configs --describe --all" "retention.ms=604800000 segment.ms=70000
 configs --entity-type brokers --entity-name 1 --describe --all
 assert_equal "configs --describe --all of a broker" yes \
     "$(grep -Eq '^  num.partitions=1 sensitive=false synonyms=\{' "$scratch/out" && echo yes)"
+configs --entity-type broker-loggers --entity-name 1 --alter --add-config root=ERROR
+configs --entity-type broker-loggers --entity-name 1 --describe
+assert_matches "configs --describe of loggers" "^ root=ERROR sensitive=false"
+configs --entity-type broker-loggers --entity-name 1 --alter --add-config root=WARN
 
 standalone_tool org.apache.kafka.tools.VerifiableProducer --bootstrap-server "$broker" --topic "$records" --max-messages 20 --acks -1
 assert_equal "verifiable producer" "0 20 sent, 20 acked" \

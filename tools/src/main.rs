@@ -8,25 +8,20 @@ mod dump;
 mod exit;
 mod format;
 mod interrupt;
+mod log;
 mod offset_spec;
 mod output;
 mod size;
 mod stall;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use corelog_engine::runtime::stop::without_signals;
+use corelog_shard::config::Loggers;
 use exit::Failure;
-use std::io::IsTerminal;
 use std::process::ExitCode;
-use tracing_appender::non_blocking::WorkerGuard;
-use tracing_subscriber::EnvFilter;
+use std::sync::Arc;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Log filter used without `--log` and `RUST_LOG`.
-/// glommio warns if it cannot register its buffers, which are never used.
-const LOG_DEFAULT: &str = "warn,glommio=error";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -84,9 +79,9 @@ enum Command {
 }
 
 impl Command {
-    fn run(self, log_filter: Option<&str>) -> Result<(), Failure> {
+    fn run(self, log_filter: Option<&str>, loggers: Arc<Loggers>) -> Result<(), Failure> {
         match self {
-            Self::Start(start) => start.run(),
+            Self::Start(start) => start.run(loggers),
             Self::Dev(dev) => dev.run(log_filter),
             Self::Check(check) => check.run(),
             Self::Dump(dump) => dump.run(),
@@ -107,40 +102,15 @@ impl Command {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let is_broker = matches!(cli.command, Command::Start(_));
-    let done = match log_to_stderr(cli.log.as_deref(), is_broker) {
+    let done = match log::init(cli.log.as_deref(), is_broker) {
         // Dropping the guard flushes the log.
-        Ok(_log) => cli.command.run(cli.log.as_deref()),
+        Ok((loggers, _guard)) => cli.command.run(cli.log.as_deref(), loggers),
         Err(failure) => Err(failure),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
-}
-
-/// Sets up logging to stderr. The broker uses a non-blocking writer, which drops lines if stderr is not drained.
-fn log_to_stderr(filter: Option<&str>, is_broker: bool) -> Result<Option<WorkerGuard>, Failure> {
-    let variable = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
-    let (source, text) = match (filter, variable.as_deref()) {
-        (Some(text), _) => ("--log", text),
-        (None, Some(text)) => ("RUST_LOG", text),
-        (None, None) => ("--log", LOG_DEFAULT),
-    };
-    let filter = EnvFilter::builder().parse(text).map_err(|error| {
-        Failure::new(format!("invalid {source} filter \"{text}\" ({error}); try info or corelog_engine=debug"))
-    })?;
-    // Reporting a failed log write would panic if stderr is closed.
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
-        .log_internal_errors(false);
-    if !is_broker {
-        log.with_writer(std::io::stderr).init();
-        return Ok(None);
-    }
-    let (writer, guard) = without_signals(|| tracing_appender::non_blocking(std::io::stderr()));
-    log.with_writer(writer).init();
-    Ok(Some(guard))
 }
 
 #[cfg(test)]

@@ -2,12 +2,26 @@
 //!
 //! Every length and count is checked against the remaining input before use. Nothing is allocated.
 
+use alloc::vec::Vec;
+use core::cell::RefCell;
+
 use crate::limits;
 
 /// A cursor over the bytes of one message.
 #[derive(Clone, Debug)]
 pub struct Decoder<'a> {
     bytes: &'a [u8],
+    /// If set, strings with invalid UTF-8 are listed here and read as empty, instead of being an error.
+    invalid_strings: Option<&'a RefCell<Vec<InvalidString>>>,
+}
+
+/// The location of a string that is not UTF-8.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct InvalidString {
+    /// Bytes that follow it in the input.
+    pub(crate) after: usize,
+    pub(crate) length: usize,
+    pub(crate) is_compact: bool,
 }
 
 /// A decoding error and the field in which it occurred.
@@ -63,7 +77,12 @@ impl From<DecodeErrorKind> for DecodeError {
 impl<'a> Decoder<'a> {
     /// Reads from the start of `bytes`.
     pub const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes }
+        Self { bytes, invalid_strings: None }
+    }
+
+    /// Makes the decoder list up to [`limits::REPLACED_STRINGS_MAX`] invalid strings outside of tagged fields.
+    pub(crate) fn listing_invalid_strings(self, list: &'a RefCell<Vec<InvalidString>>) -> Self {
+        Self { invalid_strings: Some(list), ..self }
     }
 
     /// The number of unread bytes.
@@ -196,7 +215,18 @@ impl<'a> Decoder<'a> {
             return Err(DecodeErrorKind::StringTooLong(length).into());
         }
         let bytes = self.take(length)?;
-        core::str::from_utf8(bytes).map(Some).map_err(|_| DecodeErrorKind::InvalidUtf8.into())
+        core::str::from_utf8(bytes).map(Some).or_else(|_| self.invalid_string(length, flexible))
+    }
+
+    #[cold]
+    fn invalid_string(&self, length: usize, is_compact: bool) -> Result<Option<&'a str>, DecodeError> {
+        let list = self.invalid_strings.filter(|list| list.borrow().len() < limits::REPLACED_STRINGS_MAX);
+        list.ok_or(DecodeErrorKind::InvalidUtf8)?.borrow_mut().push(InvalidString {
+            after: self.remaining(),
+            length,
+            is_compact,
+        });
+        Ok(Some(""))
     }
 
     /// Reads NULLABLE_BYTES, or COMPACT_NULLABLE_BYTES if `flexible`.

@@ -30,6 +30,7 @@ pub mod frame;
 pub mod header;
 pub mod ids;
 pub mod limits;
+pub mod lossy;
 pub mod message;
 pub mod primitives;
 pub mod record_batch;

@@ -12,6 +12,9 @@ pub const FRAME_BYTES_MAX_DEFAULT: usize = 104_857_600;
 /// The maximum string length in bytes. Kafka applies it to compact strings too.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
+/// The maximum number of strings in a request whose invalid UTF-8 is replaced.
+pub(crate) const REPLACED_STRINGS_MAX: usize = 1 << 18;
+
 /// The longest unsigned or zigzag 32-bit varint.
 pub const VARINT32_BYTES_MAX: usize = 5;
 

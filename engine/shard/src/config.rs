@@ -13,6 +13,7 @@ mod error;
 mod groups;
 mod ignored;
 mod key;
+mod loggers;
 mod memory;
 mod nearest;
 mod resource;
@@ -30,6 +31,7 @@ pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use groups::{ConsumerAssignor, GroupsConfig};
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
+pub use loggers::{LOG_LEVELS, LOGGERS, Loggers};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use resource::{

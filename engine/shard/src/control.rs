@@ -314,6 +314,7 @@ impl Node {
                 | Event::Tick
                 | Event::FreeSpace { .. }
                 | Event::TlsChecked { .. }
+                | Event::LogDirSpace(_)
                 | Event::Frame { .. }
                 | Event::Verified { .. }
                 | Event::ConnectionClosed { .. }

@@ -36,6 +36,7 @@ pub(crate) mod cluster {
 pub(crate) mod configs {
     pub(crate) mod alter_client_quotas;
     pub(crate) mod alter_configs;
+    mod broker_loggers;
     pub(crate) mod config_changes;
     pub(crate) mod describe_client_quotas;
     pub(crate) mod describe_configs;

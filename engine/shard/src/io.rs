@@ -269,7 +269,7 @@ pub enum Event<M> {
         /// The data of its `Read` steps in order, or the first error. Steps after an error are not run.
         result: Result<Vec<Bytes>, IoError>,
     },
-    /// A measurement of the data directory's file system, sent at startup and then every second.
+    /// A measurement of the log directory with the least free space, sent at startup and then every second.
     FreeSpace {
         /// Free bytes.
         bytes: u64,
@@ -283,6 +283,8 @@ pub enum Event<M> {
         /// The error message for the client, if they are unusable.
         result: Result<(), String>,
     },
+    /// The free and total bytes of each log directory, by number. Follows [`Event::FreeSpace`] if there are several.
+    LogDirSpace(Vec<(u64, u64)>),
     /// Time has passed, possibly up to the shard's next deadline.
     Tick,
     /// Requests a graceful shutdown, which ends with [`Action::Stopped`].

@@ -67,8 +67,10 @@ pub const DELEGATION_TOKENS_MAX: usize = 10_000;
 /// Renewers of one delegation token.
 pub const TOKEN_RENEWERS_MAX: usize = 32;
 
-/// Minimum interval between warnings about bad-request disconnects. Others are logged at INFO.
-pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(60);
+/// Warnings about bad-request disconnects per [`CLOSE_WARNING_INTERVAL`]. Others are logged at INFO.
+pub const CLOSE_WARNINGS_MAX: u32 = 200;
+/// See [`CLOSE_WARNINGS_MAX`].
+pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(10);
 
 /// Recompression budget per event loop iteration. Produce requests beyond it resume in the next iteration.
 pub const REENCODED_BYTES_PER_ITERATION: usize = 64 << 10;
@@ -233,6 +235,24 @@ pub const TELEMETRY_LOGGED_BYTES: usize = 4_096;
 
 /// Combined stored length of a client's software name and version.
 pub const SOFTWARE_NAME_BYTES_MAX: usize = 256;
+
+/// Upper bound on the size of a record batch, whatever the configuration. Every node can receive one from its leader.
+pub const BATCH_BYTES_MAX: usize = 1 << 30;
+
+/// One request or record batch may take 1/N of the node's memory.
+pub const REQUEST_MEMORY_DIVISOR: u64 = 4;
+
+/// A batch or response above this size may exceed the budget of a shard, and is accounted for separately.
+pub const OVERSIZED_BYTES: usize = 4 << 20;
+
+/// Size of a coordinator's atomic write of several records, each of which is limited by `max.message.bytes`.
+pub const CHANGE_SET_BYTES_MAX: usize = 32 << 20;
+
+/// Log directories of a node.
+pub const LOG_DIRS_MAX: usize = 255;
+
+/// Size of a request in which invalid UTF-8 is replaced. The copy can be three times as large.
+pub const REPAIRED_REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a journal file.
 pub const JOURNAL_FILE_BYTES_MAX: u64 = 4 << 30;

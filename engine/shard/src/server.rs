@@ -20,6 +20,7 @@ mod scheduler;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt::Display;
 
 use bytes::Bytes;
@@ -69,8 +70,8 @@ pub(crate) struct KafkaServer {
     memory: ReadMemory,
     requests: RequestStats,
     is_stopping: bool,
-    /// Until this monotonic time, disconnects for bad requests are logged at INFO instead of WARN.
-    next_warning: Instant,
+    /// The end of the current interval, and its number of disconnects for bad requests.
+    rejections: (Instant, u32),
     /// The session passed to each handler invocation.
     #[cfg(test)]
     seen_sessions: Vec<Session>,
@@ -101,7 +102,7 @@ impl KafkaServer {
     pub(crate) fn handle_connection_closed(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         self.cancel_requests(env, id);
         let Some(mut connection) = self.connections.remove(id) else { return };
-        self.memory.used_bytes -= connection.release_sent();
+        self.memory.release_sent(id, &mut connection);
         self.memory.splicing -= usize::from(connection.is_splicing());
         if connection.is_queued() {
             self.scheduler.remove(id);
@@ -123,7 +124,7 @@ impl KafkaServer {
     /// Releases the memory of a connection's responses, all of which have been sent.
     pub(crate) fn handle_drained(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
-        self.memory.used_bytes -= connection.release_sent();
+        self.memory.release_sent(id, connection);
         self.memory.splicing -= usize::from(connection.end_splice());
         self.flush(env, id);
         self.retry_reads(env);
@@ -173,7 +174,14 @@ impl KafkaServer {
             // From here on the bytes are charged through the operation, unless it was cancelled.
             self.memory.used_bytes -= bytes;
             if self.purgatory.get_mut(id).is_some() {
-                self.trigger(env, id, Trigger::ReadDone(ReadDone { index, bytes, result: result.clone() }));
+                let found = result.as_ref().map_or(0, |found| found.slices().iter().map(Bytes::len).sum());
+                // A first batch may exceed the memory that was granted. Without room for it, the client fetches again.
+                let (bytes, result) = match found > bytes.max(limits::OVERSIZED_BYTES) {
+                    true if self.memory.is_over_hard_limit(&env.cx) => (0, Ok(Fetched::empty())),
+                    true => (found, result.clone()),
+                    false => (bytes, result.clone()),
+                };
+                self.trigger(env, id, Trigger::ReadDone(ReadDone { index, bytes, result }));
             } else if let Ok(Some(found)) = result.as_ref().map(Fetched::file_range) {
                 env.cx.logs.close_file(found.range.file, env.cx.actions);
             }
@@ -416,6 +424,9 @@ impl KafkaServer {
             }
             api.invoke(env.services, &mut env.cx, &request_cx)
         });
+        if let Some(repaired) = result.as_ref().err().and_then(|error| request.repaired(error)) {
+            return self.invoke(env, &repaired, attempt);
+        }
         self.apply_result(env, request.id, Some(request), result.unwrap_or_else(HandlerResult::Close));
     }
 
@@ -633,7 +644,7 @@ impl KafkaServer {
                 self.requests.record(connection.last_completed(), env.cx.now.monotonic);
                 connection.touch(env.cx.now.monotonic);
                 if !pieces.is_empty() {
-                    self.memory.used_bytes += connection.charge_unsent(&pieces);
+                    self.memory.charge_unsent(id, connection, &pieces);
                     env.cx.actions.push(Action::Reply { connection: id, pieces });
                 }
             }
@@ -653,11 +664,18 @@ impl KafkaServer {
 
     /// Closes a connection after a bad request. Warnings are rate-limited, because clients reconnect and retry.
     fn reject(&mut self, env: &mut Env<'_>, id: ConnectionId, error: impl Display) {
-        let is_quiet = env.cx.now.monotonic < self.next_warning;
-        if !is_quiet {
-            self.next_warning = env.cx.now.monotonic + limits::CLOSE_WARNING_INTERVAL;
+        if env.cx.now.monotonic >= self.rejections.0 {
+            self.rejections = (env.cx.now.monotonic + limits::CLOSE_WARNING_INTERVAL, 0);
         }
-        self.log_and_close(env, id, if is_quiet { LogLevel::Info } else { LogLevel::Warn }, error);
+        self.rejections.1 += 1;
+        match self.rejections.1.cmp(&limits::CLOSE_WARNINGS_MAX) {
+            Ordering::Less => self.log_and_close(env, id, LogLevel::Warn, error),
+            Ordering::Equal => {
+                let reason = format_args!("{error}; further bad requests are logged at level info for some seconds");
+                self.log_and_close(env, id, LogLevel::Warn, reason);
+            }
+            Ordering::Greater => self.log_and_close(env, id, LogLevel::Info, error),
+        }
     }
 
     fn log_and_close(&mut self, env: &mut Env<'_>, id: ConnectionId, level: LogLevel, reason: impl Display) {

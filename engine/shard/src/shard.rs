@@ -191,6 +191,10 @@ impl Shard {
             Event::Stop => shutdown.begin(&mut env, server),
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
+            Event::LogDirSpace(space) => {
+                let volume = |(free_bytes, total_bytes)| Volume { total_bytes, free_bytes };
+                self.logs.log_dirs.volumes = space.into_iter().map(volume).collect();
+            }
             Event::FreeSpace { bytes, total_bytes } => {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);

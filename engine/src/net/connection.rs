@@ -199,6 +199,10 @@ impl Connection {
         self.phase == Phase::Ended && !self.socket.is_busy()
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        self.phase == Phase::Open
+    }
+
     pub(crate) fn is_ended(&self) -> bool {
         self.phase == Phase::Ended
     }

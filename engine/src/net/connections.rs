@@ -13,6 +13,7 @@ use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
 use corelog_shard::io::{ConnectId, FileId, PeerIdentity, TlsCheckId};
+use corelog_shard::limits::OVERSIZED_BYTES;
 use corelog_shard::types::{ConnectionId, ListenerId, Principal, ShardId};
 use corelog_wire::encoder::Segments;
 use slab::Slab;
@@ -38,9 +39,9 @@ pub(crate) const CONNECTIONS_MAX: usize = 1 << KEY_BITS;
 const SERIAL_BITS: u32 = 28;
 /// Interval between timeout checks while any connection has a timeout.
 const CHECK_INTERVAL_US: u64 = 500_000;
-/// A reactor's cap on peer frame memory, in frames of the maximum size. It is only a safeguard: followers request no more
-/// than they can store.
-const PEER_FRAMES_MAX: usize = 4;
+/// A reactor's cap on peer frame memory, which one frame at a time may exceed. It is only a safeguard: followers request
+/// no more than they can store.
+const PEER_MEMORY_BYTES: usize = 256 << 20;
 /// Limit on connection warnings. The excess is only counted.
 const LOGGED_PER_SECOND: u32 = 20;
 
@@ -49,7 +50,8 @@ const LOGGED_PER_SECOND: u32 = 20;
 pub struct ConnectionLimits {
     /// Unsent bytes above which a connection is closed.
     pub unsent_bytes_max: usize,
-    /// Total unsent bytes above which the shorter stall timeout applies to responses.
+    /// Total unsent bytes above which the shorter stall timeout applies to responses. As in the shard, the largest
+    /// backlog does not count if it is above [`OVERSIZED_BYTES`].
     pub unsent_pressure_bytes: usize,
     /// Total bytes of incomplete small requests above which the slowest senders are closed.
     pub unfinished_bytes_max: usize,
@@ -59,6 +61,8 @@ pub struct ConnectionLimits {
     pub pressure_stall_us: u64,
     /// Stall timeout for a response.
     pub output_stall_us: u64,
+    /// Extends that timeout for a client's open connection while there is no memory pressure.
+    pub idle_us: u64,
     /// How long a graceful close waits for the client to close.
     pub linger_us: u64,
     /// Largest frame from another node.
@@ -74,6 +78,7 @@ impl Default for ConnectionLimits {
             input_stall_us: 30_000_000,
             pressure_stall_us: 2_000_000,
             output_stall_us: 30_000_000,
+            idle_us: 0,
             linger_us: 1_000_000,
             peer_frame_bytes_max: 64 * 1024 * 1024,
         }
@@ -196,7 +201,7 @@ impl Connections {
         listeners: &[String],
         sasl: &Sasl,
     ) -> Self {
-        let peer_memory = FrameMemory::new(PEER_FRAMES_MAX * limits.peer_frame_bytes_max, limits.peer_frame_bytes_max);
+        let peer_memory = FrameMemory::new(PEER_MEMORY_BYTES, limits.peer_frame_bytes_max);
         Self {
             limits,
             slab: Slab::new(),
@@ -535,10 +540,12 @@ impl Connections {
         let under_pressure = self.admissions[0].waiting() > 0 || self.partial_bytes > limits.unfinished_bytes_max / 2;
         let input_us = if under_pressure { limits.pressure_stall_us } else { limits.input_stall_us };
         let clients = self.slab.iter().filter(|(_, connection)| !connection.is_peer());
-        let unsent: usize = clients.map(|(_, connection)| connection.unsent_memory()).sum();
-        let output_us = match unsent >= limits.unsent_pressure_bytes {
-            true => limits.pressure_stall_us.min(limits.output_stall_us),
-            false => limits.output_stall_us,
+        let unsent = clients.map(|(_, connection)| connection.unsent_memory());
+        let (total, largest) = unsent.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));
+        let counted = if largest > OVERSIZED_BYTES { total - largest } else { total };
+        let (output_us, idle_us) = match counted >= limits.unsent_pressure_bytes {
+            true => (limits.pressure_stall_us.min(limits.output_stall_us), 0),
+            false => (limits.output_stall_us, limits.idle_us),
         };
         self.check_at_us = None;
         for key in 0..self.slab.capacity() as u32 {
@@ -549,6 +556,7 @@ impl Connections {
             self.check_at_us = Some(now_us + CHECK_INTERVAL_US.min(limits.pressure_stall_us).min(limits.linger_us));
             let (input_us, output_us) = match connection.is_peer() {
                 true => (limits.input_stall_us, limits.output_stall_us),
+                false if connection.is_open() => (input_us, output_us.max(idle_us)),
                 false => (input_us, output_us),
             };
             self.with(ring, key, now_us, |connection, io| {

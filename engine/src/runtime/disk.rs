@@ -7,10 +7,12 @@ use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, IoError, Step};
-use corelog_shard::storage::paths::is_partition_dir;
+use corelog_shard::storage::log_dirs::MARKER;
+use corelog_shard::storage::paths::{is_partition_dir, log_dir};
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag};
@@ -49,7 +51,21 @@ impl DirectDisk {
         let directory = nix::fcntl::open(path, flags, Mode::empty())?;
         let direct = direct_io(&directory)?;
         let block = direct.offset.max(direct.memory).max(BLOCK_BYTES_MIN).next_power_of_two();
-        Ok(Self { files: DiskFiles { directory, open: HashMap::new(), block, direct_io: direct.offset > 0 } })
+        let (other_log_dirs, open) = (Arc::default(), HashMap::new());
+        Ok(Self { files: DiskFiles { directory, other_log_dirs, open, block, direct_io: direct.offset > 0 } })
+    }
+
+    /// Opens the linked log directories, `count` with the data directory, and adopts the strictest alignment of all.
+    pub(crate) fn with_log_dirs(mut self, count: u8) -> io::Result<Self> {
+        let (files, flags) = (&mut self.files, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+        let open = |number| nix::fcntl::openat(&files.directory, log_dir(number).as_str(), flags, Mode::empty());
+        files.other_log_dirs = (1..count).map(open).collect::<Result<_, _>>()?;
+        for directory in files.other_log_dirs.iter() {
+            let direct = direct_io(directory)?;
+            files.block = files.block.max(direct.offset.max(direct.memory).next_power_of_two());
+            files.direct_io &= direct.offset > 0;
+        }
+        Ok(self)
     }
 
     /// Whether a successful `syncfs` can be trusted in place of an `fdatasync` of each file.
@@ -96,6 +112,11 @@ impl DirectDisk {
             Step::SyncAll => {
                 sync_all(&self.files.directory, self.files.any_direct_file())?;
                 sync_other_file_systems(&self.files.directory)?;
+                for other in self.files.other_log_dirs.iter() {
+                    let marker = nix::fcntl::openat(other, MARKER, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
+                    sync_all(other, marker.ok().as_ref())?;
+                    sync_other_file_systems(other)?;
+                }
             }
             Step::SyncDir { path } => {
                 let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -182,7 +203,8 @@ pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
         };
         match temporary {
             // The broker must start on a full disk, so that topics can be deleted.
-            Err(Errno::ENOSPC | Errno::EDQUOT) => nix::fcntl::openat(directory, c"superblock-a", flags, mode),
+            Err(Errno::ENOSPC | Errno::EDQUOT) => nix::fcntl::openat(directory, c"superblock-a", flags, mode)
+                .or_else(|_| nix::fcntl::openat(directory, MARKER, flags, mode)),
             opened => opened,
         }
     };

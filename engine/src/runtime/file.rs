@@ -50,6 +50,8 @@ pub(crate) struct OpenFile {
 /// A data directory and its table of open files.
 pub struct DiskFiles {
     pub(crate) directory: OwnedFd,
+    /// The log directories from number 1 on. Paths reach them through links in the data directory.
+    pub(crate) other_log_dirs: Arc<[OwnedFd]>,
     pub(crate) open: HashMap<FileId, OpenFile>,
     pub(crate) block: usize,
     /// Whether the file system supports `O_DIRECT`. If not, direct files use the page cache, and `RWF_DSYNC` syncs the
@@ -147,14 +149,17 @@ impl FileOps {
         pieces.into_iter().map(outgoing).collect()
     }
 
-    /// Returns the available and the total bytes of the file system, or `ENOTSUP` if it reports no size (ramfs).
-    pub(crate) fn free_bytes(&self) -> Result<(u64, u64), Errno> {
-        let space = nix::sys::statvfs::fstatvfs(&self.files.directory)?;
-        if space.blocks() == 0 {
-            return Err(Errno::ENOTSUP);
-        }
-        let bytes = |blocks| blocks * space.fragment_size() as u64;
-        Ok((bytes(space.blocks_available() as u64), bytes(space.blocks() as u64)))
+    /// Returns the available and the total bytes of each log directory's file system, or `ENOTSUP` if one reports no size
+    /// (ramfs).
+    pub(crate) fn free_bytes(&self) -> impl Iterator<Item = Result<(u64, u64), Errno>> {
+        [&self.files.directory].into_iter().chain(self.files.other_log_dirs.iter()).map(|directory| {
+            let space = nix::sys::statvfs::fstatvfs(directory)?;
+            if space.blocks() == 0 {
+                return Err(Errno::ENOTSUP);
+            }
+            let bytes = |blocks| blocks * space.fragment_size() as u64;
+            Ok((bytes(space.blocks_available() as u64), bytes(space.blocks() as u64)))
+        })
     }
 
     /// Number of results waiting in [`FileOps::take_finished`].
@@ -269,7 +274,9 @@ impl DiskFiles {
     pub fn split(self, shards: usize) -> std::io::Result<Vec<Self>> {
         assert!(shards > 0, "at least one shard is required");
         let (block, direct_io) = (self.block, self.direct_io);
-        let part = |directory| Self { directory, open: HashMap::new(), block, direct_io };
+        let others = self.other_log_dirs;
+        let part =
+            |directory| Self { directory, other_log_dirs: Arc::clone(&others), open: HashMap::new(), block, direct_io };
         // Reopened, not duplicated: `syncfs` reports an error once per open file description, and every shard must see
         // it.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;

@@ -1,7 +1,8 @@
 //! Lock-free buffer pool and node-wide memory budget for request frames above 16 KiB.
 //!
 //! Invariants:
-//! - Buffers in use plus cached buffers never exceed the budget. A buffer counts until its last reference is dropped.
+//! - Buffers in use plus cached buffers never exceed the budget, except for a frame in the reserve that is larger than
+//!   half of it. A buffer counts until its last reference is dropped.
 //! - Large buffers take at most half of the general budget, so they cannot starve ordinary requests.
 //! - A *reserve* for one maximum-size frame is granted to one waiter at a time, so that partially received frames
 //!   cannot deadlock.
@@ -83,7 +84,7 @@ pub(crate) struct FrameBuffer {
 }
 
 impl FrameMemory {
-    /// Creates a pool for one reactor. `frame_bytes_max` is capped at half of `budget`.
+    /// Creates a pool for one reactor. The reserve takes at most half of `budget`; the rest of it is in addition.
     pub(crate) fn new(budget: usize, frame_bytes_max: usize) -> Self {
         let [handle] =
             Self::shared(budget, frame_bytes_max, vec![None]).try_into().ok().expect("one handle per reactor");
@@ -92,11 +93,11 @@ impl FrameMemory {
 
     /// Like [`FrameMemory::new`], with one handle per notifier.
     pub(crate) fn shared(budget: usize, frame_bytes_max: usize, notifiers: Vec<Option<Arc<Notifier>>>) -> Vec<Self> {
-        let reserve_bytes = frame_bytes_max.min(budget / 2).max(CHUNK_BYTES);
+        let reserve_bytes = frame_bytes_max.max(CHUNK_BYTES);
         let wait_state =
             |notifier| WaitState { freed: AtomicBool::new(false), has_waiters: AtomicBool::new(false), notifier };
         let pool = Arc::new(BufferPool {
-            limit: budget.saturating_sub(reserve_bytes).max(ORDINARY_BYTES),
+            limit: (budget - reserve_bytes.min(budget / 2)).max(ORDINARY_BYTES),
             usage: Usage::default(),
             cached: AtomicUsize::new(0),
             classes: std::array::from_fn(|_| std::array::from_fn(|_| Slot::default())),
@@ -424,8 +425,8 @@ mod tests {
     #[test]
     fn reserve_serves_one_frame_at_a_time() {
         let memory = FrameMemory::new(8 * MIB, 100 * MIB);
-        assert_eq!(memory.frame_bytes_max(), 4 * MIB);
-        let reserved = memory.allocate_reserve(4 * MIB).unwrap();
+        assert_eq!((memory.frame_bytes_max(), memory.pool.limit), (100 * MIB, 4 * MIB));
+        let reserved = memory.allocate_reserve(10 * MIB).unwrap();
         assert!(memory.allocate_reserve(1).is_none());
         drop(reserved);
         assert!(memory.allocate_reserve(4 * MIB).is_some());

@@ -163,6 +163,7 @@ impl StateMachine for Echo {
             | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
             Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
+            Event::LogDirSpace(_) => {}
             Event::Tick => {
                 let due: Vec<_> =
                     self.paused.iter().filter(|(_, at)| **at <= now.monotonic.0).map(|(id, _)| *id).collect();

@@ -29,6 +29,9 @@ pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The per-broker config that excludes a broker from new assignments (KIP-1066).
 pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+/// Per-broker entries that a broker writes when it registers, and that are not configs: its static [`CORDONED_LOG_DIRS`],
+/// and its number of log directories unless that is 1.
+pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
 
 /// All metadata at one offset of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -150,6 +153,7 @@ impl MetadataImage {
     #[must_use]
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
         let of_broker = self.per_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
+        let of_broker = of_broker.filter(|((_, key), _)| !LOG_DIR_FACTS.contains(&key.as_str()));
         of_broker.map(|((_, key), value)| (key.clone(), value.clone())).collect()
     }
 
@@ -165,11 +169,14 @@ impl MetadataImage {
         self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
     }
 
-    /// Returns whether a broker must not receive new replicas. A broker has one log directory, so any entry cordons it.
+    /// Returns whether a broker must not receive new replicas, because all its log directories are cordoned.
     #[must_use]
     pub fn is_cordoned(&self, id: BrokerId) -> bool {
-        let dirs = self.per_broker_configs.get(&(id, CORDONED_LOG_DIRS.to_string()));
-        dirs.is_some_and(|dirs| !dirs.trim().is_empty())
+        let get = |key: &str| self.per_broker_configs.get(&(id, key.to_string()));
+        let Some(dirs) = get(CORDONED_LOG_DIRS).or_else(|| get(LOG_DIR_FACTS[0])) else { return false };
+        let dirs = dirs.split(',').map(str::trim).filter(|dir| !dir.is_empty());
+        let dirs: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
+        dirs.contains("*") || dirs.len() >= get(LOG_DIR_FACTS[1]).and_then(|count| count.parse().ok()).unwrap_or(1)
     }
 
     /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.

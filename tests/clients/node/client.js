@@ -102,6 +102,16 @@ async function codecs(admin) {
   }))
 }
 
+// kafkajs sends all records of a call in one request, here of 36 MB.
+async function largeRequest(admin) {
+  const topic = `node-large-${run}`
+  await admin.createTopics({ topics: [{ topic, numPartitions: 48 }] })
+  await produce(topic, Array(36_000).fill('x'.repeat(500)), { partitions: 48 })
+  const ends = await admin.fetchTopicOffsets(topic)
+  check('one large request', Array(48).fill('750'), ends.map(partition => partition.high))
+  await admin.deleteTopics({ topics: [topic] })
+}
+
 async function groups(admin) {
   const topic = `node-group-${run}`
   const groupId = `node-${run}`
@@ -183,6 +193,7 @@ async function main() {
   const admin = kafka.admin()
   await admin.connect()
   await codecs(admin)
+  await largeRequest(admin)
   await groups(admin)
   await administration(admin)
   await admin.disconnect()

@@ -450,10 +450,12 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
         options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
     };
     let sets_listeners = options.arguments.iter().any(|given| given.starts_with("listeners="));
+    let sets_log_dirs = options.arguments.iter().any(|given| given.starts_with("log.dirs="));
+    let data_dir = (!sets_log_dirs).then(|| options.data_dir.clone().unwrap_or_else(|| data_dir(dir)));
     let cores = options.cores.map(|cores| format!("--cores={cores}"));
     command(options, dir)
-        .args(["start", "--data-dir"])
-        .arg(options.data_dir.as_deref().unwrap_or(&data_dir(dir)))
+        .arg("start")
+        .args(data_dir.iter().flat_map(|dir| [Path::new("--data-dir"), dir]))
         .args(cores)
         .args(unless_given("--listen", &listen.to_string()).filter(|_| !sets_listeners))
         .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))

@@ -19,6 +19,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::message::{Message, Request};
+use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 pub use super::WAIT_MAX;
 
@@ -85,6 +86,12 @@ impl Client {
         self.next_id += 1;
         self.send_bytes(&request_bytes(id, version, request))?;
         Ok(id)
+    }
+
+    /// Sends a request and returns the response frame, for [`decode`].
+    pub fn exchange<'a, R: Request<'a>>(&mut self, version: i16, request: &R) -> Result<Vec<u8>> {
+        self.send(version, request)?;
+        self.receive()
     }
 
     /// Reads a response frame, without the length prefix.
@@ -196,6 +203,29 @@ impl Client {
         self.send(PRODUCE_VERSION, &request)
     }
 
+    /// Produces `batch` to each of the first `partitions` partitions in one request, and returns the error codes.
+    pub fn produce_to_all(&mut self, topic: &str, partitions: i32, batch: &[u8]) -> Result<Vec<ErrorCode>> {
+        let data: Vec<_> = (0..partitions).map(|index| PartitionProduceData { index, records: Some(batch) }).collect();
+        let topics = [TopicProduceData { name: topic, partition_data: (&data).into(), ..Default::default() }];
+        let request =
+            ProduceRequest { acks: -1, timeout_ms: TIMEOUT_MS, topic_data: (&topics).into(), ..Default::default() };
+        let frame = self.exchange(PRODUCE_VERSION, &request)?;
+        let (_, response) = decode::<ProduceRequest<'_>>(&frame, PRODUCE_VERSION)?;
+        Ok(response.responses.iter().flat_map(|topic| topic.partition_responses).map(|it| it.error_code).collect())
+    }
+
+    /// Panics unless the batch at `offset` has the same records as `batch`, from [`batch_of_size`].
+    #[track_caller]
+    pub fn assert_stored(&mut self, topic: &str, partition: i32, offset: i64, batch: &[u8]) {
+        let fetched = super::poll(WAIT_MAX, || {
+            let fetched = self.fetch(topic, partition, offset, 1).expect("Fetch");
+            (fetched.high_watermark > offset).then_some(fetched)
+        });
+        let records = fetched.expect("the offset is readable").records;
+        // The broker sets the base offset and the leader epoch.
+        assert!(records.get(16..) == Some(&batch[16..]), "{topic}-{partition} has {} bytes at {offset}", records.len());
+    }
+
     /// Reads the response to [`Self::send_produce`].
     pub fn receive_produced(&mut self) -> Result<Produced> {
         let frame = self.receive()?;
@@ -256,6 +286,16 @@ impl Client {
         self.send_fetch(topic, partition, offset, bytes_max, 0)?;
         self.receive_fetched()
     }
+}
+
+/// Returns a batch with one record whose value has `bytes` bytes, in a pattern that shows misplaced blocks.
+#[must_use]
+pub fn batch_of_size(bytes: usize) -> Vec<u8> {
+    let mut value = (0..=250).collect::<Vec<u8>>().repeat(bytes.div_ceil(251));
+    value.truncate(bytes);
+    let mut builder = BatchBuilder::new();
+    builder.append(&NewRecord { timestamp: -1, key: Some(b"key"), value: Some(&value), headers: &[] });
+    builder.build()
 }
 
 /// Encodes a request with its length prefix. Panics if it cannot be encoded in `version`.

@@ -9,7 +9,7 @@ use super::snapshots::batches_of;
 
 /// Checks all offset and time indexes, and returns the total number of entries.
 pub fn check(disk: &FaultDisk) -> usize {
-    let logs = disk.paths().into_iter().filter(|path| path.starts_with("topics/") && path.ends_with(".log"));
+    let logs = disk.paths().into_iter().filter(|path| path.contains("topics/") && path.ends_with(".log"));
     logs.map(|path| check_segment(disk, &path)).sum()
 }
 

@@ -314,7 +314,14 @@ impl Plan {
         let fault_rates = fault_rates(&mut random, disk);
         let faults =
             (clients.len()..).zip(faults).map(|(number, (at, fault))| (number, at, Target::Node(0), fault)).collect();
-        let config = config(&mut random, journal_file);
+        let mut config = config(&mut random, journal_file);
+        if seed % 4 == 3 {
+            // The larger batches become fragments, for which the ring grows.
+            config.set("corelog.journal.file.bytes", "32768").expect("the size is valid");
+        }
+        if seed % 5 == 4 {
+            config.set("log.dirs", "/a,/b,/c").expect("the list is valid");
+        }
         let disk_slowdown = *random.one_of(&SLOWDOWNS);
         let message_delay_us = *random.one_of(&[40, 40, 5_000]);
         let request_timeout = *random.one_of(&[REQUEST_TIMEOUT, LONG_TIMEOUT]);

@@ -33,7 +33,7 @@ pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotC
 /// Like [`check`]. With `may_truncate`, snapshots may be missing: recovery repeats a truncation without writing one.
 pub(super) fn check_with(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool, may_truncate: bool) -> SnapshotCounts {
     let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
-    for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
+    for path in disk.paths().into_iter().filter(|path| path.contains("topics/")) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
         let Some((Offset(offset), extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
         let dir = dirs.entry(dir.to_owned()).or_default();

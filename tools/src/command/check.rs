@@ -8,6 +8,7 @@ use corelog_engine::config;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_shard::config::BrokerConfig;
+use corelog_shard::storage::log_dirs::MARKER;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -58,9 +59,11 @@ impl Check {
 ///
 /// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
+    let is_initialized = |dir: &str| Path::new(dir).join(MARKER).exists();
+    let has_journals = has_journals(config, cores) || config.log_dirs().any(is_initialized);
     let missing: Vec<String> = run_checks(config, cores, backend)
         .into_iter()
-        .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals(config, cores)))
+        .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals))
         .map(|CheckResult { name, observed, remediation, .. }| format!("{name}: {observed} (fix: {remediation})"))
         .collect();
     match missing.as_slice() {
@@ -70,9 +73,12 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
 }
 
 fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
-    let data_dir = Path::new(&config.data_dir);
-    let mut results = check_system(data_dir, backend, shards(config, cores));
-    results.push(free_space(&with_existing_file_sizes(config, data_dir), shards(config, cores), data_dir));
+    let (mut results, shards) = (Vec::new(), shards(config, cores));
+    for dir in config.log_dirs().map(Path::new) {
+        results.extend(check_system(dir, backend, shards));
+        let journals = shards.div_ceil(config.log_dir_count().into());
+        results.push(free_space(&with_existing_file_sizes(config, dir), journals, dir));
+    }
     results.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
     results
 }

@@ -10,12 +10,13 @@ use corelog_engine::config::{self, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARI
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, NamedEndpoint, SecurityProtocol};
+use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, Loggers, NamedEndpoint, SecurityProtocol};
 use corelog_shard::shard::StartErrorKind;
 use corelog_shard::types::SHARDS_MAX;
 use nix::sys::signal::Signal;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Upper bound on the size of `--peer-secret-file`.
 const SECRET_FILE_BYTES_MAX: u64 = 4096;
@@ -259,9 +260,10 @@ pub(super) fn key_and_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl Start {
-    pub(crate) fn run(self) -> Result<(), Failure> {
+    pub(crate) fn run(self, loggers: Arc<Loggers>) -> Result<(), Failure> {
         self.exit_with_parent.map_or(Ok(()), exit_with_parent)?;
-        let config = self.configuration()?;
+        let mut config = self.configuration()?;
+        config.loggers = loggers;
         check::require(&config, self.cores, self.io_backend)?;
         warn_about_unreachable_listeners(&config);
         warn_about_exposed_listeners(&config);
@@ -282,7 +284,7 @@ impl Start {
         let summary = format!(
             "node {}, data in {}, {} of memory",
             config.node_id,
-            config.data_dir,
+            config.log_dirs().collect::<Vec<_>>().join(" and "),
             size::show(config.memory.total)
         );
         let metrics = match self.metrics {
@@ -343,17 +345,13 @@ impl Start {
             let text = data_dir.to_str().filter(|text| !text.is_empty());
             let text =
                 text.ok_or_else(|| Failure::new("--data-dir is empty or not UTF-8; choose another directory"))?;
-            config.data_dir = text.to_owned();
+            (config.data_dir, config.other_log_dirs) = (text.to_owned(), Vec::new());
         }
         self.cluster.finish(&mut config)?;
-        let request_bytes_max = config.request_bytes_max.to_string();
-        if let Some(configured) =
-            config.explicit("socket.request.max.bytes").filter(|configured| *configured != request_bytes_max)
-        {
-            tracing::warn!(
-                "socket.request.max.bytes lowered from {configured} to {request_bytes_max}, a sixteenth of the \
-                 memory"
-            );
+        let bounds = config.topic_defaults.bounds;
+        let configured = bounds.socket_request_bytes_max;
+        if config.explicit("socket.request.max.bytes").is_some() && configured > config.request_bytes_max as u64 {
+            tracing::warn!("socket.request.max.bytes: {}", bounds.requirement(configured));
         }
         let unused: Vec<&str> = config.unused().collect();
         if !unused.is_empty() {
@@ -423,7 +421,7 @@ mod tests {
             configuration(&[&[file.as_str()], more].concat())
         };
         let several = "log.dirs=/disk1,/disk2\nadvertised.listeners=PLAINTEXT://a:1,OTHER://b:2";
-        assert!(with(several, &["--listen=127.0.0.1:0"]).unwrap_err().contains("names several directories"));
+        assert_eq!(with(several, &["--listen=127.0.0.1:0"]).unwrap().log_dir_count(), 2);
         let config = with(several, &["--listen=127.0.0.1:0", "--data-dir=data"]).unwrap();
         assert_eq!((config.data_dir.as_str(), config.listeners.advertised("PLAINTEXT")), ("data", None));
         let encrypted = "listeners=SASL_SSL://:9093";

@@ -5,6 +5,7 @@ mod cluster;
 mod groups;
 mod keys;
 mod listeners;
+mod log_dirs;
 mod per_listener;
 mod sasl;
 mod tls;
@@ -26,6 +27,7 @@ use super::error::{ConfigError, ConfigErrorKind, Hint};
 use super::groups::GroupsConfig;
 use super::ignored;
 use super::key::{ConfigKey, Effect, Value, find, set_defaults};
+use super::loggers::Loggers;
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use super::resource::GroupConfig;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
@@ -36,6 +38,7 @@ use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use authorizer::AUTHORIZER_KEYS;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
@@ -151,7 +154,10 @@ const JOURNAL_FILE_COUNT_MIN: u64 = 3;
 const JOURNAL_FILE_COUNT_MAX: u64 = 9_999;
 const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
-const MESSAGE_MAX_BYTES: &str = "message.max.bytes";
+/// The fragments of a batch of this many file sizes fit into the largest ring, even at the smallest file size.
+const BATCH_JOURNAL_FILES_MAX: u64 = 1_000;
+/// Largest difference in length between an unknown key and a suggestion.
+const MISSPELLING_BYTES_MAX: usize = 4;
 /// Exclusive. Kafka has the same minimum per cleaner thread.
 const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 
@@ -166,8 +172,12 @@ pub struct BrokerConfig {
     pub replication: ReplicationConfig,
     /// `listeners` and related keys.
     pub listeners: Listeners,
-    /// The data directory (`log.dirs`).
+    /// The log directory with the superblock and the metadata log. Until startup has found it, the first of `log.dirs`.
     pub data_dir: String,
+    /// The other `log.dirs`. After startup, log directory N is element N - 1.
+    pub other_log_dirs: Vec<String>,
+    /// The levels of the broker's loggers. Clones of the configuration share them.
+    pub loggers: Arc<Loggers>,
     /// `num.partitions`.
     pub num_partitions: i32,
     /// `default.replication.factor`.
@@ -178,7 +188,7 @@ pub struct BrokerConfig {
     pub delete_topics: bool,
     /// `max.request.partition.size.limit`: page size of DescribeTopicPartitions.
     pub request_partitions_max: i32,
-    /// `socket.request.max.bytes`, capped at half the frame budget.
+    /// `socket.request.max.bytes`, capped at a quarter of the memory budget.
     pub request_bytes_max: usize,
     /// Connection limits.
     pub connections: ConnectionBounds,
@@ -234,13 +244,14 @@ pub struct BrokerConfig {
 
 impl Default for BrokerConfig {
     fn default() -> Self {
-        let unbounded = TopicBounds { segment_bytes_min: 0, journal_message_bytes_max: 0, frame_message_bytes_max: 0 };
         let mut config = Self {
             node_id: 0,
             cluster: None,
             replication: ReplicationConfig::default(),
             listeners: Listeners::default(),
             data_dir: String::new(),
+            other_log_dirs: Vec::new(),
+            loggers: Arc::default(),
             num_partitions: 0,
             default_replication_factor: 0,
             auto_create_topics: false,
@@ -278,7 +289,7 @@ impl Default for BrokerConfig {
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,
             },
-            topic_defaults: TopicConfig::defaults(unbounded),
+            topic_defaults: TopicConfig::defaults(TopicBounds::default()),
             membership: MembershipKeys::default(),
             segment_bytes_min: 0,
             socket_request_bytes_max: 0,
@@ -332,15 +343,10 @@ impl BrokerConfig {
     /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
-        self.sasl_listeners()?;
-        // An oversized dynamic value is tolerated: see `TopicConfig::check_message_bytes`.
-        if !self.dynamic.has(MESSAGE_MAX_BYTES) {
-            self.check_message_bytes()?;
-        }
-        Ok(())
+        self.sasl_listeners().map(drop)
     }
 
-    /// Like [`Self::validate`], except for the message size limit, which also depends on the shard count.
+    /// Like [`Self::validate`], except for the SASL listeners, which dynamic values do not affect.
     pub(super) fn check_constraints(&self) -> Result<(), ConfigError> {
         self.topic_defaults.check(|_| true).map_err(with_broker_key)?;
         if self.topic_defaults.retention_ms == 0 {
@@ -386,7 +392,7 @@ impl BrokerConfig {
         name.map_or("PLAINTEXT".into(), |name| name.to_ascii_uppercase())
     }
 
-    /// Checks that the journal file size and memory budget allow `message.max.bytes`.
+    /// Checks that the memory budget allows `message.max.bytes`. A failure is only worth a warning.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
         self.topic_defaults.check_message_bytes().map_err(with_broker_key)
     }
@@ -524,14 +530,13 @@ impl BrokerConfig {
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
         self.groups.defaults = GroupConfig::new(self);
-        // One request must not exhaust the frame budget.
-        let half = usize::try_from(self.memory.frames / 2).unwrap_or(usize::MAX);
-        self.request_bytes_max = self.socket_request_bytes_max.min(half);
+        let memory_limit = (self.memory.total / limits::REQUEST_MEMORY_DIVISOR).min(limits::BATCH_BYTES_MAX as u64);
+        self.request_bytes_max = self.socket_request_bytes_max.min(memory_limit as usize);
         self.topic_defaults.bounds = TopicBounds {
             segment_bytes_min: self.segment_bytes_min,
-            journal_message_bytes_max: self.journal.file_bytes / 4,
-            // A batch must also fit in the dirty budget, alongside log tails that stay in memory.
-            frame_message_bytes_max: (self.memory.frames / 4).min(self.memory.dirty / 3 * 2),
+            message_bytes_max: memory_limit.min(self.journal.file_bytes * BATCH_JOURNAL_FILES_MAX),
+            memory_message_bytes_max: memory_limit,
+            socket_request_bytes_max: self.socket_request_bytes_max as u64,
         };
     }
 }
@@ -583,5 +588,9 @@ fn unknown(name: &str) -> ConfigError {
         let hint = topic.synonyms.first().map_or(Hint::TopicKey, |synonym| Hint::Synonym(synonym.name));
         return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", hint));
     }
-    ConfigError::unknown(name, "broker", rows().map(|row| row.name).chain(undocumented::UNUSED.iter().copied()))
+    // A vendor's key is often one of Kafka's with a prefix, which is no misspelling.
+    let is_plausible =
+        |known: &&str| known.len().abs_diff(name.len()) <= MISSPELLING_BYTES_MAX && !name.ends_with(known);
+    let known = rows().map(|row| row.name).chain(undocumented::UNUSED.iter().copied());
+    ConfigError::unknown(name, "broker", known.filter(is_plausible))
 }

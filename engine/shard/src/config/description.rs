@@ -153,7 +153,8 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
             // These are aliases.
             "node.id" | "broker.id" => Some(broker.node_id.to_string()),
             // The directory may come from the other key or from the command line.
-            "log.dir" | "log.dirs" => Some(broker.data_dir.clone()),
+            "log.dir" | "log.dirs" => Some(broker.log_dirs().collect::<Vec<_>>().join(",")),
+            "socket.request.max.bytes" => Some(broker.request_bytes_max.to_string()),
             name => {
                 broker.effective_value(name).map(ToString::to_string).or_else(|| row.default.map(ToString::to_string))
             }

@@ -296,37 +296,14 @@ mod tests {
     }
 
     #[test]
-    fn oversized_message_limit_does_not_mask_errors() {
+    fn oversized_message_limit_is_accepted_with_a_warning() {
         let mut config = BrokerConfig::default();
-        config.set("corelog.memory.bytes", "536870912").unwrap();
-        config.set("message.max.bytes", "14680064").unwrap();
-        assert_eq!(config.validate(), Ok(()));
-        let mut config = config.for_shard(16);
-        assert!(config.check_message_bytes().is_err());
-        let rejected =
-            config.set_dynamic(&map(&[("max.connections", "0"), ("log.retention.ms", "7")]), &BTreeMap::new());
-        assert_eq!((&names(&rejected)[..], config.topic_defaults.retention_ms), (&["max.connections"][..], 7));
-    }
-
-    #[test]
-    fn oversized_message_limit_is_rejected_only_if_static() {
-        let mut config = BrokerConfig::default();
-        let sizes = |config: &BrokerConfig| {
-            (config.topic_defaults.max_message_bytes, config.topic_defaults.message_bytes_max())
-        };
-        for (cluster, per_broker, expected) in [
-            (&[][..], &[("message.max.bytes", "2000000000")][..], (2_000_000_000, 16_777_216)),
-            (&[("message.max.bytes", "2000000000")], &[("message.max.bytes", "5000")], (5_000, 5_000)),
-            (&[("message.max.bytes", "2147483647")], &[], (2_147_483_647, 16_777_216)),
-        ] {
-            assert_eq!(config.set_dynamic(&map(cluster), &map(per_broker)), []);
-            assert_eq!(sizes(&config), expected);
-            assert_eq!(config.check_message_bytes().is_ok(), expected.0 == expected.1);
+        config.set("corelog.memory.bytes", "134217728").unwrap();
+        for (value, enforced) in [("5000", 5_000), ("2147483647", 32 << 20)] {
+            assert_eq!(config.set_dynamic(&map(&[("message.max.bytes", value)]), &BTreeMap::new()), []);
+            assert_eq!(config.topic_defaults.message_bytes_max(), enforced);
+            assert_eq!(config.check_message_bytes().is_ok(), enforced == 5_000);
         }
-        assert_eq!(config.set_dynamic(&BTreeMap::new(), &BTreeMap::new()), []);
-        config.set("message.max.bytes", "2000000000").unwrap();
-        let rejected = config.validate().unwrap_err().to_string();
-        assert!(rejected.starts_with("message.max.bytes: 2000000000 is above 16777216"), "{rejected}");
     }
 
     #[test]

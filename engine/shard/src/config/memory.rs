@@ -7,6 +7,8 @@
 //! | 1/8 | segment reads |
 //! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction |
 //!
+//! One request at a time may exceed the frame budget, up to the size of the last quarter, which is rarely in use.
+//!
 //! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because data that exists only in the journal
 //! must fit in the tail cache.
 

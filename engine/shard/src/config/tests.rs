@@ -81,7 +81,7 @@ fn defaults_match_kafka() {
     assert_eq!(config.data_dir, "./corelog-data");
     assert_eq!((config.num_partitions, config.default_replication_factor), (1, 1));
     assert!(config.auto_create_topics && config.delete_topics);
-    assert_eq!(config.request_bytes_max, 64 << 20);
+    assert_eq!(config.request_bytes_max, 100 << 20);
     assert_eq!(config.connections_idle_ms_max, Some(600_000));
     assert_eq!(config.fetch_bytes_max, 57_671_680);
     assert_eq!(config.fetch_sessions_max, 1000);
@@ -185,23 +185,6 @@ fn invalid_topic_configs_are_rejected() {
 }
 
 #[test]
-fn oversized_message_limit_is_stored_but_capped() {
-    let defaults = configured(&[]).unwrap().topic_defaults;
-    let with = |bytes: &str| defaults.with_overrides(&overrides(&[("max.message.bytes", bytes)])).unwrap();
-    let fits = with("16777216");
-    assert_eq!((fits.max_message_bytes, fits.message_bytes_max()), (16_777_216, 16_777_216));
-    assert_eq!(fits.check_message_bytes(), Ok(()));
-    let above = with("2147483647");
-    assert_eq!((above.max_message_bytes, above.message_bytes_max()), (2_147_483_647, 16_777_216));
-    let message = above.check_message_bytes().unwrap_err().to_string();
-    assert!(
-        message.starts_with("max.message.bytes: 2147483647 is above 16777216, a quarter of a journal file"),
-        "{message}"
-    );
-    assert!(message.contains("corelog.journal.file.bytes"), "{message}");
-}
-
-#[test]
 fn invalid_stored_overrides_are_skipped() {
     let stored = overrides(&[("segment.bytes", "65536"), ("retention.ms", "5"), ("no.such.key", "1")]);
     let large = configured(&[]).unwrap().topic_defaults;
@@ -242,15 +225,31 @@ fn small_segments_need_lowered_minimum() {
 }
 
 #[test]
-fn message_size_is_bounded_by_journal_and_memory() {
-    let small = [("corelog.journal.file.bytes", "1048576"), ("message.max.bytes", "262145")];
-    assert!(rejection(&small).starts_with("message.max.bytes: 262145 is above 262144, a quarter of a journal file"));
-    assert!(configured(&[small[0], ("message.max.bytes", "262144")]).is_ok());
-    let low_memory = [("corelog.memory.bytes", "67108864"), ("message.max.bytes", "5000000")];
-    assert!(rejection(&low_memory).contains("above 2097152, 1/32 of the broker's memory"));
-    let high_memory = configured(&[("corelog.memory.bytes", "4294967296")]).unwrap();
-    assert_eq!(high_memory.request_bytes_max, 104_857_600);
-    assert_eq!(configured(&low_memory[..1]).unwrap().request_bytes_max, 4 << 20);
+fn message_size_is_bounded_only_by_memory() {
+    let broker = |memory: u64, bytes| {
+        let memory = (memory << 20).to_string();
+        let journal = ("corelog.journal.file.bytes", "1048576");
+        configured(&[("corelog.memory.bytes", &memory), ("message.max.bytes", bytes), journal]).unwrap().for_shard(2)
+    };
+    for (bytes, enforced) in [("50000000", 50_000_000), ("134217728", 128 << 20), ("2147483647", 128 << 20)] {
+        let config = broker(512, bytes);
+        assert_eq!((config.topic_defaults.message_bytes_max(), config.request_bytes_max), (enforced, 100 << 20));
+        assert_eq!(config.check_message_bytes(), Ok(()), "no request can hold a larger batch");
+    }
+    let warning = "message.max.bytes: the broker limit is 33554432 bytes; 50000000 bytes need --memory 191MiB";
+    assert_eq!(broker(128, "50000000").check_message_bytes().unwrap_err().to_string(), warning);
+    assert_eq!(broker(191, "50000000").check_message_bytes(), Ok(()));
+}
+
+#[test]
+fn cordoned_log_dirs_get_no_partitions() {
+    let usable = |cordoned| {
+        configured(&[("log.dirs", "/a,/b,/a/,/c"), ("log.dir", "/d"), ("cordoned.log.dirs", cordoned)])
+            .unwrap()
+            .usable_log_dirs()
+    };
+    assert_eq!(["", "/b/", "*"].map(usable), [&[0, 1, 2][..], &[0, 2], &[0, 1, 2]]);
+    assert!(rejection(&[("log.dirs", "")]).contains("must not be empty"));
 }
 
 #[test]
@@ -271,9 +270,6 @@ fn data_directory_fixes_journal_file_size() {
     config.adopt_journal_files(1 << 20, 1 << 19).unwrap();
     assert_eq!((config.journal.file_bytes, config.journal.metadata_file_bytes), (1 << 20, 1 << 19));
     assert_eq!(config.journal.files_max, 256);
-    assert_eq!(config.topic_defaults.bounds.journal_message_bytes_max, 1 << 18);
-    let error = configured(&[]).unwrap().adopt_journal_files(1 << 20, 1 << 19).unwrap_err();
-    assert_eq!(error.key, "message.max.bytes");
     for (file_bytes, metadata_file_bytes) in [(0, 1 << 19), (1 << 20, 0), (1 << 20, u64::MAX - 4095)] {
         let error = config.adopt_journal_files(file_bytes, metadata_file_bytes).unwrap_err();
         assert!(error.to_string().contains("invalid file size"), "{error}");
@@ -376,7 +372,6 @@ fn unsupported_listeners_are_rejected() {
     assert!(rejection(&[("listeners", "localhost:9092")]).contains("is not NAME://HOST:PORT"));
     assert!(rejection(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")]).contains("clients cannot connect"));
     assert!(rejection(&[("authorizer.class.name", "org.example.Authorizer")]).contains("StandardAuthorizer"));
-    assert!(rejection(&[("log.dirs", "/a,/b")]).contains("several directories"));
 }
 
 #[test]

@@ -11,6 +11,7 @@ pub use keys::TOPIC_KEYS;
 use super::error::{ConfigError, ConfigErrorKind, Hint};
 use super::key::{ConfigKey, Effect, Value, find, out_of_range, set_defaults};
 use super::undocumented;
+use crate::limits;
 use crate::types::Durability;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -108,33 +109,31 @@ impl ThrottledReplicas {
 }
 
 /// Broker-imposed limits on topic configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicBounds {
     /// The smallest `segment.bytes`.
     pub segment_bytes_min: u64,
-    /// Largest record batch that the journal file size allows.
-    pub journal_message_bytes_max: u64,
+    /// Largest record batch accepted, regardless of `max.message.bytes`.
+    pub message_bytes_max: u64,
     /// Largest record batch that the memory budget allows.
-    pub frame_message_bytes_max: u64,
+    pub memory_message_bytes_max: u64,
+    /// `socket.request.max.bytes` as configured. No client can send a larger batch.
+    pub socket_request_bytes_max: u64,
 }
 
 impl TopicBounds {
-    /// Returns the largest record batch accepted, regardless of `max.message.bytes`.
+    /// Tells what a batch of `bytes`, above [`Self::message_bytes_max`], requires.
     #[must_use]
-    pub fn message_bytes_max(&self) -> u64 {
-        self.journal_message_bytes_max.min(self.frame_message_bytes_max)
-    }
-
-    /// Explains that limit and how to raise it, for error messages.
-    #[must_use]
-    pub fn message_bytes_reason(&self) -> &'static str {
-        match self.journal_message_bytes_max <= self.frame_message_bytes_max {
-            true => {
-                "a quarter of a journal file; raise corelog.journal.file.bytes before creating the data \
-                 directory"
-            }
-            false => "1/32 of the broker's memory (less with many cores); raise --memory",
-        }
+    pub fn requirement(&self, bytes: u64) -> String {
+        let remedy = if bytes > limits::BATCH_BYTES_MAX as u64 {
+            "no broker accepts more than 1 GiB".into()
+        } else if bytes > self.memory_message_bytes_max {
+            let needed = (bytes * limits::REQUEST_MEMORY_DIVISOR).div_ceil(1 << 20);
+            format!("{bytes} bytes need --memory {needed}MiB")
+        } else {
+            String::from("more needs a larger corelog.journal.file.bytes")
+        };
+        format!("the broker limit is {} bytes; {remedy}", self.message_bytes_max)
     }
 }
 
@@ -270,7 +269,7 @@ impl TopicConfig {
     /// Returns the enforced batch size limit: `max.message.bytes`, capped by [`TopicBounds`].
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
-        let bound = usize::try_from(self.bounds.message_bytes_max()).unwrap_or(usize::MAX);
+        let bound = usize::try_from(self.bounds.message_bytes_max).unwrap_or(usize::MAX);
         self.max_message_bytes.min(bound)
     }
 
@@ -279,26 +278,25 @@ impl TopicConfig {
     /// This is not part of override validation: rejecting the value would break tools that copy configs from another
     /// cluster.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
-        let (set, max) = (self.max_message_bytes, self.bounds.message_bytes_max());
-        if set as u64 <= max {
-            return Ok(());
+        let largest = (self.max_message_bytes as u64).min(self.bounds.socket_request_bytes_max);
+        match largest <= self.bounds.message_bytes_max {
+            true => Ok(()),
+            false => Err(ConfigError::new("max.message.bytes", self.bounds.requirement(largest))),
         }
-        let reason = self.bounds.message_bytes_reason();
-        Err(ConfigError::new("max.message.bytes", format!("{set} is above {max}, {reason}")))
     }
 
-    /// Returns the size above which a stored batch is considered corrupt. Allows for batches written under a larger
-    /// memory budget.
+    /// Returns the size above which a stored batch is considered corrupt. Allows for batches accepted under a larger
+    /// memory budget, such as the leader's.
     #[must_use]
     pub fn stored_batch_bytes_max(&self) -> usize {
-        let bounds = self.bounds.frame_message_bytes_max.max(self.bounds.journal_message_bytes_max);
-        usize::try_from(bounds).unwrap_or(usize::MAX).max(FRAME_BYTES_MAX_DEFAULT)
+        let allowed = (self.bounds.memory_message_bytes_max as usize).max(self.max_message_bytes);
+        allowed.clamp(FRAME_BYTES_MAX_DEFAULT, limits::BATCH_BYTES_MAX)
     }
 
     /// Returns the limit on the decompressed size of a batch that is recompressed in memory.
     #[must_use]
     pub fn reencoded_bytes_max(&self) -> usize {
-        usize::try_from(self.bounds.frame_message_bytes_max.saturating_mul(4)).unwrap_or(usize::MAX)
+        (self.bounds.memory_message_bytes_max as usize / 2).max(self.message_bytes_max())
     }
 
     /// Applies and validates a topic's overrides, as for CreateTopics and AlterConfigs. Fails on the first invalid one.

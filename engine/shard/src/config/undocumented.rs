@@ -5,7 +5,8 @@ use super::{Hint, broker};
 
 /// Returns `true` for an internal or obsolete key.
 pub(super) fn is_accepted(name: &str) -> bool {
-    UNUSED.binary_search(&name).is_ok() || UNUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    UNUSED.binary_search(&name).is_ok()
+        || UNUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !is_strict(name)
 }
 
 /// Returns `true` for any recognized broker key.
@@ -24,9 +25,12 @@ pub fn tolerates_unknown(name: &str, hint: Hint) -> bool {
 }
 
 fn is_strict(name: &str) -> bool {
-    let is_per_listener = name.starts_with("listener.name.");
-    let mut suffixes = name.match_indices('.').filter(|_| is_per_listener).map(|(at, _)| &name[at + 1..]).chain([name]);
-    suffixes.any(|suffix| STRICT_PREFIXES.iter().any(|prefix| suffix.starts_with(prefix)))
+    let has_prefix = |key: &str| STRICT_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+    match name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) {
+        // A SASL mechanism may precede the key.
+        Some((_, key)) => has_prefix(key) || key.split_once('.').is_some_and(|(_, key)| has_prefix(key)),
+        None => has_prefix(name),
+    }
 }
 
 /// Returns the broker key to use in place of a removed key or a client's key.

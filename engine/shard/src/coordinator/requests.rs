@@ -327,6 +327,10 @@ impl Coordinator {
                 None => set.offset(name, topic, partition, Some(committed)),
             };
             written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
+            // Every record repeats the group id.
+            if set.bytes() > limits::CHANGE_SET_BYTES_MAX {
+                return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+            }
         }
         self.write(cx, index, set, Some(waiter))?;
         Ok(WriteStatus::Pending)

@@ -25,6 +25,7 @@ use self::writes::WriteQueue;
 pub(crate) use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write};
 use crate::config::BrokerConfig;
 use crate::context::Context;
+use crate::limits::CHANGE_SET_BYTES_MAX;
 use crate::storage::{Fetched, PartitionId, ReadId};
 use crate::types::{Instant, LeaderEpoch};
 
@@ -145,7 +146,10 @@ impl<C> Runtime<C> {
         waiter: Option<Waiter>,
     ) -> Result<(), ErrorCode> {
         let log = self.log(cx, index).ok_or(ErrorCode::NOT_COORDINATOR)?;
-        self.writes.add(index, log, set, waiter, cx.now.wall_ms, self.batch_bytes_max(cx, index))
+        // Unlike in Kafka, `max.message.bytes` does not limit the number of offsets in a commit.
+        let (config, size_max) = (&cx.logs.partition(log).config, self.batch_bytes_max(cx, index));
+        let set_max = (config.bounds.message_bytes_max.min(config.segment_bytes) as usize).min(CHANGE_SET_BYTES_MAX);
+        self.writes.add(index, log, set, waiter, cx.now.wall_ms, (size_max, set_max.max(size_max)))
     }
 
     /// Appends queued batches while the log store has capacity. They become overdue at `deadline`.

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_wire::api_key::ApiKey;
-use corelog_wire::decoder::{DecodeError, Decoder};
+use corelog_wire::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use corelog_wire::encoder::EncodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::header::RequestHeader;
+use corelog_wire::lossy::replace_invalid_utf8;
 use corelog_wire::message::Message;
 
 use super::ReplyTo;
 use super::write_permit::WritePermit;
 use crate::context::Context;
-use crate::limits::REQUEST_ENTRIES_MAX;
+use crate::limits::{REPAIRED_REQUEST_BYTES_MAX, REQUEST_ENTRIES_MAX};
 use crate::quota::Client;
 use crate::types::{Instant, RequestId, Session};
 
@@ -46,6 +47,17 @@ pub(crate) struct Request {
     pub(crate) session: Session,
     /// Header and body, without the length prefix.
     pub(crate) frame: Bytes,
+}
+
+impl Request {
+    /// Returns the request with U+FFFD in place of invalid UTF-8, as Kafka reads it, if that resolves `error`.
+    #[cold]
+    pub(crate) fn repaired(&self, error: &RequestError) -> Option<Self> {
+        let is_invalid_text =
+            matches!(error, RequestError::Decode { error, .. } if error.kind == DecodeErrorKind::InvalidUtf8);
+        let frame = Some(&self.frame).filter(|frame| is_invalid_text && frame.len() <= REPAIRED_REQUEST_BYTES_MAX)?;
+        Some(Self { frame: replace_invalid_utf8(frame)?.into(), ..self.clone() })
+    }
 }
 
 /// State that differs between invocations of the handler for the same request.

@@ -28,10 +28,12 @@ use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 /// The least credit of a session, however many there are.
 const CREDIT_MIN: i64 = 256 << 10;
 /// Bytes beyond the credit at which a leader is taken to be faulty. It may exceed the credit by a batch for each read.
-const OVERDRAFT_MAX: i64 = 1 << 30;
+const OVERDRAFT_MAX: i64 = 2 << 30;
 const PING_INTERVAL: Micros = Micros::from_secs(1);
 /// A connection that delivers nothing for this long is replaced.
 const RESPONSE_TIMEOUT: Micros = Micros::from_secs(5);
+/// The transfer rate for which that timeout is extended after the announcement of an oversized frame.
+const SLOWEST_BYTES_PER_MICROSECOND: u64 = 1;
 /// A fetcher shares the follower throttle for this long after it last received throttled records.
 const THROTTLE_MEMORY: Micros = Micros::from_secs(5);
 
@@ -86,6 +88,7 @@ struct Session {
     /// The throttle rate that the leader knows.
     throttle: Option<u64>,
     ping_at: Instant,
+    /// In the future while an oversized frame is due.
     received_at: Instant,
 }
 
@@ -150,6 +153,10 @@ impl Fetchers {
         (session.received_at, fetcher.failures) = (cx.now.monotonic, 0);
         let result = Response::decode(frame).and_then(|updates| {
             for (update, records) in updates {
+                if let UpdateKind::Oversized(bytes) = update.kind {
+                    session.received_at = cx.now.monotonic + Micros(u64::from(bytes) / SLOWEST_BYTES_PER_MICROSECOND);
+                    continue;
+                }
                 if matches!(update.kind, UpdateKind::Records { is_throttled: true, .. }) {
                     fetcher.throttled_at = Some(cx.now.monotonic);
                 }
@@ -408,6 +415,7 @@ impl Session {
                 cx.logs.reset(id, offset, cx.actions).is_ok()
             }
             UpdateKind::Retry => false,
+            UpdateKind::Oversized(_) => return true,
         };
         if started {
             table.take_offline(cx.logs, id);
@@ -446,7 +454,8 @@ fn append(
             return Err(Rejected::StartsEarlier(base));
         }
         // An oversized batch is rejected, so it must not wait for capacity.
-        if size <= log.config.stored_batch_bytes_max() && !cx.logs.has_capacity(size) {
+        let is_storable = size <= log.config.stored_batch_bytes_max() && cx.logs.can_hold(size);
+        if is_storable && !cx.logs.has_capacity(size) {
             return Ok(false);
         }
         let appended = match cx.logs.append_as_follower(cx.now, id, &batch) {

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Work is proportional to the partitions that changed. An idle session costs one ping per second.
 //! - Records are sent as soon as they are appended, while the local sync is in flight.
-//! - Unsent bytes and disk reads stay within the follower's credit, plus one batch for each read.
+//! - Unsent bytes and disk reads stay within the follower's credit, plus one batch for each read. Only one of those
+//!   batches is oversized.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -22,6 +23,7 @@ use super::protocol::{
 use super::replica::{ReplicaContext, ReplicaTable, high_watermark};
 use super::throttle::Throttle;
 use crate::io::{Action, LogLevel};
+use crate::limits;
 use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest, Slices};
 use crate::types::{ConnectionId, Instant, Micros, Offset};
 
@@ -373,6 +375,15 @@ impl Session {
         let log = cx.logs.partition(PartitionId(id.leader_partition));
         let (bytes, offsets) = (records.iter().map(Bytes::len).sum::<usize>(), (high_watermark(log), log.log_start));
         stream.is_scheduled = false;
+        if bytes > limits::OVERSIZED_BYTES {
+            if self.credit <= 0 {
+                // Another batch has overdrawn the credit during the read.
+                self.schedule(stream);
+                return 0;
+            }
+            self.response.push(Update { stream: id, kind: UpdateKind::Oversized(bytes as u32) }, Slices::new());
+            cx.actions.push(Action::Reply { connection: self.connection, pieces: self.response.take() });
+        }
         if let Some(next) = next_offset(&records) {
             stream.next = next;
             if next < log.log_end {

@@ -97,7 +97,7 @@ pub(super) struct Update {
     pub(super) kind: UpdateKind,
 }
 
-/// Every kind other than `Records` ends the subscription.
+/// Every kind other than `Records` and `Oversized` ends the subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(super) enum UpdateKind {
     /// The next `bytes` of batches, possibly none, and the leader's offsets.
@@ -108,6 +108,8 @@ pub(super) enum UpdateKind {
     Reset(Offset),
     /// The receiver does not lead in the requested epoch, or could not read.
     Retry,
+    /// The next frame has this many bytes of records, and may take longer than the response timeout. Costs no credit.
+    Oversized(u32),
 }
 
 /// A frame that violates the protocol. The session is closed.

@@ -9,7 +9,6 @@ use crate::recovery::run_chain;
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::tail::ChunkPool;
-use crate::storage::paths;
 use crate::storage::writeback::steps::{
     apply_index_files, apply_write_back, removal_steps, strip_syncs, write_back_steps,
 };
@@ -48,7 +47,7 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids
 /// Reads a segment's index files, treating unreadable ones as empty.
 fn read_index(disk: &mut dyn Disk, p: &PartitionLog, base_offset: Offset, ids: &mut Ids) -> Vec<Bytes> {
     let current = &p.segments[p.segment_of(base_offset)];
-    let steps = index_files::read_steps(&paths::partition_dir(&p.topic, p.index), current, ids);
+    let steps = index_files::read_steps(&p.dir(), current, ids);
     let opened = steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
     let opened: Vec<_> = opened.collect();
     run_chain(disk, steps).unwrap_or_else(|_| {

@@ -6,16 +6,19 @@
 use super::{Recovery, StartError, run_chain, start_error};
 use crate::io::{ENOENT, OpenMode, Step};
 use crate::storage::journal::format::FileHeader;
+use crate::storage::paths;
 use crate::storage::superblock::{Contents, Superblock};
 use crate::types::{SHARDS_MAX, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
-/// The shard count, and a generation incremented whenever it changes.
+/// The numbers of shards and log directories, and a generation incremented whenever one changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) generation: u64,
     pub(super) shards: u32,
+    pub(super) log_dirs: u8,
 }
 
 impl Layout {
@@ -27,7 +30,7 @@ impl Layout {
                  version that wrote it"
             )));
         }
-        Ok(Self { generation: contents.layout_generation, shards })
+        Ok(Self { generation: contents.layout_generation, shards, log_dirs: contents.log_dirs })
     }
 
     /// Returns the topology of each shard.
@@ -35,18 +38,19 @@ impl Layout {
         ShardTopology::all(self.shards)
     }
 
-    /// Returns a shard's directory, relative to the data directory.
+    /// Returns a shard's directory, relative to the data directory. Shards take turns over the log directories.
     pub(super) fn dir(self, shard: ShardId) -> String {
-        match self.generation {
+        let name = match self.generation {
             0 => format!("shard-{}", shard.0),
             generation => format!("shard-{}.{generation}", shard.0),
-        }
+        };
+        paths::in_log_dir((shard.0 % u16::from(self.log_dirs)) as u8, name)
     }
 
-    /// Returns whether `name` is a shard directory of another layout.
+    /// Returns whether the path `name` is a shard directory of another layout.
     fn is_foreign(self, name: &str) -> bool {
         let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let Some(rest) = name.strip_prefix("shard-") else { return false };
+        let Some(rest) = name.rsplit('/').next().and_then(|last| last.strip_prefix("shard-")) else { return false };
         let (shard, generation) = rest.split_once('.').unwrap_or((rest, "0"));
         digits(shard) && digits(generation) && !self.topologies().any(|topology| self.dir(topology.shard_id) == name)
     }
@@ -59,12 +63,29 @@ impl Layout {
 }
 
 impl Recovery<'_> {
+    /// Returns the paths of the directories in all log directories.
+    fn list_log_dirs(&mut self) -> Result<Vec<String>, StartError> {
+        let mut dirs = Vec::new();
+        for number in 0..self.log_dirs {
+            let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
+            dirs.extend(
+                entries.iter().filter(|entry| entry.is_dir).map(|entry| paths::in_log_dir(number, &entry.name)),
+            );
+        }
+        Ok(dirs)
+    }
+
+    /// Makes the creation and removal of shard directories durable.
+    pub(super) fn sync_log_dirs(&mut self) -> Result<(), StartError> {
+        let steps = (0..self.log_dirs).map(|number| Step::SyncDir { path: paths::log_dir(number) });
+        run_chain(self.disk, steps).map(drop).map_err(start_error)
+    }
+
     /// Rejects a superblock older than the shard directories. An interrupted layout change is not mistaken for this,
     /// because it has written no journal header.
     pub(super) fn check_other_layouts(&mut self, layout: Layout, superblock: &Superblock) -> Result<(), StartError> {
-        let entries = self.disk.list("").map_err(start_error)?;
-        for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_older_than(&entry.name)) {
-            let (file, path) = (self.ids.file(), format!("{}/journal-0000", entry.name));
+        for dir in self.list_log_dirs()?.into_iter().filter(|dir| layout.is_older_than(dir)) {
+            let (file, path) = (self.ids.file(), format!("{dir}/journal-0000"));
             let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
             let steps = [Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }];
             let header = match run_chain(self.disk, steps) {
@@ -74,9 +95,8 @@ impl Recovery<'_> {
             };
             if header.is_some_and(|header| header.directory == superblock.directory_tag()) {
                 return Err(start_error(format!(
-                    "superblock is older than shard directory {} (partial restore?); restore the entire \
-                     data directory from one backup",
-                    entry.name
+                    "superblock is older than shard directory {dir} (partial restore?); restore the entire \
+                     data directory from one backup"
                 )));
             }
         }
@@ -86,14 +106,13 @@ impl Recovery<'_> {
     /// Removes the directories of other layouts and returns whether there were any. The data directory must be locked
     /// and `layout` durable in both superblock copies.
     pub(super) fn remove_other_layouts(&mut self, layout: Layout) -> Result<bool, StartError> {
-        let entries = self.disk.list("").map_err(start_error)?;
         let mut removed = false;
-        for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_foreign(&entry.name)) {
-            self.disk.run(Step::RemoveDir { path: entry.name }).map_err(start_error)?;
+        for path in self.list_log_dirs()?.into_iter().filter(|dir| layout.is_foreign(dir)) {
+            self.disk.run(Step::RemoveDir { path }).map_err(start_error)?;
             removed = true;
         }
         if removed {
-            self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
+            self.sync_log_dirs()?;
         }
         Ok(removed)
     }
@@ -105,8 +124,8 @@ mod tests {
 
     #[test]
     fn recognizes_dirs_of_other_layouts() {
-        let first = Layout { generation: 0, shards: 2 };
-        let third = Layout { generation: 2, shards: 3 };
+        let first = Layout { generation: 0, shards: 2, log_dirs: 1 };
+        let third = Layout { generation: 2, shards: 3, log_dirs: 2 };
         assert_eq!((first.dir(ShardId(1)).as_str(), third.dir(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
         for (name, of_first, of_third) in [
             ("shard-0", false, true),
@@ -115,6 +134,8 @@ mod tests {
             ("shard-0.1", true, true),
             ("shard-2.2", true, false),
             ("shard-3.2", true, true),
+            ("shard-1.2", true, true),
+            ("log-dir-1/shard-1.2", true, false),
             ("shard-02.2", true, true),
             ("shard-", false, false),
             ("shard-x", false, false),

@@ -16,7 +16,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_replication::controller;
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
-use corelog_replication::metadata::{BrokerEndpoint, BrokerImage, MetadataRecord, PreviousShutdown, encoding};
+use corelog_replication::metadata::{
+    BrokerEndpoint, BrokerImage, CORDONED_LOG_DIRS, LOG_DIR_FACTS, MetadataRecord, PreviousShutdown, encoding,
+};
 use corelog_replication::quorum::Membership;
 
 impl Recovery<'_> {
@@ -68,6 +70,7 @@ impl Recovery<'_> {
         let mut entropy = Entropy::new(&self.options.entropy, NO_SHARD);
         let mut records = initial_user(&config.sasl, metadata.image().credentials(), &mut entropy);
         let mut registration = None;
+        records.extend(log_dir_facts(metadata, config));
         if config.cluster.is_none() {
             self.drive_metadata(metadata)?;
             records.extend(controller::start_broker(&broker, self.report.was_clean));
@@ -212,4 +215,19 @@ impl Recovery<'_> {
         }
         Ok(completions)
     }
+}
+
+/// Returns the records that bring the broker's [`LOG_DIR_FACTS`] up to date.
+fn log_dir_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
+    let (broker_id, image) = (metadata.local().id, metadata.image());
+    // A cluster may have the entries of a previous disk, which the local image lacks.
+    let is_unknown = config.cluster.is_some() && metadata.local().last_registration(image).is_none();
+    let count = Some(config.log_dir_count()).filter(|count| *count > 1).map(|count| format!("{count}"));
+    let facts = LOG_DIR_FACTS.map(String::from).into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]);
+    facts
+        .filter(|(key, value)| {
+            is_unknown || image.per_broker_configs().get(&(broker_id, key.clone())) != value.as_ref()
+        })
+        .map(|(key, value)| MetadataRecord::PerBrokerConfig { broker_id, key, value })
+        .collect()
 }

@@ -10,6 +10,7 @@ mod epochs;
 mod event;
 mod flush;
 mod layout;
+mod log_dirs;
 mod metadata_log;
 mod partition_dirs;
 mod recovery_point;
@@ -36,7 +37,7 @@ use crate::storage::log::producer_snapshot;
 use crate::storage::paths::TOPICS;
 use crate::storage::superblock::{NewDirectory, Superblock};
 use crate::storage::writeback::WriteBack;
-use crate::storage::{LogLimits, LogStore, paths};
+use crate::storage::{LogLimits, LogStore};
 use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -44,7 +45,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataImage;
+use corelog_replication::metadata::{CORDONED_LOG_DIRS, MetadataImage};
 use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
@@ -190,13 +191,16 @@ pub fn recover(
         options,
         ids: Ids::of_shard(NO_SHARD),
         report: StartReport::default(),
+        log_dirs: config.log_dir_count(),
         incarnation: 0,
         is_metadata_lost: false,
         has_stale_shard: false,
         repair: RepairPolicy::new(&config),
     };
+    config.check_cordoned(&config.explicit(CORDONED_LOG_DIRS).unwrap_or_default()).map_err(start_error)?;
     let superblock = recovery.open_superblock(&config)?;
     let contents = *superblock.contents();
+    recovery.open_log_dirs(&config, &contents)?;
     let layout = Layout::of(&contents)?;
     let lens = (contents.journal_file_len, contents.metadata_file_len);
     if lens != (config.journal.file_bytes, config.journal.metadata_file_bytes) {
@@ -208,7 +212,7 @@ pub fn recover(
     let mut control_ids = config.cluster.is_some().then(|| Ids::of_shard(recovery.metadata_owner(&config)));
     let metadata_files = Files::open(recovery.disk, metadata_geometry, control_ids.as_mut().unwrap_or(&mut ids[0]))?;
     let mut files = Vec::new();
-    let needs_relayout = layout.shards != options.shards;
+    let needs_relayout = (layout.shards, layout.log_dirs) != (options.shards, recovery.log_dirs);
     for topology in layout.topologies() {
         // Files of a layout being replaced are closed before recovery ends.
         let ids = if needs_relayout { &mut recovery.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
@@ -254,7 +258,7 @@ pub fn recover(
     if recovery.has_stale_shard {
         superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     }
-    let mut unclaimed = UnclaimedDirs::list(recovery.disk)?;
+    let mut unclaimed = UnclaimedDirs::list(&mut recovery)?;
     let mut logs = Vec::new();
     for (shard, ids) in shards.into_iter().zip(ids) {
         logs.push(recovery.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
@@ -287,6 +291,8 @@ struct Recovery<'a> {
     options: &'a StartOptions,
     ids: Ids,
     report: StartReport,
+    /// Number of configured log directories.
+    log_dirs: u8,
     /// Number of starts of this data directory, including this one.
     incarnation: u64,
     /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
@@ -297,9 +303,9 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// Returns the quarantine directory. It is on the topics' file system and is not a valid partition name.
-    fn stray_dir(&self) -> String {
-        format!("{TOPICS}/stray.{}", self.incarnation)
+    /// Returns the quarantine directory among the partition directories in `topics`. Its name is no partition's.
+    fn stray_dir(&self, topics: &str) -> String {
+        format!("{topics}/stray.{}", self.incarnation)
     }
 
     fn open_superblock(&mut self, config: &BrokerConfig) -> Result<Superblock, StartError> {
@@ -350,6 +356,7 @@ impl Recovery<'_> {
         let write_back = WriteBack::new(shard.dir, contents.incarnation, shard.generation, &limits);
         let mut logs = LogStore::new(contents.block as usize, ids, journal, limits, write_back);
         logs.set_metadata_offset(image.offset().0);
+        logs.log_dirs.usable = config.usable_log_dirs();
         let mut actions = Vec::new();
         for topic in image.topics() {
             // Only one shard reports invalid topic configs.
@@ -367,6 +374,7 @@ impl Recovery<'_> {
         }
         let all: Vec<_> = logs.iter().map(|p| p.id).collect();
         for id in &all {
+            unclaimed.locate(self, logs.partition_mut(*id))?;
             shard.replay.restore(logs.partition_mut(*id), self)?;
         }
         unclaimed.count_missing(logs.iter());
@@ -395,7 +403,7 @@ impl Recovery<'_> {
             for p in
                 logs.iter().filter(|p| p.has_dir && (p.config.cleanup_policy.compact || p.compaction.cleanings > 0))
             {
-                let entries = self.disk.list(&paths::partition_dir(&p.topic, p.index)).map_err(start_error)?;
+                let entries = self.disk.list(&p.dir()).map_err(start_error)?;
                 let steps = replacement::recovery_steps(p, entries.iter().map(|entry| entry.name.as_str()));
                 if !steps.is_empty() {
                     self.report.events.insert(RecoveryEvent::CleanedSegment);

@@ -36,20 +36,39 @@ pub(super) struct UnclaimedDirs {
 
 impl UnclaimedDirs {
     /// Lists the partition directories, ignoring other entries such as `lost+found`.
-    pub(super) fn list(disk: &mut dyn Disk) -> Result<Self, StartError> {
-        let entries = list(disk, TOPICS)?;
-        let paths = entries
-            .into_iter()
-            .filter(|e| e.is_dir && paths::is_partition_dir(&e.name))
-            .map(|e| format!("{TOPICS}/{}", e.name))
-            .collect();
+    pub(super) fn list(recovery: &mut Recovery<'_>) -> Result<Self, StartError> {
+        let mut paths = BTreeSet::new();
+        for topics in (0..recovery.log_dirs).map(paths::topics) {
+            let entries = list(recovery.disk, &topics)?.into_iter();
+            let partitions = entries.filter(|e| e.is_dir && paths::is_partition_dir(&e.name));
+            paths.extend(partitions.map(|e| format!("{topics}/{}", e.name)));
+        }
         Ok(Self { paths, needs_sync: false, strays: 0, missing: 0 })
+    }
+
+    /// Points a partition that is not yet restored to the log directory that has it, if any.
+    ///
+    /// The name may also exist elsewhere, left by a deleted topic or, without records, by a dropped replica.
+    pub(super) fn locate(&self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<(), StartError> {
+        let path = |log_dir| paths::in_log_dir(log_dir, paths::partition_dir(&p.topic, p.index));
+        let candidates: Vec<u8> = (0..recovery.log_dirs).filter(|dir| self.paths.contains(&path(*dir))).collect();
+        if candidates.iter().all(|log_dir| *log_dir == p.log_dir) {
+            return Ok(());
+        }
+        let mut best = None;
+        for log_dir in candidates {
+            let id = read_topic_id(recovery.disk, &path(log_dir), &mut recovery.ids)?;
+            if id.is_none_or(|id| id == p.topic_id) {
+                best = best.max(Some((id.is_some(), has_records(recovery.disk, &path(log_dir))?, log_dir)));
+            }
+        }
+        p.log_dir = best.map_or(p.log_dir, |(.., log_dir)| log_dir);
+        Ok(())
     }
 
     /// Counts missing directories, for the error message about the first one.
     pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a PartitionLog>) {
-        let is_missing =
-            |p: &&PartitionLog| p.has_dir && !self.paths.contains(&paths::partition_dir(&p.topic, p.index));
+        let is_missing = |p: &&PartitionLog| p.has_dir && !self.paths.contains(&p.dir());
         self.missing = partitions.filter(is_missing).count();
     }
 
@@ -58,7 +77,7 @@ impl UnclaimedDirs {
     /// Call only after all journals and checkpoints have been validated. Returns whether the log start offset moved
     /// past lost segments; the caller must journal it before any append.
     pub(super) fn claim(&mut self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<bool, StartError> {
-        let path = paths::partition_dir(&p.topic, p.index);
+        let path = p.dir();
         let exists = self.paths.remove(&path);
         if p.has_dir {
             // A symlink is not listed as a directory.
@@ -108,7 +127,7 @@ impl UnclaimedDirs {
             recovery.report.warn(format!(
                 "moved {} partition directories with untracked data to {}",
                 self.strays,
-                recovery.stray_dir()
+                recovery.stray_dir(TOPICS)
             ));
         }
         if self.needs_sync {
@@ -138,8 +157,10 @@ impl UnclaimedDirs {
     fn quarantine(&mut self, recovery: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
         self.needs_sync = true;
         self.strays += 1;
-        let to = path.replacen(TOPICS, &recovery.stray_dir(), 1);
-        let steps = [Step::CreateDir { path: recovery.stray_dir(), is_new: false }, Step::Rename { from: path, to }];
+        let (topics, name) = path.rsplit_once('/').expect("a partition directory has a parent");
+        let stray_dir = recovery.stray_dir(topics);
+        let to = format!("{stray_dir}/{name}");
+        let steps = [Step::CreateDir { path: stray_dir, is_new: false }, Step::Rename { from: path, to }];
         run_chain(recovery.disk, steps).map(|_| ()).map_err(start_error)
     }
 }

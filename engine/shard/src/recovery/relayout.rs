@@ -1,4 +1,4 @@
-//! Changing the shard count at startup.
+//! Changing the shard count, or adding log directories, at startup.
 //!
 //! The old shards are recovered and their journals flushed to the segments. Each new shard then gets a checkpoint and a
 //! preallocated journal file in a directory of the next layout generation. One superblock write commits the change,
@@ -20,6 +20,7 @@ use crate::storage::ab_file::Slot;
 use crate::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
 use crate::storage::journal::JournalKind;
 use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::log_dirs::LogDirs;
 use crate::storage::superblock::Superblock;
 use crate::types::ShardTopology;
 use alloc::format;
@@ -42,7 +43,7 @@ impl Recovery<'_> {
         image: &MetadataImage,
         config: &BrokerConfig,
     ) -> Result<Layout, StartError> {
-        let new = Layout { generation: old.generation + 1, shards: self.options.shards };
+        let new = Layout { generation: old.generation + 1, shards: self.options.shards, log_dirs: self.log_dirs };
         let moved = self.flush_old_shards(files, old, new, superblock, image, config)?;
         let partitions: usize = moved.iter().map(Vec::len).sum();
         for (topology, partitions) in new.topologies().zip(moved) {
@@ -51,12 +52,13 @@ impl Recovery<'_> {
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
-        superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?;
+        self.sync_log_dirs()?;
+        superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?;
         self.remove_other_layouts(new)?;
         let message = format!(
-            "data directory converted to {} shards instead of {}, with {partitions} non-empty partitions",
-            new.shards, old.shards
+            "data directory converted to {} shards instead of {}, with {partitions} non-empty partitions and {} log \
+             directories",
+            new.shards, old.shards, new.log_dirs
         );
         self.report.lines.push((LogLevel::Info, message));
         Ok(new)
@@ -77,7 +79,9 @@ impl Recovery<'_> {
         let new_topology = ShardTopology { shard_id: crate::types::METADATA_SHARD, shard_count: new.shards };
         let mut moved = vec![Vec::new(); new.shards as usize];
         let shards = self.read_shards(files, old, superblock, image, config, &mut [])?;
-        let mut unclaimed = UnclaimedDirs::list(self.disk)?;
+        let mut unclaimed = UnclaimedDirs::list(self)?;
+        // A new log directory gets no records before the superblock counts it.
+        let log_dirs = LogDirs { usable: (0..old.log_dirs).collect(), ..LogDirs::default() };
         for mut shard in shards {
             shard.journal.make_durable(self.disk, contents.incarnation)?;
             for topic in image.topics() {
@@ -86,6 +90,8 @@ impl Recovery<'_> {
                 for index in shard.replay.local_partitions(topic, shard.topology, node).iter().map(|p| p.index.0) {
                     let name = String::from(topic.name());
                     let mut p = PartitionLog::new(PartitionId(0), topic.id(), name, index, block, topic_config.clone());
+                    p.log_dir = log_dirs.place(topic.id(), index);
+                    unclaimed.locate(self, &mut p)?;
                     shard.replay.restore(&mut p, self)?;
                     unclaimed.claim(self, &mut p)?;
                     flush(self.disk, &mut p, block, &mut self.ids)

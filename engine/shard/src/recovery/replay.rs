@@ -8,6 +8,7 @@ use super::repair::Scope;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
 use crate::storage::compaction::Replacement;
+use crate::storage::journal::fragments::Reassembly;
 use crate::storage::journal::{EntryHeader, EntryKind};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::storage::log::segment::can_span;
@@ -54,6 +55,7 @@ pub(super) struct Replay {
     journal_end: (u64, u64),
     /// Partitions truncated since the checkpoint, with the result of decoding their new state.
     truncated: BTreeMap<(TopicId, i32), Result<(), CheckpointError>>,
+    fragments: Reassembly,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
@@ -71,6 +73,10 @@ impl Replay {
 
     pub(super) fn add_entry(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
         self.entries += 1;
+        self.apply_entry(header, payload, ordinal);
+    }
+
+    fn apply_entry(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
         let key = (TopicId(header.topic_id), header.partition);
         match header.kind {
             EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {
@@ -83,6 +89,11 @@ impl Replay {
                 }
                 let entry = ReplayEntry { header: *header, payload, ordinal };
                 self.records.entry(key).or_default().insert(header.base_offset, entry);
+            }
+            EntryKind::FirstFragment | EntryKind::FirstSparseFragment | EntryKind::NextFragment => {
+                if let Some((header, batch, ordinal)) = self.fragments.add(header, payload, ordinal) {
+                    self.apply_entry(&header, batch, ordinal);
+                }
             }
             EntryKind::LogStart => {
                 let log_start = self.log_starts.entry(key).or_insert(Offset(0));

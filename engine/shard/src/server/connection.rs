@@ -293,6 +293,11 @@ impl Connection {
         counted
     }
 
+    /// Returns the unsent bytes that are charged to the read memory.
+    pub(crate) fn sending_bytes(&self) -> usize {
+        self.sending_bytes
+    }
+
     /// Whether unsent responses are charged to the read memory.
     pub(crate) fn is_sending(&self) -> bool {
         self.sending_bytes > 0

@@ -1,18 +1,21 @@
 //! Accounting of the memory used by disk reads and unsent responses, and of zero-copy responses.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 
 use super::connection::Connection;
 use crate::config::SegmentReads;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
+use crate::io::Piece;
 use crate::limits;
-use crate::types::RequestId;
+use crate::types::{ConnectionId, RequestId};
 
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {
     /// Bytes of disk reads in flight, of records held by delayed operations, and of large unsent responses.
     pub(super) used_bytes: usize,
+    /// The part of `used_bytes` of each connection whose unsent responses exceed [`limits::OVERSIZED_BYTES`].
+    oversized: BTreeMap<ConnectionId, usize>,
     /// Number of connections with a zero-copy response in progress.
     pub(super) splicing: usize,
     /// Operations that are ready to read but were denied memory.
@@ -20,20 +23,46 @@ pub(super) struct ReadMemory {
 }
 
 impl ReadMemory {
+    /// Charges a response that was passed to the reactor.
+    pub(super) fn charge_unsent(&mut self, id: ConnectionId, connection: &mut Connection, pieces: &[Piece]) {
+        self.used_bytes += connection.charge_unsent(pieces);
+        if connection.sending_bytes() > limits::OVERSIZED_BYTES {
+            self.oversized.insert(id, connection.sending_bytes());
+        }
+    }
+
+    /// Releases all responses of a connection.
+    pub(super) fn release_sent(&mut self, id: ConnectionId, connection: &mut Connection) {
+        let bytes = connection.release_sent();
+        self.used_bytes -= bytes;
+        if bytes > limits::OVERSIZED_BYTES {
+            self.oversized.remove(&id);
+        }
+    }
+
+    /// Returns the bytes that count against the limits. The largest oversized response does not, because a single batch
+    /// may exceed the limits, and its consumer must not block the others.
+    fn counted_bytes(&self) -> usize {
+        match self.oversized.is_empty() {
+            true => self.used_bytes,
+            false => self.used_bytes - self.oversized.values().max().unwrap_or(&0),
+        }
+    }
+
     /// Whether connections with unsent responses must drain them before their next request.
     pub(super) fn is_over_soft_limit(&self, cx: &Context<'_>) -> bool {
-        self.used_bytes >= limit_bytes(cx)
+        self.counted_bytes() >= limit_bytes(cx)
     }
 
     /// Whether all requests with potentially large responses must wait.
     pub(super) fn is_over_hard_limit(&self, cx: &Context<'_>) -> bool {
-        self.used_bytes >= limit_bytes(cx).saturating_mul(2)
+        self.counted_bytes() >= limit_bytes(cx).saturating_mul(2)
     }
 
     /// Returns the budget for an operation of `connection`, which is `None` for a sub-request.
     pub(super) fn budget(&self, cx: &Context<'_>, connection: Option<&Connection>) -> ReadBudget {
         ReadBudget {
-            used_bytes: self.used_bytes,
+            used_bytes: self.counted_bytes(),
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
             is_splicing: connection.is_some_and(Connection::is_splicing),

@@ -148,6 +148,7 @@ impl Shard {
         for message in set_dynamic(&mut self.config, self.metadata.image(), self.node) {
             actions.push(Action::Log { level: LogLevel::Warn, message });
         }
+        self.logs.log_dirs.usable = self.config.usable_log_dirs();
         self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
         self.logs.set_cleaner(self.config.cleaner);
         for topic in self.metadata.image().topics() {

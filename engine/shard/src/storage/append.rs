@@ -14,7 +14,7 @@ use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::WriteBack;
 use crate::storage::{
-    AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
+    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
 };
 use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset};
 use alloc::collections::VecDeque;
@@ -116,6 +116,12 @@ impl Appender {
         if !is_reserved {
             cx.disk.check_append(partition, validated.size, sequenced)?;
         }
+        if lacks_journal_files(cx.journal, validated.size) {
+            if let Some(first) = sequenced.filter(|first| !partition.producers.contains(first.producer_id)) {
+                cx.disk.record_refusal(partition.topic_id, partition.index, first);
+            }
+            return Err(AppendError::DiskFull);
+        }
         let partition = &mut cx.partitions[id];
         let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
         let patch = HeaderPatch {
@@ -195,10 +201,11 @@ impl Appender {
         if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
             return Err(FollowerAppendError::LeaderEpoch);
         }
-        if batch.size()
-            > log.config.stored_batch_bytes_max().min(cx.journal.geometry().payload_max() - cx.journal.geometry().block)
-        {
+        if batch.size() > log.config.stored_batch_bytes_max() || !cx.journal.geometry().can_hold(batch.size()) {
             return Err(FollowerAppendError::TooLarge);
+        }
+        if lacks_journal_files(cx.journal, batch.size()) {
+            return Err(FollowerAppendError::DiskFull);
         }
         if !is_reserved {
             cx.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
@@ -257,13 +264,26 @@ impl Appender {
             payload_crc: new.crc,
         };
         let is_zero_copy = cx.journal.is_zero_copy(size);
-        let placed = if is_zero_copy { cx.journal.reserve_zero_copy(size) } else { cx.journal.append(entry, &pieces) };
+        let is_fragmented = size > cx.journal.geometry().whole_batch_max();
+        let mut placed = match (is_fragmented, is_zero_copy) {
+            (true, _) => cx.journal.reserve_fragment(),
+            (false, true) => cx.journal.reserve_zero_copy(size),
+            (false, false) => cx.journal.append(entry, &pieces),
+        };
         let memory = partition.tail.memory();
         let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
         let position = partition.active().len;
         let producers = partition.producers.len();
         let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
-        if is_zero_copy {
+        if is_fragmented {
+            placed.sequence = cx.journal.append_fragments(&entry, (position, size), |from, to| {
+                let mut slices = Vec::new();
+                partition.tail.slices(entry.segment_base_offset, from, to, &mut slices);
+                slices
+            });
+            partition.tail.set_last_sequence(placed.sequence);
+            partition.durable_at = partition.durable_at.and(AckPoint::of(placed.sequence, level));
+        } else if is_zero_copy {
             // The journal writes large batches straight from the tail cache, avoiding a copy.
             let end = position + u64::from(new.size);
             self.slices.clear();
@@ -318,6 +338,11 @@ impl Appender {
             self.advance(id, cx);
         }
     }
+}
+
+/// Returns whether a batch was admitted only because the disk has no space for the journal files that it needs.
+fn lacks_journal_files(journal: &Journal, bytes: usize) -> bool {
+    bytes > journal.geometry().whole_batch_max() && !journal.has_capacity_for_batch(bytes)
 }
 
 fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {

@@ -15,6 +15,7 @@ mod index_repair;
 mod job_slots;
 pub mod journal;
 pub mod log;
+pub mod log_dirs;
 mod partitions;
 pub mod paths;
 mod producer_limit;

@@ -13,7 +13,22 @@ pub const METADATA: &str = "metadata";
 /// Suffix of a partition directory that is scheduled for removal.
 pub const DELETED_SUFFIX: &str = "-delete";
 
-/// Returns the directory of a partition.
+/// Returns the path of a log directory. Directory 0 is the data directory, which has symbolic links to the others.
+pub fn log_dir(number: u8) -> String {
+    if number == 0 { String::new() } else { format!("log-dir-{number}") }
+}
+
+/// Returns the path of an entry of a log directory.
+pub fn in_log_dir(number: u8, name: impl Into<String>) -> String {
+    if number == 0 { name.into() } else { format!("{}/{}", log_dir(number), name.into()) }
+}
+
+/// Returns the parent of the partition directories in a log directory.
+pub fn topics(log_dir: u8) -> String {
+    in_log_dir(log_dir, TOPICS)
+}
+
+/// Returns the directory of a partition, relative to its log directory.
 pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{TOPICS}/{topic}-{partition}")
 }
@@ -55,7 +70,7 @@ mod tests {
 
     #[test]
     fn names_round_trip() {
-        assert_eq!(partition_dir("a.b", 3), "topics/a.b-3");
+        assert_eq!((partition_dir("a.b", 3).as_str(), topics(2).as_str()), ("topics/a.b-3", "log-dir-2/topics"));
         let path = file("topics/a-0", Offset(42), "log");
         assert_eq!(path, "topics/a-0/00000000000000000042.log");
         assert_eq!(parse_name("00000000000000000042.log"), Some((Offset(42), "log")));

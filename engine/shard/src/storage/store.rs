@@ -16,6 +16,7 @@ use crate::storage::log::aborted::AbortedSearch;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::log::segment::OFFSET_MAX;
+use crate::storage::log_dirs::LogDirs;
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
@@ -33,6 +34,7 @@ use crate::storage::{
 use crate::types::{Instant, LeaderEpoch, Now, Offset, ProducerEpoch};
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{RecordBatch, Validated};
@@ -65,6 +67,8 @@ pub struct LogStore {
     events: LogEvents,
     counts: LogCounts,
     commits: CommitStats,
+    /// Placement of new partitions, and the space of each log directory.
+    pub(crate) log_dirs: LogDirs,
 }
 
 /// Borrows the fields of the store that make up a task's context.
@@ -133,6 +137,7 @@ impl LogStore {
             events: LogEvents::default(),
             counts: LogCounts::default(),
             commits: CommitStats::new(reached.written),
+            log_dirs: LogDirs::default(),
         }
     }
 
@@ -153,6 +158,7 @@ impl LogStore {
         let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
         let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
         partition.leader_epoch = epoch;
+        partition.log_dir = self.log_dirs.place(topic_id, index);
         self.partitions.insert(partition);
         id
     }
@@ -313,7 +319,22 @@ impl LogStore {
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
     pub fn has_capacity(&mut self, bytes: usize) -> bool {
-        self.disk.available < bytes.max(1) as u64 || self.has_buffer_space(bytes)
+        self.disk.available < bytes.max(1) as u64
+            || bytes > self.journal.geometry().whole_batch_max()
+                && !self.journal.request_files(bytes, self.disk.available)
+            || self.has_buffer_space(bytes)
+    }
+
+    /// Returns whether the journal can ever have capacity for a batch of `bytes`.
+    pub(crate) fn can_hold(&self, bytes: usize) -> bool {
+        self.journal.geometry().can_hold(bytes)
+    }
+
+    /// Holds `frame`, and with it the node's frame memory, while this shard is above its dirty limit.
+    pub(crate) fn hold_until_flushed(&mut self, frame: &Bytes) {
+        if self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
+            self.tails.held_frames.push(frame.clone());
+        }
     }
 
     /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
@@ -326,12 +347,13 @@ impl LogStore {
 
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
     pub(crate) fn has_buffer_space(&mut self, bytes: usize) -> bool {
-        let fits = (self.tails.dirty_bytes as usize).saturating_add(bytes) <= self.tails.dirty_bytes_max();
+        let admitted = bytes.min(self.tails.admitted_bytes_max);
+        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max();
         // Request a write-back pass, since nothing else may trigger one.
         if !fits {
-            self.write_back.request_capacity(bytes);
+            self.write_back.request_capacity(admitted);
         }
-        fits && self.journal.has_capacity(bytes)
+        fits && self.journal.has_capacity_for_batch(bytes)
     }
 
     /// Returns the remaining recompression budget of this iteration, in bytes.
@@ -751,6 +773,12 @@ impl LogStore {
                 && self.reads.is_idle()
                 && self.truncations.is_idle(),
         };
+        if !self.tails.held_frames.is_empty() {
+            match self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
+                true => self.write_back.request_capacity(1),
+                false => self.tails.held_frames.clear(),
+            }
+        }
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
         if self.appender.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
             self.journal.request_sync(&mut self.ids, actions);

@@ -31,7 +31,7 @@ const MAGIC: [u8; 4] = *b"CLSB";
 /// The checksum covers the bytes from 8 to here.
 const LEN: usize = 256;
 /// Identifies an Apache Kafka data directory.
-const KAFKA_MARKER_FILE: &str = "meta.properties";
+pub(crate) const KAFKA_MARKER_FILE: &str = "meta.properties";
 
 /// The fields of the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub struct Contents {
     pub layout_generation: u64,
     /// The number of shards.
     pub shards: u32,
+    /// The number of log directories, including this one.
+    pub log_dirs: u8,
     /// The node that the directory belongs to.
     pub node_id: i32,
     /// The length of each journal file in bytes.
@@ -177,6 +179,7 @@ impl Superblock {
             incarnation: 0,
             layout_generation: 0,
             shards: new.shards,
+            log_dirs: 1,
             node_id: new.node_id,
             journal_file_len: new.journal_file_len,
             metadata_file_len: new.metadata_file_len,
@@ -235,10 +238,16 @@ impl Superblock {
         self.write(disk, ids)
     }
 
-    /// Durably switches to the next layout generation, with `shards` shards.
-    pub fn change_layout(&mut self, disk: &mut dyn Disk, ids: &mut Ids, shards: u32) -> Result<(), SuperblockError> {
+    /// Durably switches to the next layout generation, with `shards` shards in `log_dirs` log directories.
+    pub fn change_layout(
+        &mut self,
+        disk: &mut dyn Disk,
+        ids: &mut Ids,
+        shards: u32,
+        log_dirs: u8,
+    ) -> Result<(), SuperblockError> {
         self.contents.layout_generation += 1;
-        self.contents.shards = shards;
+        (self.contents.shards, self.contents.log_dirs) = (shards, log_dirs);
         // The new shards have no journals yet.
         self.contents.journal_files = 0;
         self.write(disk, ids)
@@ -342,6 +351,7 @@ impl Contents {
         put(&mut bytes, 80, self.directory_id);
         bytes[96] = u8::from(self.clean);
         bytes[97] = u8::from(self.has_joined);
+        bytes[98] = self.log_dirs - 1;
         put(&mut bytes, 100, self.journal_files.to_le_bytes());
         put(&mut bytes, 104, self.metadata_files.to_le_bytes());
         put(&mut bytes, 112, self.clean_incarnation.to_le_bytes());
@@ -372,6 +382,7 @@ impl Contents {
             incarnation: u64::from_le_bytes(at(bytes, 24)),
             layout_generation: u64::from_le_bytes(at(bytes, 32)),
             shards: u32::from_le_bytes(at(bytes, 40)),
+            log_dirs: bytes[98].checked_add(1).ok_or(DecodeError::Corrupt)?,
             node_id: i32::from_le_bytes(at(bytes, 44)),
             journal_file_len: u64::from_le_bytes(at(bytes, 48)),
             metadata_file_len: u64::from_le_bytes(at(bytes, 56)),
@@ -405,6 +416,7 @@ mod tests {
 
     fn contents() -> Contents {
         Contents {
+            log_dirs: 3,
             block: 4096,
             generation: 5,
             incarnation: 3,

@@ -5,6 +5,8 @@ mod closed_chunks;
 use crate::storage::PartitionId;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::partitions::Partitions;
+use alloc::vec::Vec;
+use bytes::Bytes;
 use closed_chunks::ClosedChunks;
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
@@ -15,6 +17,10 @@ const SHRINK_BATCH: usize = 16;
 pub(super) struct TailCache {
     /// Memory limit, in bytes.
     pub(super) limit: usize,
+    /// A larger batch counts as this size on admission, so that one shard's budget does not limit the batch size.
+    pub(super) admitted_bytes_max: usize,
+    /// Request frames whose batches exceeded the dirty limit. Holding them keeps the node from receiving more of them.
+    pub(super) held_frames: Vec<Bytes>,
     /// Memory in use, clean and dirty.
     pub(super) memory: usize,
     /// Bytes not yet written back to segments.
@@ -28,6 +34,8 @@ impl TailCache {
     pub(super) fn new(limit: usize) -> Self {
         Self {
             limit,
+            admitted_bytes_max: limit / 2,
+            held_frames: Vec::new(),
             memory: 0,
             dirty_bytes: 0,
             pool: ChunkPool::default(),

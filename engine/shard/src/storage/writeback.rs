@@ -304,7 +304,7 @@ impl WriteBack {
                 let used = cx.journal.files_in_use();
                 let can_release = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
                 let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_low_on_files();
-                used >= 2 && can_release && is_full()
+                used >= 2 && can_release && (is_full() || cx.journal.awaits_files())
                     || cx.tails.dirty_bytes > self.dirty_trigger
                     || self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0
                     || self.checkpoint_wanted
@@ -342,7 +342,7 @@ impl WriteBack {
         let Pass::Flushing { target, mut carried_bytes, mut carried_durable, mut carried_sequence } = self.pass else {
             return;
         };
-        let file_len = cx.journal.geometry().file_len;
+        let (file_len, whole_batch_max) = (cx.journal.geometry().file_len, cx.journal.geometry().whole_batch_max());
         let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
         let mut skipped = VecDeque::new();
         if carried_sequence <= cx.journal.durable_sequence() {
@@ -371,7 +371,7 @@ impl WriteBack {
                 }
                 plan => plan,
             };
-            let needed = p.is_needed_below(target);
+            let needed = p.is_needed_below(target, whole_batch_max);
             let tail = p.unflushed().filter(|b| b.ordinal < target);
             let size = |b: &Batch| u64::from(b.size) + ENTRY_HEADER_LEN as u64;
             let (tail_count, tail_bytes) = tail.fold((0, 0), |(n, bytes), b| (n + 1, bytes + size(b)));
@@ -386,6 +386,7 @@ impl WriteBack {
                 _ if !(needed || is_under_pressure && p.unflushed().next().is_some()) => {}
                 _ if needed
                     && may_carry
+                    && p.unflushed().all(|b| b.size as usize <= whole_batch_max)
                     && carried_bytes + tail_bytes <= carry_budget
                     && cx.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
                 {
@@ -604,7 +605,7 @@ impl WriteBack {
         cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
         cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
         if let Pass::Flushing { target, .. } = self.pass {
-            let old = p.is_needed_below(target);
+            let old = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let stopping = self.stop != Shutdown::Running;
             if old || stopping || p.is_truncating || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
                 self.queue.push_back(id);

@@ -348,7 +348,7 @@ fn invalid_requests_are_rejected() {
         (batch(i64::MAX - 1, 0, 1), FollowerAppendError::Offset),
         (batch(2, -1, 1), FollowerAppendError::LeaderEpoch),
         (batch(2, 99, 1), FollowerAppendError::LeaderEpoch),
-        (batch(2, 0, 128 << 10), FollowerAppendError::TooLarge),
+        (batch(2, 0, 100 << 20), FollowerAppendError::TooLarge),
     ] {
         assert_eq!(logs.append_as_follower(now, id, &parse(&bytes)), Err(error));
     }

@@ -131,9 +131,12 @@ impl Admin {
             .collect())
     }
 
-    /// Returns whether a running broker has a cordoned log directory (KIP-1066).
+    /// Returns whether a running broker has only cordoned log directories (KIP-1066).
     pub(super) fn is_cordoned(&mut self, id: i32) -> Result<bool, Failure> {
-        Ok(!self.broker_settings(id, &[CORDON_KEY])?.is_empty())
+        let Some((cordoned, _)) = self.broker_settings(id, &[CORDON_KEY])?.pop() else { return Ok(false) };
+        let count = |dirs: &str| dirs.split(',').count();
+        Ok(cordoned == "*"
+            || self.broker_settings(id, &["log.dirs"])?.iter().all(|(all, _)| count(all) <= count(&cordoned)))
     }
 
     pub(super) fn set_cordoned(&mut self, id: i32, is_cordoned: bool) -> Result<(), Failure> {

@@ -365,8 +365,7 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "cordoned.log.dirs",
         Kind::List(&[]),
         Some(""),
-        "`*` or the data directory excludes the broker from new replicas. Takes effect only as a dynamic per-broker value.",
-        // The controller reads the value from the metadata image.
+        "Log directories that get no new partitions. With all of them, or `*`, the broker gets no new replicas.",
         |_, _| Ok(()),
     ),
     field(

@@ -1,7 +1,7 @@
 //! Table of the broker configuration keys that Corelog implements.
 
 use super::listeners::{parse_endpoints, parse_protocols};
-use super::values::{only_directory, per_ip_overrides};
+use super::values::per_ip_overrides;
 use super::{BrokerConfig, JOURNAL_FILE_COUNT_MAX, JOURNAL_FILE_COUNT_MIN, SegmentReads};
 use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
@@ -125,24 +125,15 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.dir",
         Kind::List(&[]),
         Some("./corelog-data"),
-        "Data directory. `log.dirs` takes precedence.",
-        |config, value| {
-            let directory = only_directory(value)?;
-            if !config.is_set("log.dirs") {
-                config.data_dir = directory;
-            }
-            Ok(())
-        },
+        "Log directories. `log.dirs` takes precedence.",
+        |config, value| if config.is_set("log.dirs") { Ok(()) } else { config.set_log_dirs(value.list()) },
     ),
     field(
         "log.dirs",
         Kind::List(&[]),
         None,
-        "Data directory. Only one is supported; combine several disks into one file system.",
-        |config, value| {
-            config.data_dir = only_directory(value)?;
-            Ok(())
-        },
+        "Log directories, usually one per disk. Directories can be added and reordered, but not removed.",
+        |config, value| config.set_log_dirs(value.list()),
     ),
     field(
         "num.partitions",
@@ -192,7 +183,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "socket.request.max.bytes",
         Kind::Int(1, I32_MAX),
         Some("104857600"),
-        "Maximum request size. Also capped at 1/16 of the broker's memory.",
+        "Maximum request size. Also capped at a quarter of the broker's memory.",
         |config, value| {
             config.socket_request_bytes_max = value.size();
             Ok(())

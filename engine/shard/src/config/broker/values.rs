@@ -1,7 +1,6 @@
 //! Parsers for structured broker configuration values.
 
 use crate::config::ConfigErrorKind;
-use crate::config::key::Value;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,13 +18,4 @@ pub(super) fn per_ip_overrides(text: &str) -> Result<Vec<(String, usize)>, Confi
         }
     };
     text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(parse).collect()
-}
-
-/// Requires the list to contain exactly one directory.
-pub(super) fn only_directory(value: &Value) -> Result<String, ConfigErrorKind> {
-    match value.list() {
-        [one] => Ok(one.clone()),
-        [] => Err("must not be empty".into()),
-        [_, ..] => Err("names several directories, but only one is supported".into()),
-    }
 }

@@ -205,8 +205,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(0, I32_MAX),
         default: Some("1048588"),
         synonyms: &[same("message.max.bytes")],
-        doc: "Maximum size of a record batch as sent. Also capped at a quarter of `corelog.journal.file.bytes` \
-         and 1/32 of the broker's memory.",
+        doc: "Maximum size of a record batch as sent. Also capped at a quarter of the broker's memory.",
         effect: Effect::Field(|config, value| {
             config.max_message_bytes = value.size();
             Ok(())

@@ -162,7 +162,8 @@ impl<C> Default for WriteQueue<C> {
 }
 
 impl<C> WriteQueue<C> {
-    /// Queues a change set. Fails if it exceeds the batch size limit `size_max` or too much is pending.
+    /// Queues a change set. Fails if too much is pending, or if it exceeds its size limit: `size_max` for each record as
+    /// a batch of its own, and `set_max` for all together.
     pub(super) fn add(
         &mut self,
         partition: i32,
@@ -170,20 +171,25 @@ impl<C> WriteQueue<C> {
         set: ChangeSet<C>,
         waiter: Option<Waiter>,
         now_ms: i64,
-        size_max: usize,
+        (size_max, set_max): (usize, usize),
     ) -> Result<(), ErrorCode> {
-        let is_too_large = || {
-            let mut alone = BatchBuilder::new();
-            set.records.iter().for_each(|record| alone.append(&record.timestamped(now_ms)));
-            alone.uncompressed_size() > size_max
+        let exceeds = |records: &[NewRecord], max: usize| {
+            records.iter().map(NewRecord::size_max).sum::<usize>() + record_batch::HEADER_LEN > max && {
+                let mut alone = BatchBuilder::new();
+                records.iter().for_each(|record| alone.append(&record.timestamped(now_ms)));
+                alone.uncompressed_size() > max
+            }
         };
+        let is_too_large = || exceeds(&set.records, set_max) || set.records.chunks(1).any(|one| exceeds(one, size_max));
         if set.bytes + record_batch::HEADER_LEN > size_max && is_too_large() {
             // Kafka's error for an oversized coordinator batch.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         let is_lagging =
             self.uncommitted.get(&partition).is_some_and(|it| it.bytes >= limits::UNCOMMITTED_GROUP_BYTES_MAX);
-        if is_lagging || self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX {
+        if is_lagging
+            || self.unwritten_bytes > 0 && self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX
+        {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let batches = self.unwritten.entry(partition).or_default();

@@ -1,5 +1,5 @@
-//! AlterReplicaLogDirs handler (KIP-113). The broker has one log directory: a move to it is a no-op, and any other
-//! target is rejected.
+//! AlterReplicaLogDirs handler (KIP-113). Replicas are not moved while the broker runs: with one log directory, a move to
+//! it is a no-op, and with several, every move is rejected.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -57,8 +57,11 @@ fn respond(
 }
 
 fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
-    let same = |path: &str| path.trim_end_matches('/') == cx.config.data_dir.trim_end_matches('/');
-    if same(path) { Ok(()) } else { Err(ErrorCode::LOG_DIR_NOT_FOUND) }
+    match (cx.config.has_log_dir(path), cx.config.log_dir_count()) {
+        (false, _) => Err(ErrorCode::LOG_DIR_NOT_FOUND),
+        (true, 1) => Ok(()),
+        (true, _) => Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT),
+    }
 }
 
 fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorCode> {

@@ -1,13 +1,13 @@
-//! DescribeLogDirs handler. Reports the data directory as the only log directory.
+//! DescribeLogDirs handler.
 //!
 //! As in Kafka, it lists the local leaders and followers. A partition's size is the sum of its segment sizes, including
 //! batches not yet written back. There are no future replicas, and the offset lag is always 0.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -21,8 +21,8 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::storage::Volume;
 use crate::types::ShardId;
 
-/// Partition descriptions by topic name.
-pub(crate) type PartitionsByTopic = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
+/// Partition descriptions by log directory number and topic name.
+pub(crate) type PartitionsByTopic = BTreeMap<(u8, String), Vec<DescribeLogDirsPartition>>;
 
 /// A DescribeLogDirs request waiting for sub-responses from other shards.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
     };
     let mut found = PartitionsByTopic::new();
     for partition in cx.logs.iter().filter(|partition| is_requested(&partition.topic, partition.index)) {
-        found.entry(partition.topic.clone()).or_default().push(DescribeLogDirsPartition {
+        found.entry((partition.log_dir, partition.topic.clone())).or_default().push(DescribeLogDirsPartition {
             partition_index: partition.index,
             partition_size: bytes(partition.size_bytes()),
             offset_lag: 0,
@@ -81,20 +81,23 @@ impl DelayedOperation for DelayedDescribeLogDirs {
         for partitions in self.found.values_mut() {
             partitions.sort_unstable_by_key(|partition| partition.partition_index);
         }
-        let topics: Vec<_> = self
-            .found
-            .iter()
-            .map(|(name, partitions)| DescribeLogDirsTopic { name, partitions: partitions.into() })
-            .collect();
-        let volume = cx.logs.volume();
-        let results = [DescribeLogDirsResult {
-            error_code: ErrorCode::NONE,
-            log_dir: &cx.config.data_dir,
-            topics: (&topics).into(),
-            total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
-            usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
-            is_cordoned: cx.metadata.image().is_cordoned(BrokerId(cx.config.node_id)),
-        }];
+        let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
+        for ((log_dir, name), partitions) in &self.found {
+            topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
+        }
+        let describe = |(number, log_dir): (usize, _)| {
+            let volume =
+                if topics.len() == 1 { cx.logs.volume() } else { cx.logs.log_dirs.volumes.get(number).copied() };
+            DescribeLogDirsResult {
+                error_code: ErrorCode::NONE,
+                log_dir,
+                topics: (&topics[number]).into(),
+                total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
+                usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
+                is_cordoned: cx.config.is_cordoned(log_dir),
+            }
+        };
+        let results: Vec<_> = cx.config.log_dirs().enumerate().map(describe).collect();
         self.to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
     }
 }

@@ -23,6 +23,7 @@ use crate::config::{
     group_list_default, is_tls_store_key,
 };
 use crate::context::Context;
+use crate::handlers::configs::broker_loggers;
 use crate::handlers::configs::describe_configs::{authorize, check_broker_id, invalid_request, unknown_resource};
 use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services};
@@ -146,11 +147,8 @@ fn alter_resource(
         }
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
-            match (change, changed_keys(change).first()) {
-                (ConfigChange::Replacement(_), _) => Err(unknown_resource(resource.kind)),
-                (_, Some(logger)) => Err(invalid_config(format!("Logger {logger} does not exist!"))),
-                (_, None) => Ok(None),
-            }
+            let ConfigChange::Incremental(operations) = change else { return Err(unknown_resource(resource.kind)) };
+            broker_loggers::alter(&cx.config.loggers, operations, validate_only).map(|()| None)
         }
         other => Err(unknown_resource(other)),
     }
@@ -231,17 +229,13 @@ fn check_scope(cx: &Context<'_>, record: &MetadataRecord) -> Result<(), Rejectio
     }
 }
 
-/// Only a broker knows its own directory. A fenced one cannot be asked, so any broker may cordon it with `*`.
+/// Only a broker knows its own directories. A fenced one cannot be asked, so any broker may cordon it with `*`.
 fn check_cordoned(cx: &Context<'_>, broker: BrokerId, dirs: &str) -> Result<(), Rejection> {
     let is_wildcard = matches!(dirs, "" | "*");
     if broker.0 != cx.config.node_id && (!is_wildcard || cx.metadata.image().is_unfenced(broker)) {
         return Err(invalid_request(format!("{CORDONED_LOG_DIRS} must be sent to broker {broker}")));
     }
-    if !is_wildcard && dirs.trim_end_matches('/') != cx.config.data_dir.trim_end_matches('/') {
-        let own = &cx.config.data_dir;
-        return Err(invalid_request(format!("{CORDONED_LOG_DIRS} must be * or the broker's log directory, {own}")));
-    }
-    Ok(())
+    cx.config.check_cordoned(dirs).map_err(|error| invalid_request(error.to_string()))
 }
 
 fn alter_group_or_subscription(

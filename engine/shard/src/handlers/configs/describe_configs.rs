@@ -1,7 +1,6 @@
 //! DescribeConfigs handler for topics, brokers, groups and client metrics subscriptions.
 //!
-//! Each resource succeeds or fails independently. An empty broker name selects the dynamic cluster-wide defaults. There
-//! are no configurable broker loggers.
+//! Each resource succeeds or fails independently. An empty broker name selects the dynamic cluster-wide defaults.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -162,8 +161,9 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
             let overrides = resource_overrides(cx, &ConfigResource::ClientMetrics(name.to_string()));
             Ok(describe_client_metrics(cx.config, &overrides, is_requested))
         }
-        // There are no configurable loggers.
-        BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Vec::new()),
+        BROKER_LOGGER_RESOURCE => {
+            check_broker_id(cx, name).map(|_| super::broker_loggers::describe(&cx.config.loggers, is_requested))
+        }
         other => Err(invalid_request(format!("Unsupported resource type: {other}"))),
     }
 }

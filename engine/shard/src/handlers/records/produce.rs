@@ -365,18 +365,11 @@ fn record_refusal(cx: &mut Context<'_>, topic: &TopicImage, index: i32, records:
 fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, String)> {
     let max = config.message_bytes_max();
     if size > max {
-        let message = match config.max_message_bytes > max {
-            true => {
-                let reason = config.bounds.message_bytes_reason();
-                format!(
-                    "The record batch ({size} bytes) is larger than the max message size: the broker limit is \
-                 {max}, {reason}"
-                )
-            }
-            false => format!(
-                "The record batch ({size} bytes) is larger than the max message size: max.message.bytes is {max}"
-            ),
+        let reason = match size > config.max_message_bytes {
+            true => format!("max.message.bytes is {}", config.max_message_bytes),
+            false => config.bounds.requirement(size as u64),
         };
+        let message = format!("The record batch ({size} bytes) is larger than the max message size: {reason}");
         return Err((ErrorCode::MESSAGE_TOO_LARGE, message));
     }
     let max = config.segment_bytes;
@@ -506,8 +499,10 @@ impl DelayedProduce {
                     continue;
                 }
                 let len = partition.records.map_or(0, <[u8]>::len);
-                // An oversized batch will be rejected, so it must not wait for capacity.
-                let is_too_long = len as u64 > cx.config.topic_defaults.bounds.message_bytes_max();
+                // An oversized batch will be rejected, so it must not wait for capacity or grow the journal.
+                let log = || cx.logs.find(known.as_ref()?.id(), partition.index);
+                let is_too_long = len > cx.config.topic_defaults.message_bytes_max()
+                    && log().is_none_or(|log| len > cx.logs.partition(log).config.message_bytes_max());
                 let next_bytes = match &work {
                     Some(work) => work.bytes(len),
                     None if is_too_long => 0,
@@ -522,6 +517,9 @@ impl DelayedProduce {
                         result.limit_record_errors(&mut self.record_errors_left);
                         if let Some(topic) = known.as_deref().filter(|_| result.is_local && !result.error.is_none()) {
                             cx.logs.record_rejected_produce(topic.id(), partition.index);
+                        }
+                        if len > limits::OVERSIZED_BYTES {
+                            cx.logs.hold_until_flushed(&request_cx.request.frame);
                         }
                         self.partitions.push(result);
                     }

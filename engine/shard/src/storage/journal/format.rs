@@ -97,6 +97,12 @@ pub enum EntryKind {
     Create,
     /// The replica was removed from this broker.
     Drop,
+    /// The start of a record batch that is split over consecutive entries, which all have the batch's offsets.
+    FirstFragment,
+    /// Like [`Self::FirstFragment`], for a batch that would otherwise be [`Self::SparseRecords`].
+    FirstSparseFragment,
+    /// The next bytes of a split batch. The batch's length field tells which fragment is the last.
+    NextFragment,
     /// Entries of the metadata quorum's log, in the encoding of `replication`.
     RaftEntries,
     /// Term, vote and commit of the metadata quorum, in the encoding of `replication`.
@@ -115,6 +121,9 @@ impl EntryKind {
             Self::Reset => 7,
             Self::Create => 8,
             Self::Drop => 9,
+            Self::FirstFragment => 10,
+            Self::FirstSparseFragment => 11,
+            Self::NextFragment => 12,
             Self::RaftEntries => 16,
             Self::RaftHardState => 17,
         }
@@ -131,6 +140,9 @@ impl EntryKind {
             7 => Some(Self::Reset),
             8 => Some(Self::Create),
             9 => Some(Self::Drop),
+            10 => Some(Self::FirstFragment),
+            11 => Some(Self::FirstSparseFragment),
+            12 => Some(Self::NextFragment),
             16 => Some(Self::RaftEntries),
             17 => Some(Self::RaftHardState),
             _ => None,

@@ -15,6 +15,7 @@
 
 mod commit;
 pub mod format;
+pub(crate) mod fragments;
 pub mod inspect;
 mod reader;
 mod ring;

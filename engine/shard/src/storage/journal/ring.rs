@@ -65,6 +65,8 @@ pub(super) struct Ring {
     prepare_retry_at: Instant,
     /// Whether new files may be created.
     may_grow: bool,
+    /// Number of free files, besides the reserve, that a fragmented batch waits for.
+    requested: usize,
 }
 
 impl Ring {
@@ -84,6 +86,7 @@ impl Ring {
             out_of_space: false,
             prepare_retry_at: Instant::ZERO,
             may_grow: true,
+            requested: 0,
         }
     }
 
@@ -100,6 +103,30 @@ impl Ring {
     pub(super) fn spare(&self) -> usize {
         let last = self.in_use.len().saturating_sub(1);
         self.free.len() + self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count()
+    }
+
+    /// Returns whether `files` can be used now without taking the reserve.
+    pub(super) fn has_free(&self, files: usize) -> bool {
+        self.free() >= files && self.spare() > files
+    }
+
+    /// Grows the ring until it can have `files` free besides the active file and the reserve. Returns false if that
+    /// needs more than `available` bytes, or if the last attempt to add a file failed.
+    pub(super) fn request_free(&mut self, files: usize, available: u64) -> bool {
+        let missing = (files + 2).saturating_sub(self.ready()) as u64;
+        if missing * self.geometry.file_len > available {
+            return false;
+        }
+        self.requested = self.requested.max(files);
+        missing == 0 || !self.out_of_space && self.prepare_retry_at == Instant::ZERO
+    }
+
+    pub(super) fn awaits_files(&self) -> bool {
+        self.requested > 0 && !self.has_free(self.requested)
+    }
+
+    fn ready(&self) -> usize {
+        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count()
     }
 
     /// The files in use, by ordinal.
@@ -154,15 +181,15 @@ impl Ring {
             self.out_of_space = false;
             self.prepare_retry_at = now + PREPARE_RETRY;
         }
-        let has_enough = self.spare() >= 2 && self.geometry.kind == JournalKind::Shard;
+        if !self.awaits_files() {
+            self.requested = 0;
+        }
+        let has_enough = self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard;
         if self.preparing.is_some() || has_enough || now < self.prepare_retry_at {
             return;
         }
-        let ready = self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count();
-        if ready >= self.geometry.files_max {
-            return;
-        }
-        if !self.may_prepare() {
+        let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
+        if !is_requested && (self.ready() >= self.geometry.files_max || !self.may_prepare()) {
             return;
         }
         let (slot, file, steps) = self.start_preparation(ids);
@@ -191,7 +218,7 @@ impl Ring {
 
     /// Whether there are enough files to free one while the next is filled.
     fn can_rotate(&self) -> bool {
-        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() >= ROTATION_FILES_MIN
+        self.ready() >= ROTATION_FILES_MIN
     }
 
     /// Returns whether lack of disk space leaves too few files to rotate.
@@ -262,10 +289,8 @@ impl Ring {
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
             Err(error) if error.step == 0 || is_transient(error) => {
-                let message = alloc::format!(
-                    "cannot add journal file {path}: {error}; continuing with {} files",
-                    self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count()
-                );
+                let message =
+                    alloc::format!("cannot add journal file {path}: {error}; continuing with {} files", self.ready());
                 actions.push(Action::Log { level: LogLevel::Warn, message });
                 self.out_of_space = true;
                 self.remove_unfinished(preparing, error.step, ids, actions);

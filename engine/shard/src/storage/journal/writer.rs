@@ -290,6 +290,27 @@ impl Journal {
         }
     }
 
+    /// Like [`Self::has_capacity`], for a record batch, which may need fragments.
+    pub(crate) fn has_capacity_for_batch(&self, bytes: usize) -> bool {
+        if bytes <= self.geometry.whole_batch_max() {
+            return self.has_capacity(bytes);
+        }
+        !self.failed
+            && self.unwritten_bytes <= UNWRITTEN_BYTES_MAX
+            && self.ring.has_free(self.geometry.files_for(bytes))
+    }
+
+    /// Has the ring provide the files for a fragmented batch, beyond its usual size if necessary. Returns false if the
+    /// new files and the batch's segment data would exceed `available` bytes of disk space.
+    pub(crate) fn request_files(&mut self, bytes: usize, available: u64) -> bool {
+        self.ring.request_free(self.geometry.files_for(bytes), available.saturating_sub(bytes as u64))
+    }
+
+    /// Returns whether a fragmented batch waits for files.
+    pub(crate) fn awaits_files(&self) -> bool {
+        self.ring.awaits_files()
+    }
+
     /// Returns whether `count` payloads totalling `bytes`, none above `largest`, may be appended.
     pub fn has_capacity_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
         let block = self.geometry.block;
@@ -362,6 +383,12 @@ impl Journal {
     /// [`Self::push_zero_copy`] before any other append.
     pub fn reserve_zero_copy(&mut self, len: usize) -> EntryLocation {
         self.reserve(self.geometry.entry_len(len), ENTRY_HEADER_LEN + self.zero_copy_overhead())
+    }
+
+    /// Like [`Self::reserve_zero_copy`], for one fragment. Repeating the call changes nothing.
+    pub(crate) fn reserve_fragment(&mut self) -> EntryLocation {
+        let len = ENTRY_HEADER_LEN + self.geometry.block + self.geometry.fragment_bytes();
+        self.reserve(len, ENTRY_HEADER_LEN + self.zero_copy_overhead())
     }
 
     /// Appends the reserved batch, located at `position` in its segment. Its pieces must be split at segment block

@@ -67,6 +67,8 @@ pub struct PartitionLog {
     pub flushed_producers: ProducerState,
     /// Recent markers, for the last stable offset.
     pub unstable_markers: UnstableMarkers,
+    /// The number of the log directory that holds the partition directory.
+    pub log_dir: u8,
     /// Whether the partition directory exists durably.
     pub has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
@@ -173,6 +175,7 @@ impl PartitionLog {
             producers: ProducerState::default(),
             flushed_producers: ProducerState::default(),
             unstable_markers: UnstableMarkers::default(),
+            log_dir: 0,
             has_dir: false,
             has_partial_dir: false,
             busy: false,
@@ -197,6 +200,7 @@ impl PartitionLog {
             durable_end: offset,
             segments: [Segment::new(offset, 0)].into(),
             flushed: FlushPoint::begin(offset),
+            log_dir: self.log_dir,
             ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
         }
     }
@@ -239,14 +243,14 @@ impl PartitionLog {
 
     /// Returns the partition directory.
     pub(crate) fn dir(&self) -> String {
-        paths::partition_dir(&self.topic, self.index)
+        paths::in_log_dir(self.log_dir, paths::partition_dir(&self.topic, self.index))
     }
 
     /// Returns the directory's name while it awaits removal. It uses the topic id, since the name may be too long to extend.
     pub(crate) fn deleted_dir(&self) -> String {
         format!(
             "{}/{:032x}-{}{}",
-            paths::TOPICS,
+            paths::topics(self.log_dir),
             u128::from_be_bytes(self.topic_id.0),
             self.index,
             paths::DELETED_SUFFIX
@@ -517,9 +521,10 @@ impl PartitionLog {
         self.unflushed().map(|b| b.ordinal).min()
     }
 
-    /// Returns whether a journal file before `ordinal` holds an unflushed batch.
-    pub fn is_needed_below(&self, ordinal: u64) -> bool {
-        self.unflushed().any(|b| b.ordinal < ordinal)
+    /// Returns whether a pass that releases the journal files before `ordinal` must handle an unflushed batch. That
+    /// includes any batch above `whole_batch_max` bytes, which stays in memory until its last block is written.
+    pub fn is_needed_below(&self, ordinal: u64, whole_batch_max: usize) -> bool {
+        self.unflushed().any(|b| b.ordinal < ordinal || b.size as usize > whole_batch_max)
     }
 
     /// Iterates over the batches that recovery would replay from the journal.

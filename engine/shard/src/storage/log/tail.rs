@@ -202,6 +202,11 @@ impl Tail {
         batch.ordinal = ordinal;
     }
 
+    /// Records that the newest batch is complete only with journal commit `sequence`.
+    pub(crate) fn set_last_sequence(&mut self, sequence: u64) {
+        self.batches.back_mut().expect("a batch was appended").sequence = sequence;
+    }
+
     /// The first offset that is in memory, or `None` when nothing is.
     pub fn first_offset(&self) -> Option<Offset> {
         self.batches.front().map(|b| b.base_offset)

@@ -10,7 +10,6 @@ use crate::storage::log::partition_log::{PartitionLog, WriteBackPlan};
 use crate::storage::log::producer_snapshot::{self, ProducerEntry};
 use crate::storage::log::segment::Segment;
 use crate::storage::paths;
-use crate::storage::paths::TOPICS;
 use crate::types::Offset;
 use alloc::format;
 use alloc::string::String;
@@ -186,7 +185,7 @@ pub(crate) fn strip_syncs(steps: &mut Vec<Step>) {
 fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
     // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
     steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
-    steps.push(Step::SyncDir { path: String::from(TOPICS) });
+    steps.push(Step::SyncDir { path: paths::topics(p.log_dir) });
     let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
     write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }

@@ -144,7 +144,7 @@ fn resources_fail_independently() {
         (BROKER_RESOURCE, "99", ErrorCode::INVALID_REQUEST, false),
         (BROKER_RESOURCE, "one", ErrorCode::INVALID_REQUEST, false),
         (BROKER_RESOURCE, "", ErrorCode::NONE, false),
-        (BROKER_LOGGER_RESOURCE, node.as_str(), ErrorCode::NONE, false),
+        (BROKER_LOGGER_RESOURCE, node.as_str(), ErrorCode::NONE, true),
         (BROKER_LOGGER_RESOURCE, "", ErrorCode::INVALID_REQUEST, false),
         (16, "metrics", ErrorCode::NONE, true),
         (16, "", ErrorCode::INVALID_REQUEST, false),

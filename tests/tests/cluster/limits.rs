@@ -1,0 +1,80 @@
+//! Size limits and cordons in a cluster.
+
+use corelog_client::admin::{self, NewTopic};
+use corelog_tests::harness::client::{Client, batch_of_size};
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::wait_until;
+use corelog_wire::error_code::ErrorCode;
+
+/// Node 3 has too little memory to accept the batches from a client, but must still store them.
+#[test]
+#[ignore = "full tier"]
+fn large_batches_are_replicated() {
+    let mut cluster = Cluster::new(3, Cluster::small().set("message.max.bytes", "134217728"));
+    for (id, memory) in [(1, "512M"), (2, "512M"), (3, "128M")] {
+        cluster.spawn(id, cluster.options(id).cores(2).argument(&format!("--memory={memory}")));
+    }
+    cluster.wait_ready();
+    let mut admin = ClusterClient::new(&cluster.bootstrap());
+    admin.wait_for_brokers(&[1, 2, 3]);
+    admin.wait_for_voters(&[1, 2, 3]);
+    admin.create_topic_with_min_isr("t", 3, 3, 3);
+    let partition = admin.wait_in_sync("t", 3).iter().position(|it| it.leader == Some(1)).unwrap() as i32;
+    let batches = [20_000_000, 40_000_000, 50_000_000].map(batch_of_size);
+    let mut client = Client::connect(cluster.address(1)).unwrap();
+    wait_until("the leader has the topic", || client.fetch("t", partition, 0, 1).unwrap().error.is_none());
+    for batch in &batches {
+        assert_eq!(client.produce("t", partition, Some(batch)).unwrap().error, ErrorCode::NONE);
+    }
+    // Node 2 copies the batches again, from the leader's disk. In the end only node 3 has an original.
+    for id in [2, 1] {
+        cluster.add(id);
+        admin = ClusterClient::new(&cluster.node(id).bootstrap());
+        admin.wait_in_sync("t", 3);
+        admin.wait_for_voters(&[1, 2, 3]);
+    }
+    let leader = admin.wait_in_sync("t", 3)[partition as usize].leader.unwrap();
+    let mut client = Client::connect(cluster.address(leader)).unwrap();
+    batches.iter().zip(0..).for_each(|(batch, offset)| client.assert_stored("t", partition, offset, batch));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn one_request_of_36_megabytes_is_replicated() {
+    let cluster = Cluster::start_with(3, Cluster::small().argument("--memory=512M"));
+    let mut admin = ClusterClient::new(&cluster.bootstrap());
+    admin.wait_for_brokers(&[1, 2, 3]);
+    admin.create_topic_with_min_isr("t", 40, 3, 3);
+    let (partitions, batch) = (admin.wait_in_sync("t", 3), batch_of_size(900_000));
+    for id in cluster.ids() {
+        let mut client = Client::connect(cluster.address(id)).unwrap();
+        let led: Vec<_> = (0..40).filter(|index| partitions[*index as usize].leader == Some(id)).collect();
+        wait_until("the leader has the topic", || client.fetch("t", led[0], 0, 1).unwrap().error.is_none());
+        let errors = client.produce_to_all("t", 40, &batch).unwrap();
+        for index in led {
+            assert_eq!(errors[index as usize], ErrorCode::NONE);
+            client.assert_stored("t", index, 0, &batch);
+        }
+    }
+}
+
+#[test]
+fn static_cordon_lasts_while_it_is_configured() {
+    let mut cluster = Cluster::new(2, Cluster::small());
+    let plain = cluster.options(2);
+    cluster.spawn(1, cluster.options(1));
+    cluster.spawn(2, plain.clone().set("cordoned.log.dirs", "*"));
+    cluster.wait_ready();
+    let mut client = ClusterClient::new(&cluster.node(1).bootstrap());
+    client.wait_for_brokers(&[1, 2]);
+    let topic = NewTopic { name: "t".into(), partitions: Some(1), replication_factor: Some(2), configs: Vec::new() };
+    let response = client.0.call(admin::create_topics(vec![topic], true)).unwrap();
+    let refusal = format!("{:?}", admin::decode_create_topics(&response).unwrap());
+    assert!(refusal.contains("not cordoned"), "{refusal}");
+    assert!(cluster.node_mut(2).stop().success());
+    cluster.node_mut(2).change_options(|_| plain);
+    cluster.restart(2);
+    client.wait_for_brokers(&[1, 2]);
+    client.create_topic("t", 1, 2);
+}
