@@ -5,7 +5,8 @@
 #     tests/clients/run --against 127.0.0.1:19092
 #
 # usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (the controller uses PORT + 1)
-# KAFKA_SEGMENT_BYTES and KAFKA_HEAP override the small default segment and heap sizes.
+# KAFKA_SEGMENT_BYTES and KAFKA_HEAP override the small default segment and heap sizes. KAFKA_PROPERTIES names a file
+# of further properties, which take precedence.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./dependencies.sh
@@ -30,6 +31,7 @@ offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
 transaction.state.log.min.isr=1
 END
+[ -z "${KAFKA_PROPERTIES-}" ] || cat "$KAFKA_PROPERTIES" >>"$dir/server.properties"
 
 kafka=(java "-Xmx${KAFKA_HEAP:-768m}" -cp "$jars/*")
 exec 4>>"$dir/kafka.log"

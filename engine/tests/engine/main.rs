@@ -10,6 +10,7 @@ mod node;
 mod peers;
 mod reactor;
 mod splice;
+mod tls;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -8,11 +8,15 @@
 //	go-client HOST:PORT,... copy NAME ID     copy NAME-in to NAME-out in transactions
 //	go-client HOST:PORT sasl ARGUMENT...     see sasl.go
 //	go-client HOST:PORT,... member NAME ID   read NAME-in in the group NAME, with the consumer protocol
+//
+// TLS_CA names a PEM file of trusted certificates, and TLS_IDENTITY one with a key and its certificate.
 package main
 
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -82,6 +86,14 @@ func timeoutContext() context.Context {
 
 func client(options ...kgo.Opt) *kgo.Client {
 	options = append([]kgo.Opt{kgo.SeedBrokers(broker), kgo.AllowAutoTopicCreation()}, options...)
+	if ca := os.Getenv("TLS_CA"); ca != "" {
+		config := &tls.Config{RootCAs: x509.NewCertPool()}
+		config.RootCAs.AppendCertsFromPEM(must(os.ReadFile(ca)))
+		if identity := os.Getenv("TLS_IDENTITY"); identity != "" {
+			config.Certificates = []tls.Certificate{must(tls.LoadX509KeyPair(identity, identity))}
+		}
+		options = append(options, kgo.DialTLSConfig(config))
+	}
 	return must(kgo.NewClient(options...))
 }
 

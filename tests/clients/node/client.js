@@ -3,6 +3,8 @@
 // usage: node client.js HOST:PORT                       run all checks
 //        node client.js HOST:PORT write TOPIC CODEC     produce the lines of stdin
 //        node client.js HOST:PORT read TOPIC COUNT      print COUNT values of partition 0
+//
+// TLS_CA names a PEM file of trusted certificates, and TLS_IDENTITY one with a key and its certificate.
 'use strict'
 
 const fs = require('fs')
@@ -17,7 +19,9 @@ const CODECS = { none: CompressionTypes.None, gzip: CompressionTypes.GZIP, snapp
 const WAIT_MS = 60_000
 const [broker, command, topicArg, codecOrCount] = process.argv.slice(2)
 const run = `${Math.floor(Date.now() / 1000)}-${process.pid}`
-const kafka = new Kafka({ brokers: [broker], clientId: 'node', logLevel: logLevel.NOTHING, requestTimeout: 25_000 })
+const [ca, identity] = [process.env.TLS_CA, process.env.TLS_IDENTITY].map(path => path && fs.readFileSync(path))
+const ssl = ca && { ca, key: identity, cert: identity }
+const kafka = new Kafka({ brokers: [broker], ssl, connectionTimeout: 25_000, clientId: 'node', logLevel: logLevel.NOTHING, requestTimeout: 25_000 })
 let failures = 0
 
 function check(label, expected, actual) {

@@ -14,3 +14,4 @@ mod node;
 pub mod requests;
 pub mod sasl;
 pub mod targets;
+pub mod tls;

@@ -2,7 +2,7 @@
 
 use corelog_wire::compression::Compression;
 
-use crate::{client, config, disk_formats, messages, requests, sasl};
+use crate::{client, config, disk_formats, messages, requests, sasl, tls};
 use corelog_wire_testing::entries;
 
 /// A fuzz target.
@@ -10,7 +10,7 @@ pub type Target = Box<dyn Fn(&[u8])>;
 
 type TargetFn = fn(&[u8]);
 
-const TARGETS: [(&str, TargetFn); 23] = [
+const TARGETS: [(&str, TargetFn); 27] = [
     ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
@@ -22,9 +22,11 @@ const TARGETS: [(&str, TargetFn); 23] = [
     ("jaas", sasl::jaas),
     ("journal", disk_formats::journal),
     ("journal_file", disk_formats::journal_file),
+    ("key_store", tls::key_store),
     ("metadata_log", disk_formats::metadata_log),
     ("metadata_records", disk_formats::metadata_records),
     ("metadata_snapshot", disk_formats::metadata_snapshot),
+    ("principal_rules", tls::principal_rules),
     ("producer_snapshot", disk_formats::producers),
     ("record_batches", messages::record_batches),
     ("request_frame", messages::request_frame),
@@ -33,6 +35,8 @@ const TARGETS: [(&str, TargetFn); 23] = [
     ("sasl_connection", sasl::connection),
     ("segment_index", disk_formats::segment_index),
     ("server_properties", config::server_properties),
+    ("tls_certificate", tls::certificate),
+    ("tls_session", tls::session),
     ("version_prefixed", messages::version_prefixed),
 ];
 
@@ -64,6 +68,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             seeds.push(("requests", format!("{mode}-{api}"), [&[mode], &request[..], &request[..]].concat()));
         }
     }
+    seeds.extend(tls::seeds());
     let settings =
         "# all\nnode.id=1\nlisteners : PLAINTEXT://:9092\nlog.dirs /tmp/a\\\n  b\nlog.retention.ms=-1\nx=\\u0041\n";
     seeds.push(("server_properties", "all".to_owned(), settings.into()));

@@ -15,6 +15,7 @@ mod listeners;
 mod multi_node;
 mod outages;
 mod startup;
+mod tls;
 mod transactions;
 
 use broker::{corelog, text};

@@ -75,7 +75,6 @@ pub(crate) struct TestBroker {
     pub(crate) authenticated: BTreeSet<ConnectionId>,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
-    pub(crate) tls_updates: Vec<crate::io::TlsUpdate>,
 }
 
 impl TestBroker {
@@ -140,7 +139,6 @@ impl TestBroker {
             slow: BTreeSet::new(),
             spliced_bytes: 0,
             bounds: ConnectionBounds::default(),
-            tls_updates: Vec::new(),
             verifications: Vec::new(),
             authenticated: BTreeSet::new(),
         };
@@ -332,7 +330,7 @@ impl TestBroker {
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
-                Action::LoadTls(update) => self.tls_updates.push(*update),
+                Action::LoadTls(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),
                 Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),
