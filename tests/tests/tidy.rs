@@ -18,16 +18,19 @@ const CRATES: &[(&str, &[&str])] = &[
     ("wire/testing", &["wire"]),
     ("tests/harness", &[]),
     ("replication", &["wire"]),
-    ("tls", &["tests/harness"]),
-    ("tools/client", &["wire", "tls"]),
+    ("wire/tls", &[]),
+    ("tools/client", &["wire", "wire/tls"]),
     ("engine/shard", &["wire", "replication"]),
-    ("engine", &["wire", "tls", "replication", "engine/shard", "tests/harness"]),
+    ("engine", &["wire", "wire/tls", "replication", "engine/shard", "tests/harness"]),
     ("perf", &["tools/client", "engine"]),
     ("perf/regression", &["wire", "replication", "engine/shard"]),
     ("tools", &["wire", "replication", "tools/client", "engine/shard", "engine", "perf", "tests/harness"]),
     ("tests", &["wire", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests/harness"]),
     ("tests/compat", &["wire", "wire/testing", "tools/client", "tests"]),
-    ("tests/fuzz", &["wire", "tls", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests"]),
+    (
+        "tests/fuzz",
+        &["wire", "wire/tls", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests"],
+    ),
 ];
 
 /// The top-level modules of the shard, lowest first. Each may import only those before it.
@@ -49,7 +52,7 @@ const CONFINED: &[(&[&str], &[&str])] = &[
 const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/"];
 
 const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "manager", "impl"];
-const TOP_LEVEL: &str = "docs engine findings perf replication tests tls tools wire Cargo.lock Cargo.toml CHANGELOG.md \
+const TOP_LEVEL: &str = "docs engine findings perf replication tests tools wire Cargo.lock Cargo.toml CHANGELOG.md \
                          LICENSE Linux-only.md README.md clippy.toml deny.toml rust-toolchain.toml rustfmt.toml";
 
 /// Checks a dependency of the crate in `dir`. A workspace crate is named by its directory.

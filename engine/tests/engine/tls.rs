@@ -28,7 +28,8 @@ impl Server {
             ("ssl.enabled.protocols", version.to_owned()),
         ];
         let client = ClientTls::new(&values.iter().cloned().collect()).unwrap();
-        let settings = TlsSettings { listener: "SSL".into(), role: TlsRole::Client(ListenerId(0)), values: values.into() };
+        let settings =
+            TlsSettings { listener: "SSL".into(), role: TlsRole::Client(ListenerId(0)), values: values.into() };
         let tls = TlsService::start(vec![settings]).unwrap();
         Self { echo: EchoServer::start(ReactorConfig { tls, ..config }), client }
     }

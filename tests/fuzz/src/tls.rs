@@ -43,8 +43,10 @@ pub fn principal_rules(input: &[u8]) {
 /// the second. The input must never yield plaintext.
 pub fn session(input: &[u8]) {
     let [flights, size, input @ ..] = input else { return };
-    let (mut client, mut server) = (SIDES.0.connect("localhost").expect("a host"), SIDES.1.accept().expect("a session"));
-    let forward = |from: &mut Session, to: &mut Session| to.decrypt(&from.take_output(), |_| {}).expect("a valid flight");
+    let (mut client, mut server) =
+        (SIDES.0.connect("localhost").expect("a host"), SIDES.1.accept().expect("a session"));
+    let forward =
+        |from: &mut Session, to: &mut Session| to.decrypt(&from.take_output(), |_| {}).expect("a valid flight");
     for _ in 0..flights % 3 {
         forward(&mut client, &mut server);
         forward(&mut server, &mut client);
@@ -64,7 +66,9 @@ pub fn session(input: &[u8]) {
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let der = IDENTITY.cert.der().to_vec();
     let field = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes(), bytes].concat();
-    let key = field(&[b"\x30\x40\x30\x0e\x06\x0a\x2b\x06\x01\x04\x01\x2a\x02\x11\x01\x01\x05\0\x04\x2e", &[7; 46][..]].concat());
+    let key = field(
+        &[b"\x30\x40\x30\x0e\x06\x0a\x2b\x06\x01\x04\x01\x2a\x02\x11\x01\x01\x05\0\x04\x2e", &[7; 46][..]].concat(),
+    );
     let header = b"\xfe\xed\xfe\xed\0\0\0\x02\0\0\0\x01\0\0\0\x01\0\x01a\0\0\0\0\0\0\0\0";
     let hello = SIDES.0.connect("localhost").expect("a host").take_output();
     let seeds = [

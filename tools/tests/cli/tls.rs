@@ -17,14 +17,18 @@ impl Certificates {
         let (this, mut trusted) = (Self(tempfile::tempdir().unwrap()), String::new());
         for name in names {
             let hosts = ["127.0.0.1", "127.1.0.1", "127.1.0.2", "127.1.0.3", "127.1.0.4"].map(String::from);
-            let (mut fields, key) = (rcgen::CertificateParams::new(hosts).unwrap(), rcgen::KeyPair::generate().unwrap());
+            let (mut fields, key) =
+                (rcgen::CertificateParams::new(hosts).unwrap(), rcgen::KeyPair::generate().unwrap());
             fields.distinguished_name.push(rcgen::DnType::CommonName, *name);
             let certificate = fields.self_signed(&key).unwrap().pem();
             this.write(name, &(key.serialize_pem() + &certificate));
             trusted += &certificate;
         }
         let (trusted, key) = (this.write("trusted", &trusted), this.path(names[0]));
-        this.write("client", &format!("security.protocol=SSL\nssl.truststore.location={trusted}\nssl.keystore.location={key}"));
+        this.write(
+            "client",
+            &format!("security.protocol=SSL\nssl.truststore.location={trusted}\nssl.keystore.location={key}"),
+        );
         this
     }
 
@@ -50,7 +54,8 @@ impl Certificates {
     /// Runs a command and returns its stdout, or its stderr if it fails.
     fn run(&self, bootstrap: &str, line: &str) -> Result<String, String> {
         let config = self.path("client");
-        let output = corelog(&line.split(' ').chain(["-b", bootstrap, "--command-config", &config]).collect::<Vec<_>>());
+        let output =
+            corelog(&line.split(' ').chain(["-b", bootstrap, "--command-config", &config]).collect::<Vec<_>>());
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 }
@@ -58,7 +63,8 @@ impl Certificates {
 #[test]
 fn cluster_replicates_over_mutual_tls_and_refuses_other_nodes() {
     let certificates = Certificates::new(&["node", "user"]);
-    let options = Cluster::small().set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+    let options =
+        Cluster::small().set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
     let mut cluster = Cluster::new(3, options.set("super.users", "User:CN=node"));
     for id in 1..=3 {
         cluster.spawn(id, certificates.secure(cluster.options(id), cluster.address(id), "node"));
@@ -91,7 +97,9 @@ fn workloads_use_tls_or_refuse_to_run() {
     let options = options.set("group.initial.rebalance.delay.ms", "0");
     let mut broker = certificates.secure(options, ([127, 0, 0, 1], 0).into(), "broker").start();
     let lines: String = (0..300).map(|number| format!("{number:10000}\n")).collect();
-    certificates.run(&broker.bootstrap(), &format!("produce t --file {}", certificates.write("lines", &lines))).unwrap();
+    certificates
+        .run(&broker.bootstrap(), &format!("produce t --file {}", certificates.write("lines", &lines)))
+        .unwrap();
     // A plaintext connection would now receive the sealed segments by splice.
     assert!(broker.stop().success());
     broker.restart();
