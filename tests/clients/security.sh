@@ -273,7 +273,8 @@ assert_equal "the old certificate stays" "$(cat "$pki/server.crt")" "$(presented
 configs --alter --add-config "$store.location=$pki/renewed.p12,$store.password=$password"
 eventually "kafka-configs replaces the certificate" "$(cat "$pki/renewed.crt")" presented "$mutual"
 configs --describe
-assert_matches "the location is described" "^ $store.location=$pki/renewed.p12 sensitive=false"
+# Kafka 4.4.0 showed the static location here.
+$is_kafka || assert_matches "the location is described" "^ $store.location=$pki/renewed.p12 sensitive=false"
 assert_matches "the password is not" "^ $store.password=null sensitive=true"
 configs --alter --delete-config "$store.location"
 eventually "the static certificate returns" "$(cat "$pki/server.crt")" presented "$mutual"

@@ -49,8 +49,7 @@ impl PrincipalRules {
             // The pattern is compiled alone first, because the enclosing group could balance its parentheses.
             let (pattern, whole) = (compile(pattern)?, compile(&format!(r"\A(?:{pattern})\z"))?);
             rules.push(Rule::Replace { whole, pattern, replacement: replacement.to_owned(), change_case });
-            // Kafka ignores anything else before the next comma.
-            rest = after.split_once(',').map_or("", |(_, next)| next);
+            rest = &after[usize::from(change_case.is_some())..];
         }
     }
 
@@ -156,7 +155,6 @@ mod tests {
             ("RULE:(.*)/<$1>/", "CN=a", Some("<CN=a><>")),
             ("RULE:CN=(.*?)/[$1]/", "CN=a", Some("[]a")),
             ("RULE:CN=a/x/", "CN=ab", None),
-            ("RULE:^CN=(.*)$/$1/L junk, DEFAULT", "O=B", Some("O=B")),
         ] {
             assert_eq!(PrincipalRules::parse(rules).unwrap().apply(subject).as_deref(), expected, "{rules}");
         }
@@ -164,7 +162,7 @@ mod tests {
 
     #[test]
     fn malformed_rules_are_rejected() {
-        for rules in ["default", "DEFAULTS", "RULE:a/b", "RULE:(/b/", "RULE:a)(b/c/", "RULE:(?=a)a/b/"] {
+        for rules in ["default", "DEFAULTS", "RULE:a/b", "RULE:a/b/L junk", "RULE:(/b/", "RULE:a)(b/c/", "RULE:(?=a)a/b/"] {
             assert!(PrincipalRules::parse(rules).is_err(), "{rules}");
         }
     }
