@@ -24,8 +24,8 @@ const SIMULATOR: &str = "tests/src/bin/sim";
 const SHARD: &str = "engine/shard";
 
 /// The workspace members that the simulator needs.
-const CRATES: [&str; 8] =
-    ["wire", "wire/testing", "replication", SHARD, "engine", "tools/client", "tests", "tests/harness"];
+const CRATES: [&str; 9] =
+    ["wire", "wire/testing", "wire/tls", "replication", SHARD, "engine", "tools/client", "tests", "tests/harness"];
 
 /// Source of the switch module added to the replication crate, which the shard crate re-exports.
 const SWITCHES: &str = "\
