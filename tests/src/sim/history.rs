@@ -140,7 +140,7 @@ pub struct History {
     has_new_creation: bool,
     /// Acknowledgements not yet checked: topic, partition and end offset.
     acknowledged_to: Vec<(String, i32, i64)>,
-    ownership: ownership::Ownership,
+    claims: ownership::Claims,
     violation: Option<String>,
     /// The partitions of a cluster that may have lost committed records, by topic.
     lossy: BTreeMap<String, BTreeSet<i32>>,

@@ -96,9 +96,6 @@ impl Member {
             return Some(format!("group {group} is not stable"));
         }
         let lag = |topic: &String| {
-            if let Some(partition) = history.unowned(group, topic) {
-                return Some(format!("no member of group {group} owns {topic}-{partition}"));
-            }
             let (_, count) = history.topics().find(|(rules, _)| rules.name == *topic)?;
             (0..count).find_map(|partition| {
                 let reached = history.group_consumed(group, topic, partition);

@@ -176,7 +176,25 @@ impl World {
 
     /// Describes the outstanding work of the first unfinished client.
     pub(super) fn pending_work(&self) -> Option<String> {
-        self.actors.iter().find_map(|actor| actor.role.pending_work(&actor.client, &self.history))
+        let pending = self.actors.iter().find_map(|actor| actor.role.pending_work(&actor.client, &self.history));
+        pending.or_else(|| self.pending_assignment())
+    }
+
+    /// Describes a subscribed partition that does not have exactly one owner in its group.
+    fn pending_assignment(&self) -> Option<String> {
+        let mut owners = BTreeMap::new();
+        for actor in &self.actors {
+            let Some(ClientPlan::Member(config)) = &actor.plan else { continue };
+            for (rules, count) in self.history.topics().filter(|(rules, _)| config.topics.contains(&rules.name)) {
+                for partition in 0..count {
+                    let is_owner =
+                        actor.client.group_partitions().any(|it| (&*it.0, it.1) == (&*rules.name, partition));
+                    *owners.entry((&config.group_id, &rules.name, partition)).or_insert(0) += usize::from(is_owner);
+                }
+            }
+        }
+        let ((group, topic, partition), count) = owners.into_iter().find(|(_, count)| *count != 1)?;
+        Some(format!("{topic}-{partition} has {count} owners in group {group}"))
     }
 
     /// Replaces a client with a fresh instance, which starts after a random delay.
