@@ -21,7 +21,7 @@ PATH=$scratch/bin:$PATH within 180 bash -euo pipefail guide >out 2>errors || sta
 assert_equal "every command succeeds" 0 "$status"
 assert_equal "alice reads her record" hello "$(tail -1 out)"
 assert_equal "alice may not manage users" 1 "$(grep -c 'cannot list users.*uthorization' errors)"
-assert_equal "a client without credentials is refused" 1 "$(grep -c '^corelog: no broker at' errors)"
+assert_equal "a client without the properties is refused" 1 "$(grep -c '^corelog: cannot connect.*requires TLS' errors)"
 assert_equal "no secret is logged" "" "$(cat ./*.secret | grep -lFf - node-*.log out errors)"
 [ "$failures" -eq 0 ] || tail -n 8 errors node-*.log
 finish

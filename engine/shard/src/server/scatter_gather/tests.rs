@@ -593,7 +593,7 @@ fn connections_are_anonymous_by_default() {
 fn session_follows_forwarded_and_queued_requests() {
     let (mut host, other, topic) = setup(2);
     let (id, address) = (ConnectionId(on_shard(1, 1)), "10.0.0.7:1234".parse().unwrap());
-    let session = Session { principal: Principal::User("alice".into()), ..Session::anonymous(address, ListenerId(3)) };
+    let session = Session { principal: Principal::User("alice".into()), ..Session::anonymous(address, ListenerId(0)) };
     host.open_session(id, session.clone());
     // Completes a request and checks how often its handler ran on each shard, and with which session.
     let finish = |host: &mut TestBroker, invocations: [usize; 2]| {
