@@ -14,6 +14,7 @@ pub mod groups;
 pub mod options;
 pub mod partitions;
 pub mod produce;
+pub mod queue;
 pub mod recovery;
 pub mod topic;
 pub mod transactions;

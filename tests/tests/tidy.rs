@@ -35,7 +35,7 @@ const CRATES: &[(&str, &[&str])] = &[
 
 /// The top-level modules of the shard, lowest first. Each may import only those before it.
 const SHARD_LAYERS: &str = "types limits pattern config io ids metrics storage metadata partition quota security \
-                            telemetry context coordinator handlers server shard control node recovery";
+                            telemetry context coordinator share handlers server shard control node recovery";
 
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
 const SANS_IO: &[&str] = &["wire", "replication", "engine/shard"];

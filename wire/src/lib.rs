@@ -35,5 +35,6 @@ pub mod message;
 pub mod primitives;
 pub mod record_batch;
 pub mod sasl;
+pub mod share_group_state;
 pub mod transaction_state;
 mod versioned;

@@ -286,6 +286,10 @@ pub struct BatchSpan {
     pub record_count: i32,
     /// The size in bytes, including the header.
     pub size: usize,
+    /// The attributes.
+    pub attributes: Attributes,
+    /// The producer id, or [`NO_PRODUCER_ID`].
+    pub producer_id: i64,
 }
 
 impl BatchSpan {
@@ -305,6 +309,8 @@ impl BatchSpan {
             leader_epoch: view.partition_leader_epoch(),
             record_count: view.record_count(),
             size: LENGTH_OVERHEAD + view.batch_length() as usize,
+            attributes: view.attributes(),
+            producer_id: view.producer_id(),
         })
     }
 }

@@ -18,6 +18,8 @@ mod records;
 mod replay;
 pub(crate) mod requests;
 mod runtime;
+pub(crate) mod share;
+mod share_tasks;
 pub(crate) mod stats;
 pub(crate) mod transactions;
 mod writer;
@@ -36,8 +38,9 @@ use self::offsets::Offsets;
 use self::offsets::expiration::Expiration;
 use self::offsets::transactional::Verifications;
 use self::partition::{GroupEntry, Partition};
-pub(crate) use self::runtime::Waiter;
 use self::runtime::{Event, Runtime, Write};
+pub(crate) use self::runtime::{Waiter, validated};
+use self::share_tasks::ShareTasks;
 use self::writer::Held;
 use crate::config::BrokerConfig;
 use crate::context::Context;
@@ -78,6 +81,7 @@ pub(crate) struct Coordinator {
     restoring: VecDeque<(i32, Option<Arc<str>>)>,
     expiration: Expiration,
     verifications: Verifications,
+    share_tasks: ShareTasks,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
     /// The groups whose writers may have a batch to write.
@@ -107,6 +111,7 @@ impl Coordinator {
             restoring: VecDeque::new(),
             expiration: Expiration::default(),
             verifications: Verifications::default(),
+            share_tasks: ShareTasks::default(),
             deadlines: BTreeSet::new(),
             changed: BTreeSet::new(),
             budget: limits::GROUP_WORK_PER_ITERATION,
@@ -162,6 +167,7 @@ impl Coordinator {
                 Event::Unassigned(index, waiters) => {
                     self.reply_to(&waiters, Err(ErrorCode::NOT_COORDINATOR));
                     self.unload(cx, index);
+                    self.cancel_share_tasks(cx, index);
                 }
             }
         }
@@ -221,6 +227,7 @@ impl Coordinator {
         self.expire(cx);
         self.expire_writes(cx);
         self.expire_offsets(cx);
+        self.poll_share_tasks(cx);
         self.flush(cx);
         self.apply_committed(cx);
         self.budget = limits::GROUP_WORK_PER_ITERATION;
@@ -230,10 +237,16 @@ impl Coordinator {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
         let has_work = !self.restoring.is_empty() || !self.changed.is_empty() && !self.runtime.is_busy();
-        [self.runtime.next_deadline(), has_work.then_some(Instant::ZERO), self.expiration.next_deadline(), timer]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.runtime.next_deadline(),
+            has_work.then_some(Instant::ZERO),
+            self.expiration.next_deadline(),
+            self.share_tasks.next_deadline(),
+            timer,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     pub(crate) fn poll_reply(&mut self) -> Option<Reply> {

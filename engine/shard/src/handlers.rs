@@ -84,6 +84,15 @@ pub(crate) mod security {
     pub(crate) mod sasl;
 }
 
+pub(crate) mod share {
+    pub(crate) mod change_offsets;
+    pub(crate) mod describe_offsets;
+    pub(crate) mod fetch;
+    pub(crate) mod state;
+    #[cfg(test)]
+    mod tests;
+}
+
 pub(crate) mod telemetry {
     pub(crate) mod get_telemetry_subscriptions;
     pub(crate) mod push_telemetry;
@@ -282,6 +291,16 @@ handlers! {
     RenewDelegationToken => security::delegation_tokens [public], routing: Routing::MetadataShard;
     SaslAuthenticate => security::sasl [public];
     SaslHandshake => security::sasl [public];
+    AlterShareGroupOffsets => share::change_offsets::alter [Read Group, Read Topic];
+    DeleteShareGroupOffsets => share::change_offsets::delete [Delete Group, Read Topic];
+    DeleteShareGroupState => share::state::delete [ClusterAction Cluster];
+    DescribeShareGroupOffsets => share::describe_offsets [Describe Group, Describe Topic], has_large_response: true;
+    InitializeShareGroupState => share::state::initialize [ClusterAction Cluster];
+    ReadShareGroupState => share::state::read [ClusterAction Cluster], has_large_response: true;
+    ReadShareGroupStateSummary => share::state::summary [ClusterAction Cluster];
+    ShareAcknowledge => share::fetch::acknowledge [Read Group, Read Topic];
+    ShareFetch => share::fetch [Read Group, Read Topic];
+    WriteShareGroupState => share::state::write [ClusterAction Cluster];
     GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions [public];
     PushTelemetry => telemetry::push_telemetry [public];
     AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
@@ -346,6 +365,11 @@ delayed_operations! {
     AclChanges(security::acl_changes::DelayedAclChanges): [Decided];
     AlterScram(security::alter_user_scram_credentials::DelayedAlterScram): [Decided];
     TokenChange(security::delegation_tokens::DelayedTokenChange): [Decided];
+    DescribeShareOffsets(share::describe_offsets::DelayedDescribeShareOffsets): [CallReturned]
+        gathers Vec<(usize, share::describe_offsets::GroupOffsets)>;
+    ShareFetch(share::fetch::DelayedShareFetch): [Expired, Interrupted, ShareReplied];
+    ShareOffsetChange(share::change_offsets::DelayedShareOffsetChange): [GroupWritten];
+    ShareState(share::state::DelayedShareState): [CallReturned];
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
@@ -376,6 +400,7 @@ pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (31, 1, 3), (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (36, 0, 2), (37, 0, 3), (38, 1, 3), (39, 1, 2),
     (40, 1, 2), (41, 1, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1),
     (49, 0, 1), (50, 0, 0), (51, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (65, 0, 0),
-    (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1), (80, 0, 1), (81, 0, 0),
-    (94, 0, 0),
+    (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1), (78, 1, 2), (79, 1, 2),
+    (80, 0, 1), (81, 0, 0), (83, 0, 0), (84, 0, 0), (85, 0, 1), (86, 0, 0), (87, 0, 1), (90, 0, 1), (91, 0, 0),
+    (92, 0, 0), (94, 0, 0),
 ];

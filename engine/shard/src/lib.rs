@@ -26,6 +26,7 @@ pub mod recovery;
 mod security;
 mod server;
 pub mod shard;
+mod share;
 pub mod storage;
 mod telemetry;
 pub mod types;

@@ -256,3 +256,21 @@ pub const REPAIRED_REQUEST_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum size of a journal file.
 pub const JOURNAL_FILE_BYTES_MAX: u64 = 4 << 30;
+
+/// The share coordinator, and the loaded share partitions, may each use 1/N of the node's memory.
+pub const SHARE_MEMORY_DIVISOR: u64 = 16;
+
+/// Estimated memory of a loaded share partition.
+pub const SHARE_PARTITION_BYTES: u64 = 1 << 10;
+
+/// Offsets from a share partition's start offset that can be acquired, if a batch extends beyond the lock limit.
+pub const SHARE_WINDOW_MAX: i64 = 20_000;
+
+/// Ranges of offsets in the stored state of a share partition. A snapshot of this size fits into a batch.
+pub const SHARE_STATE_BATCHES_MAX: usize = 30_000;
+
+/// Cap on a share partition's start offset, so that offsets in its window cannot overflow.
+pub const SHARE_START_OFFSET_MAX: i64 = i64::MAX / 2;
+
+/// Share partitions per partition of `__share_group_state` whose snapshots are written together before pruning.
+pub const SHARE_SWEEP_ENTRIES: usize = 128;

@@ -14,7 +14,7 @@ pub(crate) use requests::Received;
 pub use requests::{ApiStats, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
     CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReplicationStats,
-    ServerStats, TopicStats,
+    ServerStats, ShareCounts, SharePartitionStats, TopicStats,
 };
 
 /// Traffic counters of one partition. Kafka has them per topic, in `kafka.server:type=BrokerTopicMetrics`.

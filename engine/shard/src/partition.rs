@@ -9,5 +9,6 @@ mod protocol;
 pub(crate) mod purgatory;
 pub(crate) mod replica;
 pub(crate) mod replica_manager;
+pub(crate) mod share_state;
 mod throttle;
 pub(crate) mod transactions;

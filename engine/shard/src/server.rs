@@ -32,7 +32,8 @@ use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
-    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, Status, TlsChecked, Trigger, Wait,
+    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status, TlsChecked,
+    Trigger, Wait,
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
@@ -237,6 +238,7 @@ impl KafkaServer {
                     false => self.try_read(env, id),
                 }
             }
+            ShardRequest::Share(id, request) => env.services.shares.handle_request(&mut env.cx, id, request),
             ShardRequest::FetchDue(id) => self.trigger(env, id, Trigger::Interrupted(Interrupted)),
             ShardRequest::Cancel(id) => {
                 if let Some(operation) = self.purgatory.take(id) {
@@ -267,6 +269,7 @@ impl KafkaServer {
             }
             ShardResponse::Appended => self.forwarded.release(from, id),
             ShardResponse::Available(bytes) => self.trigger(env, id, Trigger::RemoteBytes(RemoteBytes { from, bytes })),
+            ShardResponse::Share(reply) => self.trigger(env, id, Trigger::ShareReplied(ShareReplied(from, reply))),
             ShardResponse::Reading => self.trigger(env, id, Trigger::RemoteReading(RemoteReading(from))),
         }
     }
@@ -554,13 +557,19 @@ impl KafkaServer {
     }
 
     /// Delivers an event to a delayed operation, unless that has already completed or been cancelled.
-    fn trigger(&mut self, env: &mut Env<'_>, id: RequestId, trigger: Trigger) {
+    pub(crate) fn trigger(&mut self, env: &mut Env<'_>, id: RequestId, trigger: Trigger) {
         let Some(operation) = self.purgatory.get_mut(id) else { return };
         self.memory.used_bytes -= operation.held_bytes();
         let status = operation.try_complete(env, trigger);
         self.memory.used_bytes += operation.held_bytes();
         match status {
             Status::Pending => {}
+            Status::Poll(deadline) => {
+                if let Some(deadline) = deadline {
+                    self.purgatory.set_deadline(id, deadline);
+                }
+                self.try_read(env, id);
+            }
             Status::ReadyToRead => {
                 self.purgatory.unwatch(id);
                 self.try_read(env, id);
@@ -573,7 +582,7 @@ impl KafkaServer {
     }
 
     fn deliver_service_triggers(&mut self, env: &mut Env<'_>) {
-        while let Some((id, trigger)) = env.services.poll_trigger() {
+        while let Some((id, trigger)) = env.services.poll_trigger(&mut env.cx) {
             self.trigger(env, id, trigger);
         }
     }

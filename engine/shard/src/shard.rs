@@ -185,6 +185,7 @@ impl Shard {
             Event::ConnectionClosed { connection } => {
                 env.services.handle_connection_closed(connection);
                 server.handle_connection_closed(&mut env, connection);
+                env.services.close_share_sessions(&mut env.cx, connection);
             }
             // A cluster node keeps serving until the control plane has moved its leaderships.
             Event::Stop if env.cx.config.cluster.is_some() => {}
@@ -307,6 +308,8 @@ impl Shard {
             self.metadata.next_deadline(),
             self.services.coordinator.next_deadline(),
             self.services.transactions.next_deadline(),
+            self.services.share_coordinator.next_deadline(),
+            self.services.shares.next_deadline(),
             self.shutdown.next_deadline(),
         ];
         parts.into_iter().flatten().min()
@@ -366,6 +369,7 @@ impl Shard {
         server.handle_timeouts(&mut env);
         if env.cx.logs.has_events() {
             let events = env.cx.logs.take_events();
+            events.removed.iter().for_each(|log| env.services.shares.unload_log(*log));
             if is_clustered {
                 let (replicas, mut cx) = env.cx.replication();
                 replicas.handle_log_events(&mut cx, &events);
@@ -378,7 +382,9 @@ impl Shard {
             for (read, result) in &events.reads {
                 env.services.coordinator.handle_read(&mut env.cx, *read, result);
                 env.services.transactions.handle_read(&mut env.cx, *read, result);
+                env.services.share_coordinator.handle_read(&mut env.cx, *read, result);
             }
+            env.services.shares.handle_log_events(&env.cx, &events);
             server.handle_log_events(&mut env, &events);
             env.cx.logs.recycle_events(events);
         }
@@ -386,13 +392,19 @@ impl Shard {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
+        env.services.shares.poll(&mut env.cx);
         calls::poll(server, &mut env);
+        env.services.share_coordinator.poll(&mut env.cx);
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
         env.services.transactions.flush(&mut env.cx);
         server.poll_requests(&mut env);
         env.services.coordinator.poll(&mut env.cx);
+        if env.services.coordinator.poll_state_topic_request() {
+            env.services.create_share_state_topic(&mut env.cx);
+        }
         env.services.poll_transactions(&mut env.cx);
+        env.services.shares.poll(&mut env.cx);
         server.poll_delayed(&mut env);
         if is_clustered {
             let (replicas, mut cx) = env.cx.replication();
@@ -424,6 +436,10 @@ impl Shard {
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             Body::Call(call) => self.calls.handle_shard_call(from, call),
             Body::RequestProducerIds => self.services.producer_ids.requesters.push(from),
+            Body::CreateShareStateTopic => {
+                let (_, _, mut env) = self.split(now, actions);
+                env.services.create_share_state_topic(&mut env.cx);
+            }
             Body::ProducerIds(ids) => {
                 let (_, _, mut env) = self.split(now, actions);
                 env.services.transactions.handle_producer_ids(&mut env.cx, ids);
@@ -522,6 +538,8 @@ fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
         if is_leadership_change {
             env.services.coordinator.handle_leadership_change(&mut env.cx, id);
             env.services.transactions.handle_leadership_change(&mut env.cx, id);
+            env.services.share_coordinator.handle_leadership_change(&mut env.cx, id);
+            env.services.shares.unload_log(id);
         }
         server.interrupt_watchers(env, id);
     }

@@ -6,6 +6,7 @@
 mod groups;
 mod kafka;
 mod shards;
+mod share;
 
 use std::fmt::Error;
 
@@ -34,6 +35,7 @@ impl Collector for Page {
         self.encode_process(&mut out)?;
         kafka::encode(self, &mut out)?;
         groups::encode(self, &mut out)?;
+        share::encode(self, &mut out)?;
         shards::encode(self, &mut out)
     }
 }

@@ -120,17 +120,13 @@ impl FetchParser {
     }
 
     fn batch<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>> {
-        let span = match self.records {
-            HEADER_LEN.. => {
-                BatchSpan::read(bytes).map_err(|error| Error::Protocol(format!("invalid batch: {error}")))?
-            }
-            _ => BatchSpan { base_offset: 0, last_offset: 0, leader_epoch: 0, record_count: 0, size: usize::MAX },
-        };
-        if span.size > self.records {
+        let span = (self.records >= HEADER_LEN).then(|| BatchSpan::read(bytes)).transpose();
+        let span = span.map_err(|error| Error::Protocol(format!("invalid batch: {error}")))?;
+        let Some(span) = span.filter(|span| span.size <= self.records) else {
             // The batch was truncated at the fetch size limit.
             let rest = std::mem::take(&mut self.records);
             return Ok(self.next(0, rest));
-        }
+        };
         let len = if is_whole { span.size } else { HEADER_LEN };
         if bytes.len() < len {
             return Ok(Step::Needs(len));

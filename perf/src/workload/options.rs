@@ -63,7 +63,7 @@ impl Default for TopicOptions {
     }
 }
 
-fn setting(text: &str) -> Result<(String, String)> {
+pub(super) fn setting(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(Error::Options("expected KEY=VALUE, such as retention.ms=60000".to_owned())),

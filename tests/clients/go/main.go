@@ -378,6 +378,9 @@ func main() {
 		return
 	case len(os.Args) == 5 && os.Args[2] == "member":
 		consumeInGroup(strings.Split(broker, ","), os.Args[3], os.Args[4])
+	case len(os.Args) == 5 && os.Args[2] == "queue":
+		workQueue(strings.Split(broker, ","), os.Args[3], os.Args[4])
+		return
 	case len(os.Args) == 5 && os.Args[2] == "read":
 		fmt.Println(strings.Join(values(consume(os.Args[3], 0, must(strconv.Atoi(os.Args[4])))), "\n"))
 		return

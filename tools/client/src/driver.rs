@@ -61,6 +61,12 @@ struct Socket {
     output: VecDeque<Bytes>,
 }
 
+/// Returns a random number for a member id. Not suitable for secrets.
+pub fn random_id() -> u128 {
+    let half = || u128::from(std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), std::process::id()));
+    half() << 64 | half()
+}
+
 /// Interrupts [`Driver::poll`] from another thread.
 #[derive(Clone, Debug)]
 pub struct Waker(Arc<EventFd>);

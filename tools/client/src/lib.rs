@@ -24,6 +24,7 @@ pub mod offsets;
 pub mod partitioner;
 pub mod producer;
 pub mod security;
+pub mod share;
 pub mod transactions;
 pub mod users;
 

@@ -79,6 +79,8 @@ enum Workload {
     Groups(workload::groups::Groups),
     /// Measure offset commit throughput
     Commits(workload::commits::Commits),
+    /// Measure how fast a share group acquires and accepts records
+    Queue(workload::queue::Queue),
     /// Measure transaction throughput and commit latency
     Transactions(workload::transactions::Transactions),
     /// Measure how long producers are stalled by a broker restart
@@ -157,6 +159,7 @@ impl Workload {
             Self::Connections(workload) => workload.run(bench),
             Self::Groups(workload) => workload.run(bench),
             Self::Commits(workload) => workload.run(bench),
+            Self::Queue(workload) => workload.run(bench),
             Self::Transactions(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Failover(workload) => workload.run(bench),

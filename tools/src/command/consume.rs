@@ -5,6 +5,7 @@
 
 mod group;
 mod printer;
+mod queue;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -20,6 +21,7 @@ use corelog_client::group_member::assignor::Assignor;
 use corelog_client::offsets::{Offsets, offsets};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::Record;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -34,13 +36,16 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
     "Records are ordered within a partition but not across partitions. Press Ctrl-C to stop.\n\n\
      Without --group, every run starts at --from. With --group, the partitions are divided among the members and\n\
      each run resumes at the committed offsets. Offsets of printed records are committed every five seconds\n\
-     and on exit.\n\n{FORMAT_HELP}\n\n\
+     and on exit.\n\n\
+     With --queue, each record goes to one member of a share group and is accepted once it is printed. The group's\n\
+     configs select its first position (share.auto.offset.reset, by default the end) and its isolation level.\n\n{FORMAT_HELP}\n\n\
      Examples:\n  \
        corelog consume orders\n  \
        corelog consume orders --from end --format '%T %k: %s\\n'\n  \
        corelog consume orders --from @2026-01-31T12:00 --exit\n  \
        corelog consume orders --partition 0 --from 41 --count 1 --json\n  \
        corelog consume orders --group billing\n  \
+       corelog consume jobs --queue workers\n  \
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
@@ -65,6 +70,10 @@ pub(crate) struct Consume {
     #[arg(long, short = 'g', value_name = "GROUP", conflicts_with = "partition",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
+    /// Share group to join; with --exit, stops when no record is available
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "group", "from", "isolation"],
+        value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    queue: Option<String>,
     /// Static member id (group.instance.id); restarting within 45 seconds causes no rebalance
     #[arg(long, value_name = "NAME", requires = "group",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -104,7 +113,7 @@ impl Consume {
             return Ok(());
         }
         // PID 1 in a container has no default signal actions, so it must exit explicitly.
-        if self.group.is_none() && std::process::id() == 1 {
+        if self.group.is_none() && self.queue.is_none() && std::process::id() == 1 {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
         }
         let mut config = self.connect.config();
@@ -115,6 +124,9 @@ impl Consume {
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
         if let Some(group) = &self.group {
             return self.run_in_group(&mut driver, group, partition_count);
+        }
+        if let Some(group) = &self.queue {
+            return self.run_in_queue(&mut driver, group);
         }
         let partitions = self.partitions(partition_count)?;
         let ends = self.assign(&mut driver, &partitions)?;
@@ -179,6 +191,15 @@ impl Consume {
 
     /// Polls the client once, first warning or failing if reads have been stalled for too long.
     fn wait(&self, driver: &mut Driver, stall_monitor: &mut StallMonitor) -> Result<(), Failure> {
+        self.wait_for(driver, stall_monitor, POLL_TIMEOUT)
+    }
+
+    fn wait_for(
+        &self,
+        driver: &mut Driver,
+        stall_monitor: &mut StallMonitor,
+        wait_max: Duration,
+    ) -> Result<(), Failure> {
         let stall_reason = self.stall_reason(driver);
         match (stall_monitor.check(stall_reason.is_some()), stall_reason) {
             (StallAction::Warn, Some(reason)) => notice(format_args!("{reason}; still trying")),
@@ -189,7 +210,7 @@ impl Consume {
             _ => {}
         }
         let began = Instant::now();
-        driver.poll(POLL_TIMEOUT);
+        driver.poll(wait_max);
         stall_monitor.advance(began.elapsed());
         Ok(())
     }
@@ -336,6 +357,16 @@ impl Consume {
         .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
     }
 
+    fn format_record(&self, fetched: &Fetched, record: &Record<'_>, text: &mut Vec<u8>) {
+        match self.json {
+            true => {
+                // Writing to memory cannot fail.
+                let _ = writeln!(text, "{}", json_of(&fetched.topic, fetched.partition, record));
+            }
+            false => self.format.write(&fetched.topic, fetched.partition, record, text),
+        }
+    }
+
     /// Formats up to `remaining` records below offset `end` into `text` and returns the next offset.
     ///
     /// Calls `after_record` with the buffer and the next offset after each record.
@@ -352,13 +383,7 @@ impl Consume {
                 return ControlFlow::Break(record.offset);
             }
             *remaining -= 1;
-            match self.json {
-                true => {
-                    // Writing to memory cannot fail.
-                    let _ = writeln!(text, "{}", json_of(&fetched.topic, fetched.partition, record));
-                }
-                false => self.format.write(&fetched.topic, fetched.partition, record, text),
-            }
+            self.format_record(fetched, record, text);
             after_record(text, record.offset + 1);
             ControlFlow::Continue(())
         })?;

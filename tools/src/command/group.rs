@@ -4,6 +4,7 @@ mod delete;
 mod describe;
 mod list;
 mod reset;
+mod share;
 
 use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};

@@ -148,6 +148,15 @@ fn every_workload_produces_a_result() {
 }
 
 #[test]
+fn queue_acknowledges_whole_passes() {
+    let (cluster, topic) = (in_memory(), unique_name("queue"));
+    let options = ["--topic", &topic, "--fill", "5000", "--warm-up", "0", "--duration", "0.001", "--json"];
+    let outcome: Value = serde_json::from_str(&cluster.run_ok(&[&["bench", "queue"], &options[..]].concat())).unwrap();
+    assert!((1.0..=5000.0).contains(&number(&outcome["output"]["records"])), "{outcome}");
+    assert!(!cluster.run_ok(&["group", "list"]).contains("corelog-bench"));
+}
+
+#[test]
 fn transactions_commit_whole_with_both_versions() {
     let cluster = in_memory();
     for (option, version) in [(&[][..], "2"), (&["--transaction-version", "1"], "1")] {

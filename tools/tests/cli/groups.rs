@@ -46,6 +46,24 @@ fn resumes_at_committed_offsets() {
 }
 
 #[test]
+fn queue_accepts_only_printed_records() {
+    let cluster = Cluster::start();
+    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    cluster.run_ok(&["topic", "create", &topic]);
+    fill(&cluster, &topic, 1, 10);
+    cluster.run_ok(&["group", "reset-offsets", &group, "--queue", "--topic", &topic, "--to", "2", "--execute"]);
+    let consume = |more: &[&str]| cluster.run_ok(&[&["consume", &topic, "--queue", &group], more].concat());
+    assert_eq!(consume(&["--count", "3"]), "0-2\n0-3\n0-4\n");
+    assert_eq!(rows(&cluster.run_ok(&["group", "describe", &group]))[0][1..5], ["0", "5", "10", "5"]);
+    assert_eq!(consume(&["--exit"]).lines().count(), 5);
+    cluster.run_ok(&["group", "reset-offsets", &group, "--all-topics", "--to", "-1", "--execute"]);
+    assert_eq!(consume(&["--exit"]), "0-9\n");
+    assert_eq!(cluster.run_ok(&["group", "delete-offsets", &group, "--topic", &topic]), format!("{topic}\t0\n"));
+    assert_eq!(cluster.run_ok(&["group", "describe", &group]), "");
+    cluster.run_ok(&["group", "delete", &group]);
+}
+
+#[test]
 fn count_commits_only_printed_records() {
     let cluster = Cluster::start();
     let (topic, group) = (unique_name("count"), unique_name("count"));

@@ -9,6 +9,7 @@ pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
 pub mod alter_replica_log_dirs;
+pub mod alter_share_group_offsets;
 pub mod alter_user_scram_credentials;
 pub mod api_versions;
 pub mod consumer_group_describe;
@@ -20,6 +21,8 @@ pub mod create_topics;
 pub mod delete_acls;
 pub mod delete_groups;
 pub mod delete_records;
+pub mod delete_share_group_offsets;
+pub mod delete_share_group_state;
 pub mod delete_topics;
 pub mod describe_acls;
 pub mod describe_client_quotas;
@@ -30,6 +33,7 @@ pub mod describe_groups;
 pub mod describe_log_dirs;
 pub mod describe_producers;
 pub mod describe_quorum;
+pub mod describe_share_group_offsets;
 pub mod describe_topic_partitions;
 pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
@@ -42,6 +46,7 @@ pub mod get_telemetry_subscriptions;
 pub mod heartbeat;
 pub mod incremental_alter_configs;
 pub mod init_producer_id;
+pub mod initialize_share_group_state;
 pub mod join_group;
 pub mod leave_group;
 pub mod list_config_resources;
@@ -56,10 +61,14 @@ pub mod offset_fetch;
 pub mod offset_for_leader_epoch;
 pub mod produce;
 pub mod push_telemetry;
+pub mod read_share_group_state;
+pub mod read_share_group_state_summary;
 pub mod remove_raft_voter;
 pub mod renew_delegation_token;
 pub mod sasl_authenticate;
 pub mod sasl_handshake;
+pub mod share_acknowledge;
+pub mod share_fetch;
 pub mod share_group_describe;
 pub mod share_group_heartbeat;
 pub mod sync_group;
@@ -67,6 +76,7 @@ pub mod txn_offset_commit;
 pub mod unregister_broker;
 pub mod unregister_controller;
 pub mod update_features;
+pub mod write_share_group_state;
 pub mod write_txn_markers;
 
 /// Passes the table of APIs to the macro `$callback`: first the served APIs, then those that have no handler yet.
@@ -265,12 +275,42 @@ macro_rules! api_table {
             /// Describes share groups.
             ShareGroupDescribe = 77, versions 1-1, advertised from 1, flexible 0+;
                 share_group_describe ShareGroupDescribeRequest ShareGroupDescribeResponse;
+            /// Acquires records for a member of a share group, and acknowledges earlier ones.
+            ShareFetch = 78, versions 1-2, advertised from 1, flexible 0+;
+                share_fetch ShareFetchRequest ShareFetchResponse;
+            /// Acknowledges acquired records.
+            ShareAcknowledge = 79, versions 1-2, advertised from 1, flexible 0+;
+                share_acknowledge ShareAcknowledgeRequest ShareAcknowledgeResponse;
             /// Adds a voter to the metadata quorum.
             AddRaftVoter = 80, versions 0-1, advertised from 0, flexible 0+;
                 add_raft_voter AddRaftVoterRequest AddRaftVoterResponse;
             /// Removes a voter from the metadata quorum.
             RemoveRaftVoter = 81, versions 0-0, advertised from 0, flexible 0+;
                 remove_raft_voter RemoveRaftVoterRequest RemoveRaftVoterResponse;
+            /// Creates or resets the state of share partitions.
+            InitializeShareGroupState = 83, versions 0-0, advertised from 0, flexible 0+;
+                initialize_share_group_state InitializeShareGroupStateRequest InitializeShareGroupStateResponse;
+            /// Reads the state of share partitions and fences earlier leaders.
+            ReadShareGroupState = 84, versions 0-0, advertised from 0, flexible 0+;
+                read_share_group_state ReadShareGroupStateRequest ReadShareGroupStateResponse;
+            /// Updates the state of share partitions.
+            WriteShareGroupState = 85, versions 0-1, advertised from 0, flexible 0+;
+                write_share_group_state WriteShareGroupStateRequest WriteShareGroupStateResponse;
+            /// Deletes the state of share partitions.
+            DeleteShareGroupState = 86, versions 0-0, advertised from 0, flexible 0+;
+                delete_share_group_state DeleteShareGroupStateRequest DeleteShareGroupStateResponse;
+            /// Reads the start offsets of share partitions.
+            ReadShareGroupStateSummary = 87, versions 0-1, advertised from 0, flexible 0+;
+                read_share_group_state_summary ReadShareGroupStateSummaryRequest ReadShareGroupStateSummaryResponse;
+            /// Describes the start offsets of share groups.
+            DescribeShareGroupOffsets = 90, versions 0-1, advertised from 0, flexible 0+;
+                describe_share_group_offsets DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse;
+            /// Sets the start offsets of an empty share group.
+            AlterShareGroupOffsets = 91, versions 0-0, advertised from 0, flexible 0+;
+                alter_share_group_offsets AlterShareGroupOffsetsRequest AlterShareGroupOffsetsResponse;
+            /// Deletes an empty share group's state for topics.
+            DeleteShareGroupOffsets = 92, versions 0-0, advertised from 0, flexible 0+;
+                delete_share_group_offsets DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse;
             /// Removes a controller's registration.
             UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
                 unregister_controller UnregisterControllerRequest UnregisterControllerResponse;

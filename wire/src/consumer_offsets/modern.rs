@@ -32,6 +32,8 @@ pub struct RecordTypes {
 pub const CONSUMER_GROUP: RecordTypes = RecordTypes { group: 3, member: 5, target_epoch: 6, target: 7, current: 8 };
 /// The record types of share groups.
 pub const SHARE_GROUP: RecordTypes = RecordTypes { group: 11, member: 10, target_epoch: 12, target: 13, current: 14 };
+/// The record type of a [`ShareGroupStatePartitionMetadataValue`].
+pub const SHARE_GROUP_STATE_PARTITIONS: i16 = 15;
 /// The record type of a [`ConsumerGroupRegularExpressionValue`].
 pub const CONSUMER_GROUP_REGULAR_EXPRESSION: i16 = 16;
 
@@ -267,6 +269,38 @@ message! {
         version: i64 [0+],
         /// The time at which they were matched, in Unix milliseconds.
         timestamp: i64 [0+],
+    }
+}
+
+message! {
+    versions 0, flexible 0+;
+
+    /// The partitions for which a share group has state in the share coordinator.
+    pub struct ShareGroupStatePartitionMetadataValue<'a> {
+        /// The partitions whose state is being created.
+        initializing_topics: Array<'a, TopicPartitionsInfo<'a>> [0+],
+        /// The partitions that have state.
+        initialized_topics: Array<'a, TopicPartitionsInfo<'a>> [0+],
+        /// The topics whose state is being deleted.
+        deleting_topics: Array<'a, TopicInfo<'a>> [0+],
+    }
+
+    /// Partitions of one topic.
+    pub struct TopicPartitionsInfo<'a> {
+        /// The topic id.
+        topic_id: TopicId [0+],
+        /// The topic name.
+        topic_name: &'a str [0+],
+        /// The partitions.
+        partitions: Array<'a, i32> [0+],
+    }
+
+    /// A topic.
+    pub struct TopicInfo<'a> {
+        /// The topic id.
+        topic_id: TopicId [0+],
+        /// The topic name.
+        topic_name: &'a str [0+],
     }
 }
 

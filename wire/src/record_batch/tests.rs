@@ -80,7 +80,17 @@ fn builds_known_batch() {
 
 #[test]
 fn span_needs_only_the_header() {
-    let span = BatchSpan { base_offset: 42, last_offset: 43, leader_epoch: 7, record_count: 2, size: KNOWN.len() };
+    let (batch, _) = RecordBatch::split_from(KNOWN).unwrap();
+    let (attributes, producer_id) = (batch.attributes(), batch.producer_id());
+    let span = BatchSpan {
+        attributes,
+        producer_id,
+        base_offset: 42,
+        last_offset: 43,
+        leader_epoch: 7,
+        record_count: 2,
+        size: KNOWN.len(),
+    };
     assert_eq!(BatchSpan::read(KNOWN), Ok(span));
     assert_eq!(BatchSpan::read(&KNOWN[..HEADER_LEN]), Ok(span));
     for len in 0..HEADER_LEN {

@@ -164,6 +164,8 @@ pub fn entries() -> Vec<Entry> {
         2 consumer_offsets GroupMetadataValue;
         0 transaction_state TransactionLogKey;
         0 transaction_state TransactionLogValue;
+        0 share_group_state ShareSnapshotValue;
+        1 share_group_state ShareUpdateValue;
         -1 consumer_protocol::subscription ConsumerProtocolSubscription;
         -1 consumer_protocol::assignment ConsumerProtocolAssignment;
     });

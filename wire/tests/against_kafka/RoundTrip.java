@@ -23,7 +23,8 @@ public class RoundTrip {
             try {
                 return Class.forName("org.apache.kafka.common.message." + name);
             } catch (ClassNotFoundException missingToo) {
-                String coordinator = name.startsWith("Transaction") ? "transaction" : "group";
+                String coordinator = name.startsWith("Transaction") ? "transaction"
+                        : name.matches("Share(Snapshot|Update).*") ? "share" : "group";
                 return Class.forName("org.apache.kafka.coordinator." + coordinator + ".generated." + name);
             }
         }

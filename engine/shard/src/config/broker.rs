@@ -8,6 +8,7 @@ mod listeners;
 mod log_dirs;
 mod per_listener;
 mod sasl;
+mod share;
 mod tls;
 mod transactions;
 mod values;
@@ -18,6 +19,7 @@ pub use keys::BROKER_KEYS;
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
 pub(super) use per_listener::ListenerKey;
 pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
+pub use share::ShareConfig;
 pub(super) use tls::is_reloadable;
 pub use tls::{TlsRole, TlsSettings};
 pub use transactions::TransactionsConfig;
@@ -47,6 +49,7 @@ use core::net::IpAddr;
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 use sasl::SASL_KEYS;
+use share::SHARE_KEYS;
 use tls::TLS_KEYS;
 use transactions::TRANSACTION_KEYS;
 
@@ -222,6 +225,8 @@ pub struct BrokerConfig {
     pub sasl: SaslConfig,
     /// Transactional producers.
     pub transactions: TransactionsConfig,
+    /// Share coordinator settings.
+    pub share: ShareConfig,
     /// `corelog.memory.bytes`, divided by purpose.
     pub memory: MemoryBudget,
     /// `corelog.memory.touch`: prefault the tail cache at startup.
@@ -281,6 +286,7 @@ impl Default for BrokerConfig {
             authorizer: AuthorizerConfig::default(),
             sasl: SaslConfig::default(),
             transactions: TransactionsConfig::default(),
+            share: ShareConfig::default(),
             memory: MemoryBudget::from_total(0),
             touch_memory: false,
             journal: JournalConfig {
@@ -305,6 +311,7 @@ impl Default for BrokerConfig {
         set_defaults(SASL_KEYS, &mut config);
         set_defaults(TRANSACTION_KEYS, &mut config);
         set_defaults(GROUP_COORDINATOR_KEYS, &mut config);
+        set_defaults(SHARE_KEYS, &mut config);
         config.derive();
         config
     }
@@ -570,6 +577,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
         .chain(groups)
         .chain(TLS_KEYS)
         .chain(SASL_KEYS)
+        .chain(SHARE_KEYS)
         .chain(ignored::keys())
 }
 

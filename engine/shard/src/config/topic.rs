@@ -148,6 +148,8 @@ pub struct TopicConfig {
     pub retention_bytes: i64,
     /// `delete.retention.ms`: tombstone retention time.
     pub delete_retention_ms: i64,
+    /// `errors.deadletterqueue.group.enable`.
+    pub accepts_dead_letters: bool,
     /// `min.compaction.lag.ms`.
     pub min_compaction_lag_ms: i64,
     /// `max.compaction.lag.ms`.
@@ -210,6 +212,7 @@ impl TopicConfig {
             retention_ms: 0,
             retention_bytes: 0,
             delete_retention_ms: 0,
+            accepts_dead_letters: false,
             min_compaction_lag_ms: 0,
             max_compaction_lag_ms: 0,
             min_cleanable_dirty_ratio: Ratio::default(),

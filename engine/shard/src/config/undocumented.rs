@@ -103,7 +103,6 @@ pub(super) const UNUSED: &[&str] = &[
     "reserved.broker.max.id",
     "server.max.startup.time.ms",
     "share.coordinator.cold.partition.snapshot.interval.ms",
-    "share.coordinator.state.topic.prune.interval.ms",
     "unclean.leader.election.interval.ms",
     "unstable.api.versions.enable",
     "unstable.feature.versions.enable",

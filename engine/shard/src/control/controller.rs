@@ -23,6 +23,7 @@ use super::sessions::{Admission, Sessions, node_image};
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::io::{LogLevel, PeerIdentity};
 use crate::metadata::Applied;
+use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::types::{Instant, Micros};
 
@@ -241,6 +242,7 @@ impl Controller {
             batches.push(grow_internal_topic(image, OFFSETS_TOPIC, config.internal_replication_factor));
             let factor = cx.config.transactions.topic_replication_factor;
             batches.push(grow_internal_topic(image, TRANSACTION_STATE_TOPIC, factor));
+            batches.push(grow_internal_topic(image, SHARE_STATE_TOPIC, cx.config.share.topic_replication_factor));
         }
         if config.auto_leader_rebalance && cx.now >= self.next_balance {
             let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image) };

@@ -11,6 +11,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::group::classic::{self, Sanitized, StoredGroup, StoredMember};
 use super::group::consumer::{Consumer, ConsumerGroup};
 use super::group::modern::{self, AnyGroup, GroupContext, Heartbeat, Rejection};
+use super::group::share::Share;
 use super::group::{Group, GroupType};
 use super::requests::WriteStatus;
 use super::writer::Held;
@@ -167,12 +168,15 @@ impl Coordinator {
     /// Logs, converts, accounts for and schedules a group after it may have changed.
     pub(super) fn handle_group_change(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>) {
         let Some(entry) = self.entry_mut(index, name) else { return };
+        let needs_state =
+            Share::of_mut(&mut entry.group).is_some_and(|it| core::mem::take(&mut it.protocol.needs_initialization));
         let messages = entry.group.modern_mut().map(|group| group.take_log()).unwrap_or_default();
         messages.into_iter().for_each(|message| cx.log(LogLevel::Info, message));
         let changed = Consumer::of(&entry.group).filter(|group| group.is_dirty());
         if let Some(stored) = changed.and_then(|group| group.to_classic(cx)) {
             self.downgrade(cx, index, name, Some(stored));
         }
+        self.share_tasks.uninitialized.extend(needs_state.then(|| (index, Arc::clone(name))));
         if self.entry(index, name).is_some_and(|entry| entry.is_writing()) {
             self.changed.insert((index, Arc::clone(name)));
         }

@@ -10,6 +10,7 @@ use super::group::classic::{Effect, GroupState, GroupSummary, JoinParams, Leavin
 use super::group::consumer::{Consumer, ConsumerGroup};
 use super::group::modern::GroupContext;
 use super::group::modern::partitions::TopicPartition;
+use super::group::share::Share;
 use super::group::{Group, GroupType};
 use super::offsets::{OffsetAndMetadata, Offsets};
 use super::partition::GroupEntry;
@@ -405,6 +406,10 @@ impl Coordinator {
     ) -> Result<(), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         entry.group.check_delete()?;
+        if Share::of(&entry.group).is_some_and(|it| !it.protocol.state.topics.is_empty()) {
+            // This function is called again when the state is gone.
+            return self.delete_share_state(cx, index, group, None, waiter).map_err(|rejection| rejection.code);
+        }
         if entry.is_writing() {
             // The tombstones must follow the group's records. Clients retry this error.
             return Err(entry.writer.failure().unwrap_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));

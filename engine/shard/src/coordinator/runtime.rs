@@ -22,7 +22,7 @@ use corelog_wire::error_code::ErrorCode;
 use self::loading::Loader;
 pub(crate) use self::loading::{Records, Replayed};
 use self::writes::WriteQueue;
-pub(crate) use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write};
+pub(crate) use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write, validated};
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::limits::CHANGE_SET_BYTES_MAX;

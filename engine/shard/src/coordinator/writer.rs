@@ -37,6 +37,8 @@ pub(super) enum Held {
     Sync(RequestId, SyncResponse),
     /// A write of a classic group that has to follow the records of its conversion.
     Stored(PersistTicket),
+    /// The group's task in [`super::share_tasks`].
+    ShareTask,
 }
 
 /// The uncommitted records of one group.
@@ -119,6 +121,9 @@ impl Coordinator {
             }
             (Held::Sync(request, response), Ok(())) => Reply::Sync(request, response),
             (Held::Sync(request, _), Err(error)) => Reply::Sync(request, SyncResponse::rejected(error)),
+            (Held::ShareTask, result) => {
+                return self.share_tasks.written.push_back(((index, Arc::clone(name)), result));
+            }
             (Held::Stored(ticket), result) => return self.persisted(cx, index, name, ticket, result),
         });
     }

@@ -20,6 +20,8 @@ use crate::context::Context;
 use crate::coordinator::group::classic::{JoinResponse, SyncResponse};
 use crate::coordinator::transactions::Outcome;
 use crate::limits;
+use crate::partition::calls::CallOutput;
+use crate::share;
 use crate::storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
 use crate::types::{Instant, ShardId};
 
@@ -62,6 +64,8 @@ pub(crate) enum Status {
     Pending,
     /// The long poll is over: drop the deadline and the watches, and call [`DelayedOperation::poll_read`].
     ReadyToRead,
+    /// Call [`DelayedOperation::poll_read`]. An operation whose deadline has passed may set a new one.
+    Poll(Option<Instant>),
     Complete,
 }
 
@@ -144,6 +148,10 @@ pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode
 pub(crate) struct TransactionChanged(pub(crate) Outcome);
 /// The call for the entry with this index returned.
 pub(crate) struct CallCompleted(pub(crate) usize, pub(crate) ErrorCode);
+/// Like [`CallCompleted`], with the output.
+pub(crate) struct CallReturned(pub(crate) usize, pub(crate) ErrorCode, pub(crate) Option<CallOutput>);
+/// A shard sent a message about its share partitions.
+pub(crate) struct ShareReplied(pub(crate) ShardId, pub(crate) share::Reply);
 /// The high watermark or log start offset may have advanced for the entry with this index.
 pub(crate) struct NewRecords(pub(crate) usize);
 /// A partition was removed or changed its role, the origin shard stopped waiting, or shutdown began.
@@ -177,6 +185,8 @@ pub(crate) enum Trigger {
     GroupWritten(GroupWritten),
     TransactionChanged(TransactionChanged),
     CallCompleted(CallCompleted),
+    CallReturned(CallReturned),
+    ShareReplied(ShareReplied),
     NewRecords(NewRecords),
     Interrupted(Interrupted),
     RemoteReading(RemoteReading),

@@ -24,6 +24,7 @@ use crate::io::Action;
 use crate::metadata::{Operation, QuorumStatus};
 use crate::partition::calls::ShardCall;
 use crate::quota::UsageReport;
+use crate::share;
 use crate::types::{RequestId, ShardId};
 
 /// A message from one shard to another, opaque to the reactor.
@@ -50,6 +51,8 @@ pub(crate) enum Body {
     RequestProducerIds,
     /// The response to [`Self::RequestProducerIds`]. Empty if none could be allocated.
     ProducerIds(Vec<i64>),
+    /// To the metadata shard: `__share_group_state` is needed. There is no response, so the sender retries.
+    CreateShareStateTopic,
     /// From the metadata shard to the control plane: a request for the active controller.
     Operation(ProposalId, Operation),
     /// The response to [`Self::Operation`].
@@ -82,6 +85,8 @@ pub(crate) enum ShardRequest {
     FetchDue(RequestId),
     /// Drop a sub-fetch without responding.
     Cancel(RequestId),
+    /// Acquire, acknowledge or release records of share partitions.
+    Share(RequestId, share::Request),
 }
 
 #[derive(Debug)]
@@ -96,6 +101,8 @@ pub(crate) enum ShardResponse {
     Available(u64),
     /// A sub-fetch has started reading from disk.
     Reading,
+    /// A message from share partitions.
+    Share(share::Reply),
 }
 
 /// The payloads of pending [`Action::Send`]s. Kept apart so that the lower layers do not depend on [`Message`].

@@ -2,23 +2,28 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::sync::Arc;
 
 use corelog_wire::ids::ClientInstanceId;
 
 use super::RequestContext;
-use super::delayed::{GroupJoined, GroupSynced, GroupWritten, TransactionChanged, Trigger};
+use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
 use super::messages::{Body, Outbox, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::metadata::TopicCreator;
 use crate::config::BrokerConfig;
 use crate::context::Context;
+use crate::coordinator::share::ShareCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::{Coordinator, Reply};
 use crate::limits;
 use crate::partition::fetch_session::FetchSessions;
+use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::security::sasl::Entropy;
+use crate::share::sessions::ShareSessions;
+use crate::share::{self, SharePartitions};
 use crate::telemetry::{Source, Telemetry};
-use crate::types::{ConnectionId, METADATA_SHARD, RequestId, ShardId};
+use crate::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 
 /// The broker's identity as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,10 +41,15 @@ pub(crate) struct Services {
     pub(crate) topic_creator: TopicCreator,
     pub(crate) coordinator: Coordinator,
     pub(crate) transactions: TransactionCoordinator,
+    pub(crate) share_coordinator: ShareCoordinator,
+    pub(crate) shares: SharePartitions,
+    pub(crate) share_sessions: ShareSessions,
     pub(crate) telemetry: Telemetry,
     pub(crate) entropy: Entropy,
     pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
+    /// Rate limit for [`Self::create_share_state_topic`].
+    next_topic_creation: Instant,
 }
 
 impl Services {
@@ -52,10 +62,14 @@ impl Services {
             topic_creator: TopicCreator::new(seed),
             coordinator: Coordinator::new(seed),
             transactions: TransactionCoordinator::new(),
+            share_coordinator: ShareCoordinator::new(),
+            shares: SharePartitions::default(),
+            share_sessions: ShareSessions::default(),
             telemetry: Telemetry::new(seed),
             entropy,
             clients: BTreeMap::new(),
             outbox: Outbox::default(),
+            next_topic_creation: Instant::ZERO,
         }
     }
 
@@ -83,9 +97,55 @@ impl Services {
         self.transactions.poll(cx);
     }
 
+    /// Ends the share sessions of a closed connection and releases their records.
+    pub(crate) fn close_share_sessions(&mut self, cx: &mut Context<'_>, connection: ConnectionId) {
+        for holder in self.share_sessions.remove(|holder| holder.connection == connection) {
+            for owner in ShardTopology::all(cx.topology.shard_count) {
+                let request = share::Request::Disconnect(Arc::clone(&holder));
+                self.send_share_request(cx, owner.shard_id, RequestId { connection, number: 0 }, request);
+            }
+        }
+    }
+
+    /// Passes a request to the share partitions of `owner`, which may be this shard.
+    pub(crate) fn send_share_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        owner: ShardId,
+        id: RequestId,
+        request: share::Request,
+    ) {
+        if owner == cx.topology.shard_id {
+            return self.shares.handle_request(cx, id, request);
+        }
+        let (metadata_offset, request) = (cx.metadata.image().offset().0, ShardRequest::Share(id, request));
+        self.outbox.send(owner, Body::Request { metadata_offset, request }, cx.actions);
+    }
+
+    /// Has `__share_group_state` created, unless it exists.
+    pub(crate) fn create_share_state_topic(&mut self, cx: &mut Context<'_>) {
+        if cx.metadata.image().topic_by_name(SHARE_STATE_TOPIC).is_some() || cx.now.monotonic < self.next_topic_creation
+        {
+            return;
+        }
+        self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
+        if !cx.topology.is_metadata_shard() {
+            self.outbox.send(METADATA_SHARD, Body::CreateShareStateTopic, cx.actions);
+        } else if !cx.logs.is_stopping() {
+            // After a failure, the next heartbeat asks again.
+            let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
+        }
+    }
+
     /// Returns the next coordinator result for a delayed operation.
     #[inline]
-    pub(crate) fn poll_trigger(&mut self) -> Option<(RequestId, Trigger)> {
+    pub(crate) fn poll_trigger(&mut self, cx: &mut Context<'_>) -> Option<(RequestId, Trigger)> {
+        while let Some((id, reply)) = self.shares.poll_reply() {
+            if cx.topology.owns_connection(id.connection) {
+                return Some((id, Trigger::ShareReplied(ShareReplied(cx.topology.shard_id, reply))));
+            }
+            self.outbox.send(id.connection.shard(), Body::Response(id, ShardResponse::Share(reply)), cx.actions);
+        }
         if let Some((id, outcome)) = self.transactions.poll_reply() {
             return Some((id, Trigger::TransactionChanged(TransactionChanged(outcome))));
         }
@@ -132,7 +192,9 @@ impl Env<'_> {
     /// Sends a sub-request to `owner`.
     pub(crate) fn send_request(&mut self, owner: ShardId, request: ShardRequest) {
         let metadata_offset = match request {
-            ShardRequest::Handle(_) | ShardRequest::Fetch(..) => self.cx.metadata.image().offset().0,
+            ShardRequest::Handle(_) | ShardRequest::Fetch(..) | ShardRequest::Share(..) => {
+                self.cx.metadata.image().offset().0
+            }
             ShardRequest::FetchDue(_) | ShardRequest::Cancel(_) => 0,
         };
         self.services.outbox.send(owner, Body::Request { metadata_offset, request }, self.cx.actions);

@@ -39,6 +39,46 @@ pub struct MetricsSnapshot {
     pub groups: Vec<GroupSnapshot>,
     /// Log compaction.
     pub cleaner: CleanerStats,
+    /// Totals over all share groups.
+    pub share: ShareCounts,
+    /// Open share sessions.
+    pub share_sessions: u64,
+    /// The loaded share partitions, up to the cardinality limit.
+    pub share_partitions: Vec<SharePartitionStats>,
+}
+
+/// Numbers of offsets that the share partitions of a shard have processed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShareCounts {
+    /// Acquired, including redeliveries.
+    pub acquired: u64,
+    /// Accepted by a member.
+    pub accepted: u64,
+    /// Released by a member.
+    pub released: u64,
+    /// Rejected by a member.
+    pub rejected: u64,
+    /// Renewed by a member.
+    pub renewed: u64,
+    /// Written to a dead-letter topic.
+    pub dead_letters: u64,
+}
+
+/// The progress of a share group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharePartitionStats {
+    /// The group id.
+    pub group: String,
+    /// The topic name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The offset below which all records are finished.
+    pub start_offset: Offset,
+    /// Locked offsets.
+    pub acquired: i64,
+    /// Unfinished offsets below the high watermark.
+    pub lag: i64,
 }
 
 /// Replication gauges and counters of one shard.

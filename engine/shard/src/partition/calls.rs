@@ -1,5 +1,5 @@
 //! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
-//! write markers.
+//! write markers, and share groups to reach the share coordinator and dead-letter topics.
 //!
 //! Invariants:
 //! - Every call gets exactly one result, within [`CALL_TIMEOUT`]. Nothing is retried here.
@@ -18,6 +18,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::protocol::{self, ENTRIES_MAX, MessageKind};
 use super::replica::{LeaderShard, ReplicaContext};
+use super::share_state::{ShareState, StateKey, StateOperation};
 use crate::io::{Action, ConnectId, Pieces};
 use crate::storage::Marker;
 use crate::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, ShardId};
@@ -29,6 +30,8 @@ const IDLE_TIMEOUT: Micros = Micros::from_secs(8);
 pub(crate) const PARTITIONS_PER_CALL_MAX: usize = 256;
 /// Calls per message. A call is at most 100 KiB long, so a message stays within the peer frame limit.
 const CALLS_PER_MESSAGE_MAX: usize = 32;
+/// Payload bytes per message, unless one call has more.
+const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// Distinguishes the connection attempts of this module from those of the fetchers.
 const ATTEMPT_FLAG: u64 = 1 << 63;
 
@@ -39,6 +42,32 @@ pub(crate) enum Call {
     AddPartitions(AddPartitions),
     /// Appends a marker. Succeeds once it is below the high watermark.
     WriteMarker { marker: Marker },
+    /// To the share coordinator.
+    ShareState { key: StateKey, operation: StateOperation },
+    /// Makes the leader reload a group's share partition, whose state was replaced or deleted.
+    UnloadShare { group: String },
+    /// Returns [`CallOutput::LogBounds`].
+    LogBounds,
+    /// Appends a batch to a dead-letter topic. Succeeds once it is below the high watermark.
+    AppendDeadLetters { batch: Vec<u8> },
+}
+
+impl Call {
+    /// Returns the approximate size of the parts that can be much larger than an id.
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Self::ShareState { operation: StateOperation::Write(state), .. } => size_of_val(&*state.batches),
+            Self::AppendDeadLetters { batch } => batch.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// The data that a successful call returns.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(crate) enum CallOutput {
+    ShareState(ShareState),
+    LogBounds { start: i64, high_watermark: i64 },
 }
 
 /// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
@@ -65,6 +94,11 @@ pub(crate) enum CallOwner {
     Verification(ConnectionId, usize, usize),
     /// An entry of a delayed operation.
     Request(RequestId, usize),
+    /// Like [`Self::Request`], with the output.
+    ShareRequest(RequestId, usize),
+    SharePartitions,
+    /// The group coordinator's changes to share state.
+    ShareGroups,
 }
 
 /// Identifies a received call, for [`Calls::respond`].
@@ -96,6 +130,7 @@ pub(crate) struct Envelope {
 pub(crate) enum ShardCall {
     Request(Envelope),
     Response(CallId, ErrorCode),
+    Output(CallId, CallOutput),
 }
 
 /// A message between brokers.
@@ -103,6 +138,7 @@ pub(crate) enum ShardCall {
 enum PeerCalls {
     Requests { broker_epoch: u64, shard: u16, calls: Vec<Envelope> },
     Responses(Vec<(CallId, i16)>),
+    Output(CallId, CallOutput),
 }
 
 #[derive(Debug)]
@@ -134,6 +170,9 @@ pub(crate) struct Calls {
     pub(crate) incoming: VecDeque<(CallTicket, Envelope)>,
     to_shards: VecDeque<(ShardId, ShardCall)>,
     to_peers: BTreeMap<ConnectionId, Vec<(CallId, i16)>>,
+    outputs_to_peers: Vec<(ConnectionId, CallId, CallOutput)>,
+    /// The outputs that belong to `results`.
+    outputs: BTreeMap<CallId, CallOutput>,
     /// The broker of each inbound connection.
     callers: BTreeMap<ConnectionId, BrokerId>,
     /// The broker epoch and id of the last call from each remote shard.
@@ -161,10 +200,20 @@ impl Calls {
         }
     }
 
+    /// Completes a received call successfully.
+    pub(crate) fn respond_with(&mut self, CallTicket { origin, id }: CallTicket, output: CallOutput) {
+        match origin {
+            Origin::Local => self.complete_with(id, output),
+            Origin::Shard(shard) => self.to_shards.push_back((shard, ShardCall::Output(id, output))),
+            Origin::Peer(connection) => self.outputs_to_peers.push((connection, id, output)),
+        }
+    }
+
     pub(crate) fn handle_shard_call(&mut self, from: ShardId, message: ShardCall) {
         match message {
             ShardCall::Request(envelope) => self.receive(Origin::Shard(from), envelope),
             ShardCall::Response(id, code) => self.complete(id, code),
+            ShardCall::Output(id, output) => self.complete_with(id, output),
         }
     }
 
@@ -220,6 +269,7 @@ impl Calls {
             (Ok(PeerCalls::Responses(results)), None) => {
                 results.into_iter().for_each(|(id, code)| self.complete(id, ErrorCode(code)));
             }
+            (Ok(PeerCalls::Output(id, output)), None) => self.complete_with(id, output),
             _ => actions.push(Action::Close(connection)),
         }
     }
@@ -242,12 +292,21 @@ impl Calls {
         let (broker_epoch, shard) = (cx.broker_epoch.unwrap_or_default().0, cx.topology.shard_id.0);
         self.links.retain(|_, link| {
             while let Some(connection) = link.connection.filter(|_| !link.unsent.is_empty()) {
-                let calls = link.unsent.drain(..link.unsent.len().min(CALLS_PER_MESSAGE_MAX)).collect();
+                let mut bytes = 0;
+                let fits = |it: &&Envelope| {
+                    bytes += it.call.payload_bytes();
+                    bytes <= PAYLOAD_BYTES_MAX
+                };
+                let count = link.unsent.iter().take(CALLS_PER_MESSAGE_MAX).take_while(fits).count().max(1);
+                let calls = link.unsent.drain(..count).collect();
                 cx.actions.push(message(connection, &PeerCalls::Requests { broker_epoch, shard, calls }));
             }
             cx.actions.extend(link.connection.filter(|_| link.idle_at <= now).map(Action::Close));
             link.idle_at > now
         });
+        for (connection, id, output) in self.outputs_to_peers.drain(..).filter(|it| self.callers.contains_key(&it.0)) {
+            cx.actions.push(message(connection, &PeerCalls::Output(id, output)));
+        }
         while let Some((connection, results)) = self.to_peers.pop_first() {
             if self.callers.contains_key(&connection) {
                 let responses = results.chunks(ENTRIES_MAX).map(|some| PeerCalls::Responses(some.to_vec()));
@@ -266,10 +325,16 @@ impl Calls {
         self.results.pop_front()
     }
 
+    /// Returns the output of a call whose result was just polled.
+    pub(crate) fn take_output(&mut self, id: CallId) -> Option<CallOutput> {
+        self.outputs.remove(&id)
+    }
+
     /// Returns whether anything waits to be sent or delivered.
     #[inline]
     pub(crate) fn has_output(&self) -> bool {
         !(self.unrouted.is_empty() && self.results.is_empty() && self.to_shards.is_empty() && self.to_peers.is_empty())
+            || !self.outputs_to_peers.is_empty()
     }
 
     /// Returns whether no call or connection exists.
@@ -323,6 +388,11 @@ impl Calls {
 
     fn complete(&mut self, id: CallId, code: ErrorCode) {
         self.results.extend(self.pending.remove(&id).map(|pending| (pending.owner, id, code)));
+    }
+
+    fn complete_with(&mut self, id: CallId, output: CallOutput) {
+        self.outputs.extend(self.pending.contains_key(&id).then_some((id, output)));
+        self.complete(id, ErrorCode::NONE);
     }
 
     /// Closes a link and fails its calls.

@@ -140,8 +140,13 @@ impl TransactionWrites {
     ) -> Result<(), ErrorCode> {
         logs.append_marker(now, log, marker).map_err(|error| error.code())?;
         self.guards.remove(&(log, marker.producer_id));
-        self.markers.entry(log).or_default().push_back((CommitPoint::log_end(logs, log), ticket));
+        self.respond_when_committed(logs, log, ticket);
         Ok(())
+    }
+
+    /// Responds to a call once everything now in the log is committed.
+    pub(crate) fn respond_when_committed(&mut self, logs: &LogStore, log: PartitionId, ticket: CallTicket) {
+        self.markers.entry(log).or_default().push_back((CommitPoint::log_end(logs, log), ticket));
     }
 
     #[inline]

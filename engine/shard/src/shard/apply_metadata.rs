@@ -67,11 +67,13 @@ impl Shard {
                 MetadataChange::TopicDeleted(topic) => {
                     for partition in topic.partitions() {
                         if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                            self.services.shares.unload_log(id);
                             let (replicas, mut cx) = self.replication(now, actions);
                             replicas.remove(&mut cx, id);
                         }
                     }
                     self.services.coordinator.topic_deleted(topic);
+                    self.services.share_coordinator.handle_topic_deleted();
                 }
                 MetadataChange::TopicCreated(topic) => {
                     self.services.coordinator.topic_created();

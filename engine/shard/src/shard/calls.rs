@@ -2,11 +2,14 @@
 
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::RecordBatch;
 
-use crate::coordinator::OFFSETS_TOPIC;
+use crate::coordinator::{OFFSETS_TOPIC, validated};
 use crate::handlers::Env;
+use crate::handlers::delayed::{CallReturned, Trigger};
 use crate::handlers::messages::Body;
-use crate::partition::calls::{Call, CallOwner, CallTicket, Envelope};
+use crate::partition::calls::{Call, CallOutput, CallOwner, CallTicket, Envelope};
+use crate::partition::replica::high_watermark;
 use crate::server::KafkaServer;
 use crate::storage::MARKER_BYTES;
 
@@ -31,6 +34,7 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
     }
     env.cx.transaction_writes.poll_markers(env.cx.logs, env.cx.replicas, env.cx.calls);
     while let Some((owner, id, code)) = env.cx.calls.poll_result() {
+        let output = env.cx.calls.take_output(id);
         match owner {
             CallOwner::Transactions => env.services.transactions.handle_call_result(&mut env.cx, id, code),
             CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx, id, code),
@@ -38,6 +42,11 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
                 if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, first..end, code) {
                     server.handle_verified(connection, verdicts);
                 }
+            }
+            CallOwner::SharePartitions => env.services.shares.handle_call_result(&env.cx, id, code, output),
+            CallOwner::ShareGroups => env.services.coordinator.handle_share_state_result(&mut env.cx, id, code),
+            CallOwner::ShareRequest(request, entry) => {
+                server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
             }
             CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
         }
@@ -60,7 +69,32 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
         .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     match envelope.call {
         Call::AddPartitions(call) => services.transactions.handle_add_partitions(cx, ticket, &call),
-        Call::WriteMarker { .. } if !cx.replicas.has_min_isr(log) => return Err(ErrorCode::NOT_ENOUGH_REPLICAS),
+        Call::ShareState { key, operation } => {
+            services.share_coordinator.submit(cx, envelope.partition, key, operation, ticket)?;
+        }
+        Call::UnloadShare { group } => {
+            services.shares.unload(&(log, group.into()));
+            cx.calls.respond(ticket, ErrorCode::NONE);
+        }
+        Call::LogBounds if cx.replicas.is_high_watermark_stale(cx.logs, log) => {
+            return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
+        }
+        Call::LogBounds => {
+            let log = cx.logs.partition(log);
+            let bounds = CallOutput::LogBounds { start: log.log_start.0, high_watermark: high_watermark(log).0 };
+            cx.calls.respond_with(ticket, bounds);
+        }
+        Call::WriteMarker { .. } | Call::AppendDeadLetters { .. } if !cx.replicas.has_min_isr(log) => {
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        Call::AppendDeadLetters { batch } if !cx.logs.has_capacity(batch.len()) => {
+            return Err(ErrorCode::REQUEST_TIMED_OUT);
+        }
+        Call::AppendDeadLetters { batch } => {
+            let (batch, _) = RecordBatch::split_from(&batch).map_err(|_| ErrorCode::CORRUPT_MESSAGE)?;
+            cx.logs.append(cx.now, log, &batch, &validated(&batch)).map_err(|error| error.code())?;
+            cx.transaction_writes.respond_when_committed(cx.logs, log, ticket);
+        }
         Call::WriteMarker { marker } if cx.logs.partition(log).topic == OFFSETS_TOPIC => {
             services.coordinator.write_marker(cx, log, marker, ticket);
         }

@@ -113,6 +113,7 @@ impl Shutdown {
                 cx.topology.others().for_each(|to| services.outbox.send(to, Body::WriteBack, cx.actions));
             }
             server.abandon_metadata_writes();
+            services.share_coordinator.stop();
             cx.logs.begin_stop();
             self.phase = Phase::WritingBack { since: now };
             cx.logs.poll(cx.now, &replica::high_watermark, cx.actions);

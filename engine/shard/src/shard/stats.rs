@@ -34,6 +34,10 @@ impl Shard {
             ..MetricsSnapshot::default()
         };
         self.collect_group_stats(&mut metrics);
+        metrics.share = self.services.shares.counts();
+        metrics.share_sessions = self.services.share_sessions.len() as u64;
+        let shares = self.services.shares.stats(&self.logs).filter(|it| it.group.len() <= GROUP_NAME_BYTES_MAX);
+        metrics.share_partitions = shares.take(COMMITTED_MAX).collect();
         if self.topology().is_metadata_shard() {
             let image = self.metadata().image();
             metrics.node = Some(NodeStats {

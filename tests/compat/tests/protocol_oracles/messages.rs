@@ -45,6 +45,12 @@ macro_rules! differential {
                 }
             }
 
+            impl To<Option<Bytes>> for Records<'_> {
+                fn to(self) -> Option<Bytes> {
+                    Some(self.to())
+                }
+            }
+
             /// Both oracles use `uuid::Uuid`, which implements `TryFrom<Vec<u8>>`.
             impl<T: TryFrom<Vec<u8>>> To<T> for TopicId {
                 fn to(self) -> T {
@@ -111,7 +117,7 @@ macro_rules! differential {
                             $(stringify!($api) => $module(&bytes, version),)*
                             // The oracles lack these internal records; `against_kafka` covers them.
                             "OffsetCommitKey" | "OffsetCommitValue" | "GroupMetadataKey" | "GroupMetadataValue" => {}
-                            "TransactionLogKey" | "TransactionLogValue" => {}
+                            "TransactionLogKey" | "TransactionLogValue" | "ShareSnapshotValue" | "ShareUpdateValue" => {}
                             // The oracles predate this API; `against_kafka` covers it.
                             "UnregisterControllerRequest" | "UnregisterControllerResponse" => {}
                             missing => panic!("{missing} is missing here"),
@@ -128,7 +134,7 @@ macro_rules! differential {
                     let their_versions = Theirs::VERSIONS;
                     if version > their_versions.max {
                         // These versions are newer than Kafka 4.1; `against_kafka` covers them.
-                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3), ("WriteTxnMarkers", 2), ("TxnOffsetCommit", 6), ("AddRaftVoter", 1)];
+                        let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3), ("WriteTxnMarkers", 2), ("TxnOffsetCommit", 6), ("AddRaftVoter", 1), ("ShareFetch", 2), ("ShareAcknowledge", 2), ("WriteShareGroupState", 1), ("ReadShareGroupStateSummary", 1), ("DescribeShareGroupOffsets", 1)];
                         assert!(newer.iter().any(|(api, newest)| stringify!($api).starts_with(api) && version == *newest));
                         return;
                     }
@@ -802,6 +808,115 @@ both_crates! {
         Member<'_> { member_id rack_id member_epoch client_id client_host subscribed_topic_names assignment }
         Assignment<'_> { topic_partitions }
         TopicPartitions<'_> { topic_id topic_name partitions }
+    }
+    ShareFetchRequest share_fetch share_fetch_request {
+        ShareFetchRequest<'_> { group_id member_id share_session_epoch max_wait_ms min_bytes max_bytes max_records batch_size topics forgotten_topics_data }
+        AcknowledgementBatch<'_> { first_offset last_offset acknowledge_types }
+        FetchPartition<'_> { partition_index acknowledgement_batches }
+        FetchTopic<'_> { topic_id partitions }
+        ForgottenTopic<'_> { topic_id partitions }
+    }
+    ShareFetchResponse share_fetch share_fetch_response {
+        ShareFetchResponse<'_> { throttle_time_ms error_code error_message acquisition_lock_timeout_ms responses node_endpoints }
+        AcquiredRecords { first_offset last_offset delivery_count }
+        LeaderIdAndEpoch { leader_id leader_epoch }
+        NodeEndpoint<'_> { node_id host port rack }
+        PartitionData<'_> { partition_index error_code error_message acknowledge_error_code acknowledge_error_message current_leader records acquired_records }
+        ShareFetchableTopicResponse<'_> { topic_id partitions }
+    }
+    ShareAcknowledgeRequest share_acknowledge share_acknowledge_request {
+        ShareAcknowledgeRequest<'_> { group_id member_id share_session_epoch topics }
+        AcknowledgePartition<'_> { partition_index acknowledgement_batches }
+        AcknowledgeTopic<'_> { topic_id partitions }
+        AcknowledgementBatch<'_> { first_offset last_offset acknowledge_types }
+    }
+    ShareAcknowledgeResponse share_acknowledge share_acknowledge_response {
+        ShareAcknowledgeResponse<'_> { throttle_time_ms error_code error_message responses node_endpoints }
+        LeaderIdAndEpoch { leader_id leader_epoch }
+        NodeEndpoint<'_> { node_id host port rack }
+        PartitionData<'_> { partition_index error_code error_message current_leader }
+        ShareAcknowledgeTopicResponse<'_> { topic_id partitions }
+    }
+    InitializeShareGroupStateRequest initialize_share_group_state initialize_share_group_state_request {
+        InitializeShareGroupStateRequest<'_> { group_id topics }
+        InitializeStateData<'_> { topic_id partitions }
+        PartitionData { partition state_epoch start_offset }
+    }
+    InitializeShareGroupStateResponse initialize_share_group_state initialize_share_group_state_response {
+        InitializeShareGroupStateResponse<'_> { results }
+        InitializeStateResult<'_> { topic_id partitions }
+        PartitionResult<'_> { partition error_code error_message }
+    }
+    ReadShareGroupStateRequest read_share_group_state read_share_group_state_request {
+        ReadShareGroupStateRequest<'_> { group_id topics }
+        PartitionData { partition leader_epoch }
+        ReadStateData<'_> { topic_id partitions }
+    }
+    ReadShareGroupStateResponse read_share_group_state read_share_group_state_response {
+        ReadShareGroupStateResponse<'_> { results }
+        PartitionResult<'_> { partition error_code error_message state_epoch start_offset state_batches }
+        ReadStateResult<'_> { topic_id partitions }
+        StateBatch { first_offset last_offset delivery_state delivery_count }
+    }
+    WriteShareGroupStateRequest write_share_group_state write_share_group_state_request {
+        WriteShareGroupStateRequest<'_> { group_id topics }
+        PartitionData<'_> { partition state_epoch leader_epoch start_offset state_batches }
+        StateBatch { first_offset last_offset delivery_state delivery_count }
+        WriteStateData<'_> { topic_id partitions }
+    }
+    WriteShareGroupStateResponse write_share_group_state write_share_group_state_response {
+        WriteShareGroupStateResponse<'_> { results }
+        PartitionResult<'_> { partition error_code error_message }
+        WriteStateResult<'_> { topic_id partitions }
+    }
+    DeleteShareGroupStateRequest delete_share_group_state delete_share_group_state_request {
+        DeleteShareGroupStateRequest<'_> { group_id topics }
+        DeleteStateData<'_> { topic_id partitions }
+        PartitionData { partition }
+    }
+    DeleteShareGroupStateResponse delete_share_group_state delete_share_group_state_response {
+        DeleteShareGroupStateResponse<'_> { results }
+        DeleteStateResult<'_> { topic_id partitions }
+        PartitionResult<'_> { partition error_code error_message }
+    }
+    ReadShareGroupStateSummaryRequest read_share_group_state_summary read_share_group_state_summary_request {
+        ReadShareGroupStateSummaryRequest<'_> { group_id topics }
+        PartitionData { partition leader_epoch }
+        ReadStateSummaryData<'_> { topic_id partitions }
+    }
+    ReadShareGroupStateSummaryResponse read_share_group_state_summary read_share_group_state_summary_response {
+        ReadShareGroupStateSummaryResponse<'_> { results }
+        PartitionResult<'_> { partition error_code error_message state_epoch leader_epoch start_offset }
+        ReadStateSummaryResult<'_> { topic_id partitions }
+    }
+    DescribeShareGroupOffsetsRequest describe_share_group_offsets describe_share_group_offsets_request {
+        DescribeShareGroupOffsetsRequest<'_> { groups }
+        DescribeShareGroupOffsetsRequestGroup<'_> { group_id topics }
+        DescribeShareGroupOffsetsRequestTopic<'_> { topic_name partitions }
+    }
+    DescribeShareGroupOffsetsResponse describe_share_group_offsets describe_share_group_offsets_response {
+        DescribeShareGroupOffsetsResponse<'_> { throttle_time_ms groups }
+        DescribeShareGroupOffsetsResponseGroup<'_> { group_id topics error_code error_message }
+        DescribeShareGroupOffsetsResponsePartition<'_> { partition_index start_offset leader_epoch error_code error_message }
+        DescribeShareGroupOffsetsResponseTopic<'_> { topic_name topic_id partitions }
+    }
+    AlterShareGroupOffsetsRequest alter_share_group_offsets alter_share_group_offsets_request {
+        AlterShareGroupOffsetsRequest<'_> { group_id topics }
+        AlterShareGroupOffsetsRequestPartition { partition_index start_offset }
+        AlterShareGroupOffsetsRequestTopic<'_> { topic_name partitions }
+    }
+    AlterShareGroupOffsetsResponse alter_share_group_offsets alter_share_group_offsets_response {
+        AlterShareGroupOffsetsResponse<'_> { throttle_time_ms error_code error_message responses }
+        AlterShareGroupOffsetsResponsePartition<'_> { partition_index error_code error_message }
+        AlterShareGroupOffsetsResponseTopic<'_> { topic_name topic_id partitions }
+    }
+    DeleteShareGroupOffsetsRequest delete_share_group_offsets delete_share_group_offsets_request {
+        DeleteShareGroupOffsetsRequest<'_> { group_id topics }
+        DeleteShareGroupOffsetsRequestTopic<'_> { topic_name }
+    }
+    DeleteShareGroupOffsetsResponse delete_share_group_offsets delete_share_group_offsets_response {
+        DeleteShareGroupOffsetsResponse<'_> { throttle_time_ms error_code error_message responses }
+        DeleteShareGroupOffsetsResponseTopic<'_> { topic_name topic_id error_code error_message }
     }
     GetTelemetrySubscriptionsRequest get_telemetry_subscriptions get_telemetry_subscriptions_request {
         GetTelemetrySubscriptionsRequest { client_instance_id }

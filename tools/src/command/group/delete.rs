@@ -1,5 +1,6 @@
 //! `corelog group delete` and `corelog group delete-offsets`.
 
+use super::share::is_share_group;
 use super::{GroupAdmin, TopicAndPartitions};
 use crate::exit::Failure;
 use crate::output::{count, show};
@@ -90,10 +91,8 @@ impl Delete {
 impl DeleteOffsets {
     pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let group: Arc<str> = self.group.as_str().into();
-        let committed = group_admin.committed(&group)?;
-        if committed.is_empty() && group_admin.describe(&group)?.is_none() {
-            return Err(group_admin.no_such_group(&self.group));
-        }
+        let Some(described) = group_admin.describe(&group)? else { return Err(group_admin.no_such_group(&self.group)) };
+        let (committed, _) = group_admin.positions(&described)?;
         let mut to_delete: Vec<TopicEntries<i32>> = Vec::new();
         for TopicAndPartitions { topic, partitions } in &self.topic {
             let topic_offsets = committed.get(topic);
@@ -112,8 +111,13 @@ impl DeleteOffsets {
             to_delete.push((topic.as_str().into(), chosen));
         }
         let call = |broker| groups::delete_offsets(broker, group.clone(), to_delete.clone());
-        let (error, results) =
-            group_admin.request_coordinator(&group, call, groups::decode_delete_offsets, |(error, _)| *error)?;
+        let (error, results) = if is_share_group(&described) {
+            group_admin.delete_share_offsets(&group, &self.topic)?;
+            let all = to_delete.iter().flat_map(|(topic, all)| all.iter().map(|it| (topic.to_string(), *it, Ok(()))));
+            (ErrorCode::NONE, all.collect())
+        } else {
+            group_admin.request_coordinator(&group, call, groups::decode_delete_offsets, |(error, _)| *error)?
+        };
         match error {
             ErrorCode::NONE => {}
             ErrorCode::GROUP_ID_NOT_FOUND => return Err(group_admin.no_such_group(&self.group)),

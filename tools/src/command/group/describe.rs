@@ -29,20 +29,15 @@ struct PartitionRow<'a> {
     partition: i32,
     committed: Option<i64>,
     end: Option<i64>,
+    lag: Option<i64>,
     member: Option<&'a MemberDescription>,
-}
-
-impl PartitionRow<'_> {
-    fn lag(&self) -> Option<i64> {
-        Some(self.end?.saturating_sub(self.committed?).max(0))
-    }
 }
 
 impl Describe {
     pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let id: Arc<str> = self.group.as_str().into();
         let Some(group) = group_admin.describe(&id)? else { return Err(group_admin.no_such_group(&self.group)) };
-        let committed = group_admin.committed(&id)?;
+        let (committed, share_lags) = group_admin.positions(&group)?;
         let owners = owners(&group);
         let mut by_topic: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (topic, partition) in owners.keys() {
@@ -57,12 +52,13 @@ impl Describe {
         let rows: Vec<PartitionRow<'_>> = by_topic
             .iter()
             .flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (*topic, *partition)))
-            .map(|(topic, partition)| PartitionRow {
-                topic,
-                partition,
-                committed: known(&committed, topic, partition),
-                end: known(&ends, topic, partition),
-                member: owners.get(&(topic, partition)).copied(),
+            .map(|(topic, partition)| {
+                let (committed, end) = (known(&committed, topic, partition), known(&ends, topic, partition));
+                let lag = match &share_lags {
+                    Some(lags) => known(lags, topic, partition),
+                    None => end.zip(committed).map(|(end, committed)| end.saturating_sub(committed).max(0)),
+                };
+                PartitionRow { topic, partition, committed, end, lag, member: owners.get(&(topic, partition)).copied() }
             })
             .collect();
         show(|out| match (group_admin.json, out.is_terminal()) {
@@ -81,7 +77,7 @@ impl Describe {
     ) -> Result<(), OutputError> {
         let protocol = if group.protocol.is_empty() { String::new() } else { format!(", {}", group.protocol) };
         let member_count = count(group.members.len() as u64, "member");
-        let total_lag: i64 = rows.iter().filter_map(PartitionRow::lag).sum();
+        let total_lag: i64 = rows.iter().filter_map(|row| row.lag).sum();
         out.heading(&format!(
             "{}: {}{protocol}, {member_count}, lag {total_lag}",
             group.id,
@@ -138,7 +134,7 @@ fn lag(rows: &[PartitionRow<'_>]) -> Table {
             row.partition.to_string(),
             or_dash(row.committed),
             or_dash(row.end),
-            or_dash(row.lag()),
+            or_dash(row.lag),
             of(|member| &member.id),
             of(|member| &member.client_id),
             of(|member| &member.host),
@@ -196,7 +192,7 @@ fn as_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
                 "partition": row.partition,
                 "committed": row.committed,
                 "end": row.end,
-                "lag": row.lag(),
+                "lag": row.lag,
                 "member": row.member.map(|member| &member.id),
                 "client": row.member.map(|member| &member.client_id),
                 "host": row.member.map(|member| &member.host),

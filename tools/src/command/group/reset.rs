@@ -2,6 +2,7 @@
 //!
 //! Nothing changes without `--execute`. The group must be empty, since active members would overwrite the new offsets.
 
+use super::share::is_share_group;
 use super::{GroupAdmin, TopicAndPartitions, or_dash};
 use crate::connect::no_such_topic;
 use crate::exit::Failure;
@@ -41,6 +42,9 @@ pub(super) struct ResetOffsets {
     /// 2026-01-31T12:00:00 in UTC, or an age such as 15m)
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: OffsetSpec,
+    /// Create the group as a share group if it does not exist
+    #[arg(long)]
+    queue: bool,
     /// Apply the changes instead of only printing them
     #[arg(long)]
     execute: bool,
@@ -64,12 +68,13 @@ impl ResetOffsets {
             None => {}
         }
         let committed = match &described {
-            Some(_) => group_admin.committed(&group)?,
+            Some(described) => group_admin.positions(described)?.0,
             None => BTreeMap::new(),
         };
         let plan = self.plan(group_admin, &committed)?;
         if self.execute && !plan.is_empty() {
-            self.commit(group_admin, &group, &plan)?;
+            let is_share = self.queue || described.as_ref().is_some_and(is_share_group);
+            Self::commit(group_admin, &group, is_share, &plan)?;
         }
         self.show(group_admin.json, &plan)?;
         if !self.execute && !group_admin.json {
@@ -169,13 +174,21 @@ impl ResetOffsets {
         Ok(selected)
     }
 
-    fn commit(&self, group_admin: &mut GroupAdmin, group: &Arc<str>, plan: &[OffsetReset]) -> Result<(), Failure> {
+    fn commit(
+        group_admin: &mut GroupAdmin,
+        group: &Arc<str>,
+        is_share: bool,
+        plan: &[OffsetReset],
+    ) -> Result<(), Failure> {
         let mut topics: BTreeMap<&str, Vec<(i32, i64)>> = BTreeMap::new();
         for reset in plan {
             topics.entry(&reset.topic).or_default().push((reset.partition, reset.new));
         }
         let topics: Vec<TopicEntries<(i32, i64)>> =
             topics.into_iter().map(|(topic, offsets)| (topic.into(), offsets)).collect();
+        if is_share {
+            return group_admin.reset_share_offsets(group, &topics);
+        }
         let first_error = |results: &Vec<groups::PartitionResult>| {
             results.iter().find_map(|(.., done)| done.err()).unwrap_or(ErrorCode::NONE)
         };

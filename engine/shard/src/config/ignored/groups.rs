@@ -9,8 +9,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Backoff between broker-side retries of AddPartitionsToTxn.";
     "errors.deadletterqueue.auto.create.topics.enable", Kind::Boolean => Some("false"),
         "Whether dead-letter topics are created automatically.";
-    "errors.deadletterqueue.topic.name.prefix", Text => Some("dlq."),
-        "Required name prefix of dead-letter topics.";
     "group.coordinator.append.linger.ms", Int(-1, I32_MAX) => Some("-1"),
         "Write batching delay of the group coordinator; -1 for adaptive.";
     "group.coordinator.background.threads", Int(1, I32_MAX) => Some("2"),
@@ -57,20 +55,8 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Write batching delay of the share coordinator; -1 for adaptive.";
     "share.coordinator.cached.buffer.max.bytes", Int(524_288, I32_MAX) => Some("1048588"),
         "Maximum write buffer that the share coordinator retains for reuse.";
-    "share.coordinator.load.buffer.size", Int(1, I32_MAX) => Some("5242880"),
-        "Read size in bytes when a share coordinator loads its state.";
-    "share.coordinator.snapshot.update.records.per.snapshot", Int(0, 500) => Some("500"),
-        "Updates of a share partition's state between snapshots of it.";
     "share.coordinator.state.topic.compression.codec", Int(I32_MIN, I32_MAX) => Some("0"),
         "The codec of the share state topic, as a number.";
-    "share.coordinator.state.topic.min.isr", Short(1, 32_767) => Some("2"),
-        "Minimum ISR size of the share state topic.";
-    "share.coordinator.state.topic.num.partitions", Int(1, I32_MAX) => Some("50"),
-        "Partition count of the share state topic.";
-    "share.coordinator.state.topic.replication.factor", Short(1, 32_767) => Some("3"),
-        "Replication factor of the share state topic.";
-    "share.coordinator.state.topic.segment.bytes", Int(1, I32_MAX) => Some("104857600"),
-        "The segment size of the share state topic.";
     "share.coordinator.threads", Int(1, I32_MAX) => Some("1"),
         "Number of threads of the share coordinator.";
     "share.coordinator.write.timeout.ms", Int(1, I32_MAX) => Some("5000"),

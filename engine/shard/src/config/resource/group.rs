@@ -26,6 +26,10 @@ pub struct GroupConfig {
     pub share_lock_duration_ms: i32,
     /// `share.renew.acknowledge.enable`.
     pub share_allows_renew: bool,
+    /// `corelog.share.ordered`.
+    pub share_is_ordered: bool,
+    /// `corelog.share.retry.backoff.ms`.
+    pub share_retry_backoff_ms: u64,
     /// `errors.deadletterqueue.topic.name`; `None` if empty.
     pub dead_letter_topic: Option<String>,
     /// `errors.deadletterqueue.copy.record.enable`.
@@ -138,6 +142,12 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "consumer.session.timeout.ms", Int(1, I32_MAX) => Some("45000"), of "group.consumer.session.timeout.ms",
         "Session timeout for members of the consumer group.",
         |config, value| config.consumer.session_timeout_ms = value.int();
+    "corelog.share.ordered", Boolean => Some("false"),
+        "Whether a record is delivered only after the previous one of its partition is finished.",
+        |config, value| config.share_is_ordered = value.boolean();
+    "corelog.share.retry.backoff.ms", Int(0, I32_MAX) => Some("0"),
+        "Delay before a record is delivered again after it was released or its lock expired.",
+        |config, value| config.share_retry_backoff_ms = value.unsigned();
     "errors.deadletterqueue.copy.record.enable", Boolean => Some("false"),
         "Whether dead-letter records include the original record's contents.",
         |config, value| config.dead_letter_copies_record = value.boolean();

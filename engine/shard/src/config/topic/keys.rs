@@ -95,7 +95,10 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[],
         doc: "Whether share groups may use this topic as a dead-letter queue.",
-        effect: Effect::Ignored,
+        effect: Effect::Field(|config, value| {
+            config.accepts_dead_letters = value.boolean();
+            Ok(())
+        }),
     },
     ConfigKey {
         name: "file.delete.delay.ms",

@@ -1,16 +1,19 @@
 //! Membership of share groups (KIP-932). Several members may have the same partition, and nothing is revoked.
 
+pub(crate) mod state_partitions;
+
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_replication::metadata::TopicImage;
 use corelog_wire::consumer_offsets::modern::{
-    ModernGroupKey, RecordTypes, SHARE_GROUP, ShareGroupCurrentMemberAssignmentValue, ShareGroupMemberMetadataValue,
-    ShareGroupMetadataValue, read_value, write_value,
+    ModernGroupKey, RecordTypes, SHARE_GROUP, SHARE_GROUP_STATE_PARTITIONS, ShareGroupCurrentMemberAssignmentValue,
+    ShareGroupMemberMetadataValue, ShareGroupMetadataValue, read_value, write_value,
 };
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
 
+use self::state_partitions::StatePartitions;
 use super::classic::MemberId;
 use super::modern::assignor::{Assignee, Problem};
 use super::modern::partitions::{self, ByTopic, TopicPartition, sorted};
@@ -25,17 +28,22 @@ pub(crate) type ShareGroup = modern::Group<Share>;
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) state: StatePartitions,
+    /// The last heartbeat found subscribed partitions without state.
+    pub(crate) needs_initialization: bool,
 }
 
 /// The records of a share group beyond those of its membership.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ShareKey {}
+pub(crate) enum ShareKey {
+    StatePartitions,
+}
 
 impl Share {
     /// Returns a function that gives the number of a topic's leading partitions that may be assigned. Call
     /// [`Subscriptions::invalidate`] when its result changes for any reason but the metadata.
     fn initialized_partitions(&self) -> impl Fn(&TopicImage) -> usize {
-        |topic| topic.partitions().len()
+        |topic| self.state.initialized(topic)
     }
 }
 
@@ -57,7 +65,7 @@ impl Protocol for Share {
     }
 
     fn memory(&self) -> usize {
-        self.subscriptions.memory()
+        self.subscriptions.memory() + self.state.memory()
     }
 
     fn add_member(&mut self, subscription: &mut Arc<Subscription>) {
@@ -87,6 +95,10 @@ impl Protocol for Share {
         }
         let mut subscriptions = core::mem::take(&mut group.protocol.subscriptions);
         let has_new_topics = subscriptions.refresh(gx.cx.metadata.image(), group.protocol.initialized_partitions());
+        let mut topics = subscriptions.topic_names().filter_map(|name| gx.cx.metadata.image().topic_by_name(name));
+        group.protocol.needs_initialization =
+            topics.any(|it| group.protocol.state.initialized(it) < it.partitions().len());
+        drop(topics);
         group.protocol.subscriptions = subscriptions;
         (has_new_topics && group.handle_metadata_change()) || is_resubscribed
     }
@@ -103,11 +115,13 @@ impl Protocol for Share {
     }
 
     fn keys(&self) -> Vec<ShareKey> {
-        Vec::new()
+        [ShareKey::StatePartitions].into()
     }
 
     fn key_fields(key: &ShareKey) -> (i16, Option<&str>) {
-        match *key {}
+        match key {
+            ShareKey::StatePartitions => (SHARE_GROUP_STATE_PARTITIONS, None),
+        }
     }
 
     fn encode(group: &ShareGroup, key: &RecordKey<ShareKey>) -> Result<Option<Vec<u8>>, EncodeError> {
@@ -136,7 +150,7 @@ impl Protocol for Share {
                 })
             }
             RecordKey::TargetEpoch => return Ok(None),
-            RecordKey::Other(key) => match *key {},
+            RecordKey::Other(ShareKey::StatePartitions) => group.protocol.state.encode(),
         };
         value.map(Some)
     }
@@ -167,6 +181,7 @@ impl Protocol for Share {
                     partitions::from_wire(value.assigned_partitions).into_iter().map(|it| (it, epoch)).collect();
                 group.restore_current(key.name, Current { epoch, previous_epoch, assigned, ..Current::default() });
             }
+            SHARE_GROUP_STATE_PARTITIONS => group.protocol.state = StatePartitions::decode(value)?,
             _ => {}
         }
         Ok(())

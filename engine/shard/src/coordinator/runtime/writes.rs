@@ -312,13 +312,27 @@ fn append(
         cx.logs.append_marker(cx.now, log, marker).map_err(|rejected| rejected.code())?;
         return Ok(CommitPoint::log_end(cx.logs, log));
     }
-    let record_count = builder.record_count();
     let bytes = builder.build();
     let (batch, _) = RecordBatch::split_from(&bytes).expect("builder produces a valid batch");
-    let validated = Validated {
+    let validated = validated(&batch);
+    let is_reserved =
+        kind == BatchKind::Reserved || kind == BatchKind::Preferred && cx.logs.has_buffer_space(batch.size());
+    let appended = match is_reserved {
+        true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
+        false => cx.logs.append(cx.now, log, &batch, &validated),
+    };
+    match appended {
+        Ok(_) => Ok(CommitPoint::log_end(cx.logs, log)),
+        Err(rejected) => Err(client_error(rejected.code())),
+    }
+}
+
+/// Describes an uncompressed batch that a broker built.
+pub(crate) fn validated(batch: &RecordBatch<'_>) -> Validated {
+    Validated {
         size: batch.size(),
         crc: batch.crc(),
-        record_count,
+        record_count: batch.record_count(),
         last_offset_delta: batch.last_offset_delta(),
         max_timestamp: batch.max_timestamp(),
         offset_delta_of_max_timestamp: batch.last_offset_delta(),
@@ -330,16 +344,6 @@ fn append(
         base_sequence: NO_SEQUENCE,
         last_sequence: NO_SEQUENCE,
         is_transactional: batch.attributes().is_transactional(),
-    };
-    let is_reserved =
-        kind == BatchKind::Reserved || kind == BatchKind::Preferred && cx.logs.has_buffer_space(batch.size());
-    let appended = match is_reserved {
-        true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
-        false => cx.logs.append(cx.now, log, &batch, &validated),
-    };
-    match appended {
-        Ok(_) => Ok(CommitPoint::log_end(cx.logs, log)),
-        Err(rejected) => Err(client_error(rejected.code())),
     }
 }
 

@@ -1,5 +1,4 @@
-//! FindCoordinator handler: returns the leader of a key's partition of `__consumer_offsets` or `__transaction_state`.
-//! Valid share keys map to this broker.
+//! FindCoordinator handler: returns the leader of a key's partition of the internal topic for its type.
 //!
 //! The first lookup creates the topic and waits for it, whereas Kafka returns a retriable error.
 
@@ -20,6 +19,7 @@ use crate::coordinator::{OFFSETS_TOPIC, partition_of};
 use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::security::Resource;
 use crate::types::METADATA_SHARD;
@@ -64,7 +64,10 @@ pub(crate) fn handle(
         false => [authorized(request.key)].into(),
     };
     let pending = DelayedFindCoordinator { to: request_cx.to, key_type: request.key_type, keys };
-    let is_needed = pending.keys.iter().any(|(_, outcome)| outcome.is_ok());
+    let is_valid = |key| {
+        request.key_type != SHARE_KEY || request_cx.to.version >= FIRST_WITH_SHARE_KEYS && share_key(key).is_some()
+    };
+    let is_needed = pending.keys.iter().any(|(key, outcome)| outcome.is_ok() && is_valid(key));
     let is_missing = |topic: &&str| is_needed && cx.metadata.image().topic_by_name(topic).is_none();
     let Some(topic) = topic_of(pending.key_type).filter(is_missing) else {
         return Ok(pending.on_complete(services, cx));
@@ -83,11 +86,11 @@ pub(crate) fn handle(
 }
 
 impl DelayedOperation for DelayedFindCoordinator {
-    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
-        let (node, listener) = (BrokerId(services.identity.node_id), self.to.listener_name(cx.config));
+        let listener = self.to.listener_name(cx.config);
         let find = |entry: usize| match &self.keys[entry] {
-            (key, Ok(())) => coordinator(cx.metadata.image(), node, listener, version, self.key_type, key),
+            (key, Ok(())) => coordinator(cx.metadata.image(), listener, version, self.key_type, key),
             (key, Err(error)) => {
                 Coordinator { key, node_id: -1, port: -1, error_code: *error, host: "", error_message: None }
             }
@@ -128,6 +131,7 @@ fn topic_of(key_type: i8) -> Option<&'static str> {
     match key_type {
         GROUP_KEY => Some(OFFSETS_TOPIC),
         TRANSACTION_KEY => Some(TRANSACTION_STATE_TOPIC),
+        SHARE_KEY => Some(SHARE_STATE_TOPIC),
         _ => None,
     }
 }
@@ -144,7 +148,6 @@ fn leader_of(image: &MetadataImage, key_type: i8, key: &str) -> Result<BrokerId,
 /// Builds the response entry for `key`.
 fn coordinator<'a>(
     image: &'a MetadataImage,
-    node: BrokerId,
     listener: &str,
     version: i16,
     key_type: i8,
@@ -158,19 +161,22 @@ fn coordinator<'a>(
         error_code,
         error_message: Some(message),
     };
-    let id = match key_type {
-        GROUP_KEY | TRANSACTION_KEY => match leader_of(image, key_type, key) {
-            Ok(leader) => leader,
-            Err(message) => return failure(ErrorCode::COORDINATOR_NOT_AVAILABLE, message),
-        },
+    let leader = match key_type {
+        GROUP_KEY | TRANSACTION_KEY => leader_of(image, key_type, key),
         SHARE_KEY if version < FIRST_WITH_SHARE_KEYS => {
             return failure(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
-        SHARE_KEY if is_share_partition(key) => node,
-        SHARE_KEY => {
-            return failure(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
-        }
+        SHARE_KEY => match share_key(key) {
+            Some(key) => leader_of(image, key_type, &key),
+            None => {
+                return failure(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
+            }
+        },
         _ => return failure(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
+    };
+    let id = match leader {
+        Ok(leader) => leader,
+        Err(message) => return failure(ErrorCode::COORDINATOR_NOT_AVAILABLE, message),
     };
     match image.brokers().get(&id).and_then(|broker| broker.endpoint(listener)) {
         Some(BrokerEndpoint { host, port, .. }) => Coordinator {
@@ -188,15 +194,13 @@ fn coordinator<'a>(
     }
 }
 
-/// Whether `key` is `groupId:topicId:partition`. As in Kafka, the group may contain colons, trailing colons are ignored
+/// Returns the canonical form of `groupId:topicId:partition`. As in Kafka, the group may contain colons, trailing colons are ignored
 /// and the partition may be any `i32`.
-fn is_share_partition(key: &str) -> bool {
+fn share_key(key: &str) -> Option<String> {
     let mut parts = key.trim_end_matches(':').rsplitn(3, ':');
-    let (Some(partition), Some(topic_id), Some(group)) = (parts.next(), parts.next(), parts.next()) else {
-        return false;
-    };
-    let topic_id = topic_id.strip_suffix("==").unwrap_or(topic_id);
-    !group.trim().is_empty() && topic_id.parse::<TopicId>().is_ok() && partition.parse::<i32>().is_ok()
+    let (partition, topic_id, group) = (parts.next()?.parse::<i32>().ok()?, parts.next()?, parts.next()?);
+    let topic_id: TopicId = topic_id.strip_suffix("==").unwrap_or(topic_id).parse().ok()?;
+    (!group.trim().is_empty()).then(|| alloc::format!("{group}:{topic_id}:{partition}"))
 }
 
 #[cfg(test)]
@@ -273,6 +277,7 @@ mod tests {
     fn rejects_unsupported_key_types() {
         let mut host = TestBroker::new();
         let id = host.open(1);
+        host.create_topic(SHARE_STATE_TOPIC, 1, &[]);
         let share = "g:AAAAAAAAAAAAAAAAAAAAAQ:0";
         for version in 1..=6 {
             for (key_type, expected) in [
@@ -317,7 +322,7 @@ mod tests {
             (":AAAAAAAAAAAAAAAAAAAAAQ:0", false),
             (" :AAAAAAAAAAAAAAAAAAAAAQ:0", false),
         ] {
-            assert_eq!(is_share_partition(key), expected, "{key}");
+            assert_eq!(share_key(key).is_some(), expected, "{key}");
         }
     }
 }

@@ -32,14 +32,14 @@ pub(super) fn locate(
 }
 
 /// Authorizes the operation that the API declares on groups.
-pub(super) fn authorize(cx: &Context<'_>, request_cx: &RequestContext<'_>, group: &str) -> Result<(), LocateError> {
+pub(crate) fn authorize(cx: &Context<'_>, request_cx: &RequestContext<'_>, group: &str) -> Result<(), LocateError> {
     let operation = ApiSpec::of(request_cx.to.api).operation_on(ResourceType::Group);
     let operation = operation.expect("the API declares an operation on groups");
     request_cx.authorize(cx, operation, Resource::Group(group)).map_err(LocateError::Rejected)
 }
 
 /// Calls [`authorize`] and [`locate`], but rejects the empty group id, which can have offsets but no members.
-pub(super) fn locate_non_empty(
+pub(crate) fn locate_non_empty(
     coordinator: &mut Coordinator,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
@@ -53,7 +53,7 @@ pub(super) fn locate_non_empty(
 }
 
 /// Forwards or rejects a request for a group that this shard does not coordinate.
-pub(super) fn forward_or_reject(error: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
+pub(crate) fn forward_or_reject(error: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
     match error {
         LocateError::OtherShard(shard) => HandlerResult::Forward(shard),
         LocateError::Rejected(error) => reject(error),

@@ -33,6 +33,7 @@ use crate::handlers::topics::create_topics::check_configs;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::random_topic_id;
+use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::security::Resource;
 use crate::types::{METADATA_SHARD, Session};
@@ -42,9 +43,7 @@ const FIRST_WITH_TOPIC_IDS: i16 = 12;
 /// First version that supports `LISTENER_NOT_FOUND`.
 const FIRST_WITH_LISTENER_ERROR: i16 = 6;
 /// Topics owned by coordinators.
-const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state"];
-/// The internal topics whose coordinators are implemented.
-const COORDINATOR_TOPICS: [&str; 2] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC];
+const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC];
 
 /// Returns whether `name` is an internal topic.
 pub(crate) fn is_internal(name: &str) -> bool {
@@ -156,16 +155,17 @@ impl TopicCreator {
         Self { rng_state: seed }
     }
 
-    /// Proposes the creation of `__consumer_offsets` or `__transaction_state`.
+    /// Proposes the creation of an internal topic.
     ///
     /// # Errors
     /// Fails if the controller rejects the topic or the proposal cannot be queued.
     pub(crate) fn create_internal_topic(&mut self, cx: &mut Context<'_>, name: &str) -> Result<ProposalId, Rejection> {
-        let BrokerConfig { groups, transactions, replication, .. } = cx.config;
+        let BrokerConfig { groups, transactions, share, replication, .. } = cx.config;
         let (partitions, factor, segment_bytes) = match name {
             OFFSETS_TOPIC => {
                 (groups.topic_partitions, replication.internal_replication_factor, groups.topic_segment_bytes)
             }
+            SHARE_STATE_TOPIC => (share.topic_partitions, share.topic_replication_factor, share.topic_segment_bytes),
             _ => {
                 (transactions.topic_partitions, transactions.topic_replication_factor, transactions.topic_segment_bytes)
             }
@@ -175,10 +175,22 @@ impl TopicCreator {
         // Clamp instead of failing: as in Kafka, these configs are not checked against topic limits at startup.
         let segment_bytes = segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
         let partitions_max = i32::try_from(PARTITIONS_PER_REQUEST_MAX).expect("limit fits in i32");
-        let min_isr = transactions.topic_min_isr.to_string();
-        let mut configs = vec![("cleanup.policy", Some("compact")), ("segment.bytes", Some(&*segment_bytes))];
+        let is_share = name == SHARE_STATE_TOPIC;
+        let min_isr = if is_share { share.topic_min_isr } else { transactions.topic_min_isr }.to_string();
+        let mut configs = vec![
+            ("cleanup.policy", Some(if is_share { "delete" } else { "compact" })),
+            ("segment.bytes", Some(&*segment_bytes)),
+        ];
         match name {
             OFFSETS_TOPIC => configs.push(("compression.type", Some("producer"))),
+            SHARE_STATE_TOPIC => configs.extend([
+                ("compression.type", Some("producer")),
+                ("min.insync.replicas", Some(&*min_isr)),
+                // Only the coordinator knows which records are superseded.
+                ("retention.bytes", Some("-1")),
+                ("retention.ms", Some("-1")),
+                ("unclean.leader.election.enable", Some("false")),
+            ]),
             _ => configs.extend([
                 ("compression.type", Some("uncompressed")),
                 ("min.insync.replicas", Some(&*min_isr)),
@@ -252,10 +264,7 @@ impl DelayedMetadata {
     /// Returns whether a requested topic is missing and eligible for auto-creation.
     fn needs_auto_creation(&self, cx: &Context<'_>) -> bool {
         let TopicSelection::Names(names) = &self.selection else { return false };
-        let may_be_created = |name: &String| COORDINATOR_TOPICS.contains(&name.as_str()) || !is_internal(name);
-        names.iter().any(|name| {
-            may_be_created(name) && !self.errors.contains_key(name) && cx.metadata.image().topic_by_name(name).is_none()
-        })
+        names.iter().any(|name| !self.errors.contains_key(name) && cx.metadata.image().topic_by_name(name).is_none())
     }
 
     /// Proposes the creation of the missing topics.
@@ -267,7 +276,7 @@ impl DelayedMetadata {
             if cx.metadata.image().topic_by_name(name).is_some() || self.errors.contains_key(name) {
                 continue;
             }
-            if COORDINATOR_TOPICS.contains(&name.as_str()) {
+            if is_internal(name) {
                 match services.topic_creator.create_internal_topic(cx, name) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {

@@ -333,6 +333,12 @@ impl PartitionLog {
         self.segments.push_back(Segment::new(offset, now_ms));
     }
 
+    /// Returns the end of the first batch that reaches `offset`, or the log end, if the tail has all batches from `from` on.
+    pub(crate) fn cached_batch_end(&self, from: Offset, offset: Offset) -> Option<Offset> {
+        self.cached_from().filter(|first| *first <= from)?;
+        Some(self.tail.batches().get(self.tail.find(offset)).map_or(self.log_end, |batch| batch.last_offset + 1))
+    }
+
     /// Returns the offset from which all batches are in the tail, or `None` if it is empty.
     pub(crate) fn cached_from(&self) -> Option<Offset> {
         // A gap may separate the flushed offset from the first unflushed batch.

@@ -189,16 +189,9 @@ fn response_waits_for_auto_creation() {
 }
 
 #[test]
-fn internal_topics_are_auto_created_only_if_they_have_a_coordinator() {
+fn internal_topics_are_auto_created_with_their_own_configs() {
     let mut host = TestBroker::new();
     let id = host.open(1);
-    let names = ["__share_group_state"];
-    send(&mut host, id, NEWEST, Some(&named(&names)), true);
-    assert_eq!(
-        read_topics(&mut host, id, NEWEST),
-        names.map(|name| unknown(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
-    );
-    assert_eq!(host.apply_metadata(), 0);
     send(&mut host, id, NEWEST, Some(&named(&["__consumer_offsets"])), true);
     assert_eq!(host.try_reply(id), None);
     host.apply_metadata();

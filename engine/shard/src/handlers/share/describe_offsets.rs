@@ -1,0 +1,202 @@
+//! DescribeShareGroupOffsets handler: start offsets from the share coordinator, and lag from the leaders (KIP-1226).
+//!
+//! Unlike in Kafka, the start offset includes the last acknowledgement and is never below the log start offset.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
+    DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
+    DescribeShareGroupOffsetsResponseTopic,
+};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use crate::context::Context;
+use crate::handlers::delayed::{CallReturned, DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::groups::routing::{PerGroup, authorize};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::limits;
+use crate::partition::calls::{Call, CallOutput, CallOwner};
+use crate::partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
+use crate::security::Resource;
+
+/// A request waiting for calls or for other shards.
+#[derive(Debug)]
+pub(crate) struct DelayedDescribeShareOffsets {
+    to: ReplyTo,
+    groups: PerGroup<GroupOffsets>,
+    lookups: Vec<Lookup>,
+    outstanding: usize,
+}
+
+/// The result for one group.
+#[derive(Debug)]
+pub(crate) struct GroupOffsets {
+    group: String,
+    error: ErrorCode,
+    topics: Vec<(String, TopicId, Vec<PartitionOffset>)>,
+}
+
+type PartitionOffset = DescribeShareGroupOffsetsResponsePartition<'static>;
+
+/// The calls for one partition: first for its state, then for the bounds of its log.
+#[derive(Debug)]
+struct Lookup {
+    /// The indexes of the group, topic and partition in the results.
+    at: (usize, usize, usize),
+    state: Option<ShareState>,
+    owner: CallOwner,
+}
+
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeShareGroupOffsetsRequest<'_> = request_cx.decode()?;
+    let topics = request.groups.iter().flat_map(|group| group.topics.unwrap_or_default());
+    request_cx.check_entries(request.groups.len() + topics.map(|topic| 1 + topic.partitions.len()).sum::<usize>())?;
+    let (mut groups, mut lookups) = (PerGroup::new(request_cx.is_subrequest, request.groups.len()), Vec::new());
+    for requested in request.groups {
+        let (entry, group) = (groups.len(), requested.group_id);
+        let found = authorize(cx, request_cx, group).and_then(|()| services.coordinator.locate(cx, group));
+        groups.push(found, |location| {
+            let selected = location.and_then(|index| match lookups.len() < limits::REQUEST_ENTRIES_MAX {
+                _ if group.is_empty() => Err(ErrorCode::INVALID_GROUP_ID),
+                true => Ok(select(services, cx, request_cx, index, requested)),
+                false => Err(ErrorCode::INVALID_REQUEST),
+            });
+            let (error, topics) =
+                (selected.as_ref().err().copied().unwrap_or(ErrorCode::NONE), selected.unwrap_or_default());
+            for (topic, (_, topic_id, partitions)) in topics.iter().enumerate().filter(|(_, topic)| !topic.1.is_zero())
+            {
+                for (position, partition) in partitions.iter().enumerate() {
+                    let key = StateKey::new(group, *topic_id, partition.partition_index);
+                    let Some((state_topic, index)) = key.coordinator(cx.metadata.image()) else { continue };
+                    let owner = CallOwner::ShareRequest(request_cx.request.id, lookups.len());
+                    let operation = StateOperation::Read { leader_epoch: UNSET };
+                    cx.calls.send(owner, state_topic, index, Call::ShareState { key, operation });
+                    lookups.push(Lookup { at: (entry, topic, position), state: None, owner });
+                }
+            }
+            GroupOffsets { group: group.into(), error, topics }
+        });
+    }
+    let (shards, weight) = (groups.pending_shards().to_vec(), request_cx.body.remaining() * 2 + size_of_val(&*lookups));
+    let pending = DelayedDescribeShareOffsets { to: request_cx.to, groups, outstanding: lookups.len(), lookups };
+    Ok(match pending.status() {
+        Status::Complete => pending.on_complete(services, cx),
+        _ => Wait::new(weight).shards(shards).delay(pending),
+    })
+}
+
+/// Lists the requested partitions, or else those that have state and that the client may describe. The topic id is zero
+/// if there is nothing to look up.
+fn select(
+    services: &Services,
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    index: i32,
+    requested: DescribeShareGroupOffsetsRequestGroup<'_>,
+) -> Vec<(String, TopicId, Vec<PartitionOffset>)> {
+    let image = cx.metadata.image();
+    let unset = |partition_index, error_code| PartitionOffset {
+        partition_index,
+        start_offset: -1,
+        error_code,
+        ..Default::default()
+    };
+    let Some(topics) = requested.topics else {
+        let topics = services.coordinator.share_state(index, requested.group_id).into_iter().flat_map(|it| &it.topics);
+        return topics
+            .filter(|(id, topic)| image.topic_by_id(**id).is_some() && !topic.initialized.is_empty())
+            .filter(|(_, topic)| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&topic.name)))
+            .map(|(id, it)| {
+                ((*it.name).into(), *id, it.initialized.iter().map(|it| unset(*it, ErrorCode::NONE)).collect())
+            })
+            .collect();
+    };
+    let topics = topics.iter().map(|topic| {
+        let denial = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.topic_name)).err();
+        let id = image.topic_by_name(topic.topic_name).filter(|_| denial.is_none()).map_or(TopicId::ZERO, |it| it.id());
+        (
+            topic.topic_name.into(),
+            id,
+            topic.partitions.iter().map(|it| unset(it, denial.unwrap_or(ErrorCode::NONE))).collect(),
+        )
+    });
+    topics.collect()
+}
+
+impl DelayedDescribeShareOffsets {
+    fn status(&self) -> Status {
+        Status::complete_if(self.outstanding == 0 && self.groups.pending_shards().is_empty())
+    }
+}
+
+impl DelayedOperation for DelayedDescribeShareOffsets {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let groups = match self.groups.finish() {
+            Ok(groups) => groups,
+            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeShareOffsets(local)),
+        };
+        let topics: Vec<Vec<_>> = (groups.iter())
+            .map(|group| {
+                let topics = group.topics.iter();
+                topics
+                    .map(|(topic_name, id, all)| DescribeShareGroupOffsetsResponseTopic {
+                        topic_name,
+                        topic_id: *id,
+                        partitions: all.into(),
+                    })
+                    .collect()
+            })
+            .collect();
+        let groups: Vec<_> = (groups.iter().zip(&topics))
+            .map(|(it, topics)| DescribeShareGroupOffsetsResponseGroup {
+                group_id: &it.group,
+                topics: topics.into(),
+                error_code: it.error,
+                error_message: None,
+            })
+            .collect();
+        self.to.respond(&DescribeShareGroupOffsetsResponse { throttle_time_ms: 0, groups: (&groups).into() })
+    }
+}
+
+impl TryComplete<CallReturned> for DelayedDescribeShareOffsets {
+    fn try_complete(&mut self, env: &mut Env<'_>, CallReturned(entry, code, output): CallReturned) -> Status {
+        let Lookup { at: (group, topic, position), state, owner } = &mut self.lookups[entry];
+        let (_, topic_id, partitions) = &mut self.groups.result_mut(*group).topics[*topic];
+        let result = &mut partitions[*position];
+        match (output, state.take()) {
+            (Some(CallOutput::ShareState(stored)), _) if stored.start_offset >= 0 => {
+                (result.start_offset, result.leader_epoch) = (stored.start_offset, stored.leader_epoch.max(0));
+                *state = Some(stored);
+                env.cx.calls.send(*owner, *topic_id, result.partition_index, Call::LogBounds);
+                return Status::Pending;
+            }
+            (Some(CallOutput::LogBounds { start, high_watermark }), Some(state)) => {
+                result.start_offset = result.start_offset.max(start);
+                result.lag = high_watermark - result.start_offset - state.finished(result.start_offset, high_watermark);
+            }
+            // The offset or the lag is unknown.
+            (Some(_), _) | (None, Some(_)) => {}
+            (None, None) if matches!(code, ErrorCode::INVALID_REQUEST | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => {}
+            // Clients retry only errors of the group.
+            (None, None) => self.groups.result_mut(*group).error = ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        }
+        self.outstanding -= 1;
+        self.status()
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDescribeShareOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
+        self.groups.merge(from, groups);
+        self.status()
+    }
+}

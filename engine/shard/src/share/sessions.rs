@@ -1,0 +1,107 @@
+//! Share sessions: the partitions that a member fetches from this broker, and the order of its requests (KIP-932).
+//!
+//! A session belongs to the shard of the connection that opened it, and ends with that connection.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_wire::api::share_fetch::{CLOSE_EPOCH, OPEN_EPOCH};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use super::Holder;
+use crate::limits;
+use crate::types::ConnectionId;
+
+/// A topic id and partition index.
+pub(crate) type TopicPartition = (TopicId, i32);
+
+/// The session fields of a request.
+#[derive(Debug)]
+pub(crate) struct SessionRequest<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) member: &'a str,
+    pub(crate) connection: ConnectionId,
+    pub(crate) epoch: i32,
+    pub(crate) added: &'a [TopicPartition],
+    pub(crate) forgotten: &'a [TopicPartition],
+}
+
+#[derive(Debug)]
+struct Session {
+    holder: Arc<Holder>,
+    next_epoch: i32,
+    partitions: BTreeSet<TopicPartition>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ShareSessions {
+    /// By member id. The same id may be used in several groups.
+    sessions: BTreeMap<Arc<str>, Vec<Session>>,
+    count: usize,
+    partitions: usize,
+}
+
+impl ShareSessions {
+    /// Opens, continues or closes a session. Returns its member and partitions; a closed session has none.
+    ///
+    /// # Errors
+    /// Kafka's code for a missing session, a wrong epoch or more than `sessions_max` sessions. Nothing is changed.
+    pub(crate) fn update(
+        &mut self,
+        request: &SessionRequest<'_>,
+        sessions_max: usize,
+    ) -> Result<(Arc<Holder>, Vec<TopicPartition>), ErrorCode> {
+        let SessionRequest { group, member, connection, epoch, added, forgotten } = *request;
+        let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
+        let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
+        match (epoch, known) {
+            (OPEN_EPOCH, None) if self.count >= sessions_max => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
+            (OPEN_EPOCH, _) | (CLOSE_EPOCH, Some(_)) => {}
+            (_, None) => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
+            (_, Some(known)) if known.next_epoch != epoch => return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
+            (_, Some(_)) => {}
+        }
+        if epoch != CLOSE_EPOCH && self.partitions + new > limits::FETCH_SESSIONS_PARTITIONS_MAX {
+            return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+        }
+        if epoch == OPEN_EPOCH || epoch == CLOSE_EPOCH {
+            let closed = self.remove(|holder| *holder.member == *member && *holder.group == *group).pop();
+            if let Some(holder) = closed.filter(|_| epoch == CLOSE_EPOCH) {
+                return Ok((holder, Vec::new()));
+            }
+            let holder = Arc::new(Holder { group: group.into(), member: member.into(), connection });
+            let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
+            of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
+            self.count += 1;
+        }
+        let session =
+            self.sessions.get_mut(member).and_then(|all| all.iter_mut().find(|it| *it.holder.group == *group));
+        let session = session.expect("found or opened above");
+        session.next_epoch = epoch.checked_add(1).unwrap_or(1);
+        self.partitions -= session.partitions.len();
+        session.partitions.extend(added);
+        forgotten.iter().for_each(|partition| _ = session.partitions.remove(partition));
+        self.partitions += session.partitions.len();
+        Ok((Arc::clone(&session.holder), session.partitions.iter().copied().collect()))
+    }
+
+    /// Ends the sessions whose holder matches, and returns the holders.
+    pub(crate) fn remove(&mut self, matches: impl Fn(&Holder) -> bool) -> Vec<Arc<Holder>> {
+        let mut removed = Vec::new();
+        self.sessions.retain(|_, sessions| {
+            for session in sessions.extract_if(.., |session| matches(&session.holder)) {
+                self.count -= 1;
+                self.partitions -= session.partitions.len();
+                removed.push(session.holder);
+            }
+            !sessions.is_empty()
+        });
+        removed
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.count
+    }
+}

@@ -1,0 +1,45 @@
+//! Share group metrics (KIP-932), reported by the leaders of the partitions.
+
+use std::fmt::Error;
+
+use corelog_shard::metrics::{ShareCounts, SharePartitionStats};
+
+use super::Families;
+use crate::metrics::aggregator::Page;
+
+type Gauge = (&'static str, &'static str, fn(&SharePartitionStats) -> i64);
+
+const GAUGES: [Gauge; 3] = [
+    ("corelog_share_start_offset", "Offset below which a share group has finished all records.", |it| {
+        it.start_offset.0
+    }),
+    ("corelog_share_acquired_records", "Records that are locked by members of a share group.", |it| it.acquired),
+    ("corelog_share_lag", "Records below the high watermark that a share group has not finished.", |it| it.lag),
+];
+
+pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+    let shards = || page.snapshots().map(|(_, reactor)| &reactor.shard);
+    out.gauge("corelog_share_sessions", "Open share sessions.")?
+        .sample(&[], shards().map(|it| it.share_sessions).sum())?;
+    let sum = |count: fn(&ShareCounts) -> u64| shards().map(|shard| count(&shard.share)).sum();
+    let mut family = out.counter("corelog_share_records", "Records processed by share groups, by event.")?;
+    for (event, count) in [
+        ("acquired", sum(|it| it.acquired)),
+        ("accepted", sum(|it| it.accepted)),
+        ("released", sum(|it| it.released)),
+        ("rejected", sum(|it| it.rejected)),
+        ("renewed", sum(|it| it.renewed)),
+        ("dead_lettered", sum(|it| it.dead_letters)),
+    ] {
+        family.sample(&[("event", event)], count)?;
+    }
+    let partitions = || shards().flat_map(|shard| &shard.share_partitions);
+    for (name, help, value) in GAUGES.into_iter().filter(|_| partitions().next().is_some()) {
+        let mut family = out.gauge(name, help)?;
+        for it in partitions() {
+            let partition = it.partition.to_string();
+            family.sample_i64(&[("group", &it.group), ("topic", &it.topic), ("partition", &partition)], value(it))?;
+        }
+    }
+    Ok(())
+}

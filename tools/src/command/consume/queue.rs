@@ -1,0 +1,114 @@
+//! `corelog consume --queue`: consumes as a member of a share group (KIP-932).
+//!
+//! A record is accepted only after it was written to stdout. On exit, the records that were not are released.
+
+use super::printer::{Chunk, PrintedOffset, Printer};
+use super::{Consume, POLL_TIMEOUT};
+use crate::exit::Failure;
+use crate::interrupt::on_interrupt;
+use crate::output::{OutputError, notice};
+use corelog_client::driver::{Driver, random_id};
+use corelog_client::share::{Acknowledgement, Acquired, ShareConfig, ShareConsumer, ShareEvent};
+use corelog_wire::api::share_fetch::ACCEPT;
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+/// Empty fetches after which `--exit` stops. The first may end before the broker has loaded the group's state.
+const EMPTY_FETCHES: u32 = 3;
+
+impl Consume {
+    pub(super) fn run_in_queue(&self, driver: &mut Driver, group: &str) -> Result<(), Failure> {
+        let config = ShareConfig::new(group, &self.topic, random_id());
+        let records_max = config.max_records;
+        let mut consumer = ShareConsumer::new(ShareConfig { is_record_limit: true, ..config });
+        let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for signals: {error}")))?;
+        let is_interrupted = Arc::new(AtomicBool::new(false));
+        let (flag, signal_waker) = (is_interrupted.clone(), waker.clone());
+        on_interrupt(move || {
+            flag.store(true, Ordering::Release);
+            signal_waker.wake();
+        })?;
+        let (mut printer, mut printing) = (Printer::start(waker), VecDeque::<Acquired>::new());
+        let (mut remaining, mut stall_monitor) = (self.count.unwrap_or(u64::MAX), self.stall_monitor());
+        let (mut result, mut closing_since, mut is_output_open) = (Ok(()), None::<Instant>, true);
+        loop {
+            let is_reader_closed = driver.is_reader_closed();
+            let (client, now) = driver.client_mut();
+            while let Some(event) = consumer.take_event(now, client) {
+                match event {
+                    ShareEvent::Acquired(acquired) if closing_since.is_none() && result.is_ok() && remaining > 0 => {
+                        let (chunk, fault) = self.format_acquired(&acquired, &mut remaining);
+                        printer.print(chunk);
+                        printing.push_back(acquired);
+                        result = fault;
+                    }
+                    ShareEvent::Acknowledged(source, _, error) if !error.is_none() => notice(format_args!(
+                        "cannot acknowledge records of partition {} ({error}); they may be delivered again",
+                        source.partition
+                    )),
+                    ShareEvent::Failed(error) => {
+                        result = result.and(Err(Failure::new(format!("group {group}: {error}"))))
+                    }
+                    ShareEvent::Acquired(_) | ShareEvent::Acknowledged(..) => {}
+                }
+            }
+            if let Err(error) = accept_printed(&mut consumer, &mut printer, &mut printing) {
+                (result, is_output_open) = (result.and(error.result()), false);
+            }
+            let is_done = remaining == 0 || result.is_err() || self.exit && consumer.is_idle(EMPTY_FETCHES);
+            if is_done && printer.is_idle()
+                || !is_output_open
+                || is_reader_closed
+                || is_interrupted.load(Ordering::Acquire)
+            {
+                closing_since.get_or_insert_with(Instant::now);
+                consumer.close();
+            }
+            consumer.set_paused(is_done || !printer.is_idle());
+            consumer.set_max_records(i32::try_from(remaining).unwrap_or(i32::MAX).min(records_max));
+            consumer.send(now, client);
+            if consumer.is_closed() {
+                return result;
+            }
+            if closing_since.is_some_and(|since| since.elapsed() > self.connect.timeout()) {
+                return result.and(Err(Failure::new(format!("timed out leaving group {group}"))));
+            }
+            let wait_max = consumer.deadline().map_or(POLL_TIMEOUT, |at| at.saturating_sub(now).min(POLL_TIMEOUT));
+            self.wait_for(driver, &mut stall_monitor, wait_max)?;
+        }
+    }
+
+    /// Formats up to `remaining` records. The chunk ends before a corrupt batch, which is returned as a failure.
+    fn format_acquired(&self, acquired: &Acquired, remaining: &mut u64) -> (Chunk, Result<(), Failure>) {
+        let (mut text, fetched) = (Vec::new(), &acquired.fetched);
+        let flow = acquired.records(|record| {
+            let Some(left) = remaining.checked_sub(1) else { return ControlFlow::Break(record.offset) };
+            *remaining = left;
+            self.format_record(fetched, record, &mut text);
+            ControlFlow::Continue(())
+        });
+        let next = flow.as_ref().map_or_else(|fault| fault.offset, |flow| flow.break_value().unwrap_or(i64::MAX));
+        let offset =
+            PrintedOffset { topic: fetched.topic.clone(), partition: fetched.partition, next, leader_epoch: -1 };
+        let location = format!("partition {} of topic {}", fetched.partition, self.topic);
+        (Chunk { text, offset }, flow.map(drop).map_err(|fault| Failure::new(format!("{location}: {fault}"))))
+    }
+}
+
+fn accept_printed(
+    consumer: &mut ShareConsumer,
+    printer: &mut Printer,
+    printing: &mut VecDeque<Acquired>,
+) -> Result<(), OutputError> {
+    while let Some(PrintedOffset { next, .. }) = printer.take_written()? {
+        let acquired = printing.pop_front().expect("one chunk per acquisition");
+        for range in acquired.ranges.iter().filter(|range| range.first_offset < next) {
+            let (first, last) = (range.first_offset, range.last_offset.min(next - 1));
+            consumer.acknowledge(acquired.source, Acknowledgement { first, last, kind: ACCEPT });
+        }
+    }
+    Ok(())
+}
