@@ -1,5 +1,6 @@
 //! Subcommands, one module each.
 
+pub(crate) mod acl;
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod cluster;

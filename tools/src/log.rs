@@ -13,7 +13,7 @@ use tracing_subscriber::prelude::*;
 
 /// Log filter used without `--log` and `RUST_LOG`.
 /// glommio warns if it cannot register its buffers, which are never used.
-const LOG_DEFAULT: &str = "warn,glommio=error";
+const LOG_DEFAULT: &str = "warn,audit=info,glommio=error";
 
 /// The levels after `FATAL` in [`corelog_shard::config::LOG_LEVELS`].
 const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];

@@ -66,6 +66,8 @@ enum Command {
     Txn(command::txn::Txn),
     /// Create, list and delete SCRAM users
     User(command::user::User),
+    /// Add, list and remove ACLs
+    Acl(Box<command::acl::Acl>),
     /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
     /// Produce lines of text to a topic
@@ -92,6 +94,7 @@ impl Command {
             Self::Group(group) => group.run(),
             Self::Txn(txn) => txn.run(),
             Self::User(user) => user.run(),
+            Self::Acl(acl) => acl.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),

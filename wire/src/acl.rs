@@ -196,6 +196,19 @@ impl AclBinding {
         [self.resource_type.code(), self.pattern_type.code(), self.operation.code(), self.permission.code()]
     }
 
+    /// Returns the filter that selects exactly this binding.
+    pub fn to_filter(&self) -> AclFilter<'_> {
+        AclFilter {
+            resource_type: Some(self.resource_type),
+            pattern_type: PatternFilter::Exact(self.pattern_type),
+            name: Some(&self.name),
+            principal: Some(&self.principal),
+            host: Some(&self.host),
+            operation: Some(self.operation),
+            permission: Some(self.permission),
+        }
+    }
+
     /// Whether both bindings have the same resource pattern.
     pub fn has_same_pattern(&self, other: &Self) -> bool {
         (self.resource_type, self.pattern_type, &self.name) == (other.resource_type, other.pattern_type, &other.name)

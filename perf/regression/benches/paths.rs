@@ -13,6 +13,7 @@ use corelog_shard::config::TopicConfig;
 use corelog_shard::shard::Event;
 use corelog_shard::storage::{LogStore, PartitionId};
 use corelog_shard::types::ConnectionId;
+use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 use corelog_wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
@@ -82,7 +83,12 @@ fn fetch_frame(partitions: i32, bytes_max: i32) -> Bytes {
 
 /// A broker with a topic of [`PARTITIONS`] partitions.
 fn broker() -> Broker {
-    let mut broker = Broker::start(&[("offsets.topic.num.partitions", "1"), ("num.partitions", "1")]);
+    broker_with(&[])
+}
+
+fn broker_with(settings: &[(&str, &str)]) -> Broker {
+    let mut broker =
+        Broker::start(&[&[("offsets.topic.num.partitions", "1"), ("num.partitions", "1")], settings].concat());
     let partition = |index| PartitionAssignment::new(PartitionIndex(index), &[BrokerId(1)]);
     let partitions = (0..PARTITIONS).map(partition).collect();
     broker.propose(&[MetadataRecord::Topic { name: "hot".to_owned(), topic_id: TOPIC, partitions }]);
@@ -192,6 +198,47 @@ fn produced(requests: i32) -> Broker {
     let requests = (0..requests).map(request).collect();
     broker.handle_events(requests);
     broker
+}
+
+// Measures whole requests of 2 kB. The next benchmark must stay within 3% of this one.
+#[library_benchmark]
+#[bench::of_100_requests(args = (0), setup = before_produce, teardown = all_are_acknowledged)]
+fn produce((mut broker, requests): (Broker, Vec<Event>)) -> Broker {
+    broker.serve(requests);
+    broker
+}
+
+#[library_benchmark]
+#[bench::of_100_requests(args = (10_000), setup = before_produce, teardown = all_are_acknowledged)]
+fn produce_with_acls((mut broker, requests): (Broker, Vec<Event>)) -> Broker {
+    broker.serve(requests);
+    broker
+}
+
+/// Returns a broker that has already served the same requests once. Without ACLs it has no authorizer.
+fn before_produce(acls: usize) -> (Broker, Vec<Event>) {
+    let class = if acls > 0 { "org.apache.kafka.metadata.authorizer.StandardAuthorizer" } else { "" };
+    let mut broker = broker_with(&[("authorizer.class.name", class)]);
+    let acl = |number: usize| AclBinding {
+        resource_type: ResourceType::Topic,
+        pattern_type: PatternType::VALUES[number % 2],
+        name: if number % 4 < 2 { "hot".to_owned() } else { format!("hot-{number}") },
+        principal: if number == 0 { "User:ANONYMOUS".to_owned() } else { format!("User:{number}") },
+        host: "127.0.0.0/8".to_owned(),
+        operation: AclOperation::Write,
+        permission: Permission::Allow,
+    };
+    let records: Vec<_> = (0..acls).map(|number| MetadataRecord::Acl(acl(number).into())).collect();
+    records.chunks(1_000).for_each(|records| broker.propose(records));
+    let connections: Vec<_> = (0..PARTITIONS).map(|_| broker.connect()).collect();
+    let request = |(index, connection): (i32, &ConnectionId)| Event::Frame {
+        connection: *connection,
+        frame: produce_frame(index..index + 1, 10),
+    };
+    let requests = || (0..).zip(&connections).map(request).collect();
+    broker.serve(requests());
+    broker.take_replies();
+    (broker, requests())
 }
 
 fn all_are_acknowledged(mut broker: Broker) {
@@ -325,6 +372,8 @@ library_benchmark_group!(
         validate_batch,
         append,
         group_commit,
+        produce,
+        produce_with_acls,
         decode_fetch,
         fetch_from_tail,
         encode,

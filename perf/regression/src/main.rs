@@ -8,6 +8,9 @@ use corelog_regression::baseline::Baseline;
 use corelog_regression::counts;
 use corelog_regression::{Error, Result};
 
+/// Unlike a change of the baseline, exceeding this cannot be accepted.
+const ACL_OVERHEAD_PERCENT_MAX: u64 = 3;
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -26,6 +29,12 @@ fn compare(file: &str, accept: bool) -> Result<ExitCode> {
     let now = Baseline(counts::read(&output)?.into_iter().collect());
     if now.0.is_empty() {
         return Err(Error::Missing("benchmarks".to_owned()));
+    }
+    if let (Some(without), Some(with)) = (now.0.get("produce"), now.0.get("produce_with_acls"))
+        && with.instructions * 100 > without.instructions * (100 + ACL_OVERHEAD_PERCENT_MAX)
+    {
+        eprintln!("{now}\nACLs cost produce more than {ACL_OVERHEAD_PERCENT_MAX}% of its instructions.");
+        return Ok(ExitCode::FAILURE);
     }
     let io_error = |error| Error::Io(file.to_owned(), error);
     if accept {

@@ -4,7 +4,8 @@
 //! responses are returned as I/O errors, because tests kill brokers and provoke disconnects.
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 use std::time::Instant;
 
 use corelog_wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -20,6 +21,7 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::message::{Message, Request};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage};
 
 pub use super::WAIT_MAX;
 
@@ -63,7 +65,18 @@ pub struct Fetched {
 impl Client {
     /// Connects to a broker.
     pub fn connect(address: SocketAddr) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
+        Self::new(TcpStream::connect_timeout(&address, WAIT_MAX)?)
+    }
+
+    /// Connects to a broker from a local address.
+    pub fn connect_from(source: Ipv4Addr, address: SocketAddr) -> Result<Self> {
+        let socket = socket::socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+        socket::bind(socket.as_raw_fd(), &SockaddrStorage::from(SocketAddr::from((source, 0))))?;
+        socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
+        Self::new(socket.into())
+    }
+
+    fn new(stream: TcpStream) -> Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WAIT_MAX))?;
         Ok(Self { stream, next_id: 1 })

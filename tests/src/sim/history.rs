@@ -162,6 +162,10 @@ pub struct History {
     pub allows_data_loss: bool,
     /// The broker sends segments without verifying them, so clients may see CRC errors.
     pub is_zero_copy: bool,
+    /// The time at which each node last started, by node id.
+    pub started_at: BTreeMap<i32, std::time::Duration>,
+    /// The numbers of the records whose Produce request failed authorization.
+    pub denied_records: Vec<u32>,
     /// Records that were acknowledged.
     pub acknowledged: u64,
     /// Records read, including repeats.
@@ -271,6 +275,13 @@ impl History {
     /// Registers the record numbered [`Self::next_record`].
     pub fn sent(&mut self, sender: u32, key: u32, is_idempotent: bool, timestamp_ms: i64) {
         self.sent.push(SentRecord { sender, key, is_idempotent, timestamp_ms, offset: -1, transaction: None });
+    }
+
+    /// Checks that no denied record was read.
+    pub fn check_denied_records(&mut self) {
+        if let Some(record) = self.denied_records.iter().find(|record| self.sent[**record as usize].offset >= 0) {
+            self.fail(format!("record {record} was stored although its producer was denied"));
+        }
     }
 
     /// Records an acknowledgement of `records` at base offset `first`.

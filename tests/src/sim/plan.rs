@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use corelog_client::group_member::{GroupConfig, assignor::Assignor};
 use corelog_client::producer::{Acks, ProducerConfig};
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
+use corelog_shard::config::{AuthorizerConfig, BrokerConfig, MemoryBudget};
 use corelog_shard::io::EIO;
 use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
@@ -79,6 +79,8 @@ pub enum ClientPlan {
     TransactionalProducer(TransactionPlan),
     /// Delivers late requests and checks the effects of transactions.
     TransactionObserver,
+    /// Revokes and restores its own access to a topic.
+    AclProber,
 }
 
 /// The nodes that a fault applies to, chosen when it is due. Replica roles refer to the first topic's first partition.
@@ -294,7 +296,7 @@ pub struct Plan {
 impl Plan {
     /// Generates a random plan.
     pub fn generate(seed: u64) -> Self {
-        Self::without_transactions(seed).with_some_transactions().with_some_consumer_protocol()
+        Self::without_transactions(seed).with_some_transactions().with_some_consumer_protocol().with_optional_acls()
     }
 
     fn without_transactions(seed: u64) -> Self {
@@ -341,6 +343,20 @@ impl Plan {
             faults,
             length,
         }
+    }
+
+    /// Adds the authorizer and its workload to some plans. No fault targets that client, which must keep its state.
+    fn with_optional_acls(mut self) -> Self {
+        // Silent corruption may lose acknowledged ACLs.
+        if self.disk == DiskPlan::SilentCorruption || !Random::for_stream(self.seed, 0xac1).chance(35) {
+            return self;
+        }
+        for node in &mut self.nodes {
+            let super_users = ["User:ANONYMOUS".to_owned()].into();
+            node.config.authorizer = AuthorizerConfig { is_enabled: true, super_users, allows_without_acl: true };
+        }
+        self.clients.push((self.clients.len() + self.faults.len(), ClientPlan::AclProber));
+        self
     }
 
     /// Returns true if the plan has several nodes.

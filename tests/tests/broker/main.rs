@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod api_versions;
+mod authorization;
 mod bad_input;
 mod config_effects;
 mod delete_topics;

@@ -7,6 +7,7 @@
 //!
 //! See the crate's `README.md` for usage.
 
+pub mod acls;
 pub mod address;
 pub mod admin;
 pub mod call;

@@ -4,6 +4,7 @@
 //! Tests that control the broker process always start their own. An exported `CORELOG_BOOTSTRAP` is ignored.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
+mod acls;
 mod bench;
 mod broker;
 mod cluster;

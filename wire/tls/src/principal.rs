@@ -162,7 +162,9 @@ mod tests {
 
     #[test]
     fn malformed_rules_are_rejected() {
-        for rules in ["default", "DEFAULTS", "RULE:a/b", "RULE:a/b/L junk", "RULE:(/b/", "RULE:a)(b/c/", "RULE:(?=a)a/b/"] {
+        for rules in
+            ["default", "DEFAULTS", "RULE:a/b", "RULE:a/b/L junk", "RULE:(/b/", "RULE:a)(b/c/", "RULE:(?=a)a/b/"]
+        {
             assert!(PrincipalRules::parse(rules).is_err(), "{rules}");
         }
     }

@@ -16,6 +16,7 @@ use crate::limits;
 use crate::shard::Event;
 use crate::types::{ConnectionId, Instant};
 
+mod authorization;
 mod cluster_admin;
 mod listeners;
 mod quotas;

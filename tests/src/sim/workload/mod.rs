@@ -3,6 +3,7 @@
 //! A role is stepped after each client event and at its own deadline. It reports results to the [`History`] and issues
 //! new requests, always through the client. Some roles encode requests that a correct client would never send.
 
+mod acl_prober;
 mod admin;
 mod batch;
 mod duplicate_producer;
@@ -28,6 +29,7 @@ use corelog_client::client::Client;
 use super::history::History;
 use super::random::Random;
 
+pub use acl_prober::{AclProber, PROBER};
 pub use admin::Admin;
 pub use duplicate_producer::DuplicateProducer;
 pub use final_producer::FinalProducer;
@@ -85,6 +87,8 @@ pub enum Role {
     TimestampLookup(TimestampLookup),
     /// Sets quotas.
     QuotaAdmin(QuotaAdmin),
+    /// Revokes its own access to a topic.
+    AclProber(AclProber),
     /// Administers a cluster.
     Operator(Operator),
     /// Checks the responses of a cluster's leaders, followers and coordinator.
@@ -114,6 +118,7 @@ impl Role {
             Self::TimestampLookup(role) => role.step(cx),
             Self::QuotaAdmin(role) => role.step(cx),
             Self::Operator(role) => role.step(cx),
+            Self::AclProber(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
             Self::TransactionalProducer(role) => role.step(cx),
@@ -130,6 +135,7 @@ impl Role {
             Self::Admin(role) => role.next_at(),
             Self::TopicSetup(_) | Self::FinalProducer(_) => None,
             Self::Operator(role) => role.next_at(),
+            Self::AclProber(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
             Self::TransactionalProducer(role) => role.next_at(),
             Self::TransactionObserver(role) => role.next_at(),
@@ -155,6 +161,7 @@ impl Role {
             Self::SingleMemberGroup(role) => role.finish(),
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
+            Self::AclProber(role) => role.finish(),
             Self::Observer(role) => role.finish(),
             Self::TransactionalProducer(role) => role.finish(),
             Self::TransactionObserver(role) => role.finish(),
@@ -175,7 +182,7 @@ impl Role {
     pub fn pending_work(&self, client: &Client, history: &History) -> Option<String> {
         match self {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),
-            Self::Producer(_) | Self::Observer(_) => None,
+            Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::FinalProducer(role) => role.pending_work(),
             Self::TransactionalProducer(role) => role.pending_work(),

@@ -91,6 +91,9 @@ impl World {
     /// Installs a recovered process. Its cores start once the time that recovery took has passed.
     fn launch_process(&mut self, node: usize, disk: FaultDisk, shards: Vec<Machine>, report: StartReport) {
         let ready_at = disk.now_us().max(self.now_us);
+        self.history
+            .started_at
+            .insert(self.plan.nodes[node].config.node_id, std::time::Duration::from_micros(self.now_us));
         let machine = &mut self.nodes[node];
         machine.incarnations += 1;
         machine.disk = Some(disk);

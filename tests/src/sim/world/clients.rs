@@ -19,9 +19,9 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PipelinedProducer, Producer, QuotaAdmin,
-    Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup,
-    TransactionObserver, TransactionalProducer, WorkloadContext,
+    AclProber, Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PROBER, PipelinedProducer,
+    Producer, QuotaAdmin, Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer,
+    TopicSetup, TransactionObserver, TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -122,6 +122,7 @@ impl World {
                 Role::TransactionalProducer(TransactionalProducer::new(plan.clone()))
             }
             ClientPlan::TransactionObserver => Role::TransactionObserver(TransactionObserver::default()),
+            ClientPlan::AclProber => Role::AclProber(AclProber::default()),
             ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),
@@ -160,6 +161,7 @@ impl World {
 
     /// Runs the final checks of the audit readers.
     pub(super) fn audit(&mut self) {
+        self.history.check_denied_records();
         for actor in self.actors.iter().filter(|actor| actor.number.is_none()) {
             actor.role.audit(&mut self.history);
         }
@@ -341,7 +343,10 @@ impl World {
                 connection: broker_connection,
                 client_addr,
                 listener: ListenerId(0),
-                principal: Principal::Anonymous,
+                principal: match self.actors[client].role {
+                    Role::AclProber(_) => Principal::User(PROBER.into()),
+                    _ => Principal::Anonymous,
+                },
             },
         );
         self.schedule_in(us, SimEvent::Opened { link });

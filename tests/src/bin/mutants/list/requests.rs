@@ -10,6 +10,13 @@ const SHARD_SYNC: &str = "engine/shard/src/shard/shard_sync.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        name: "stale-acl-decisions",
+        breaks: "cached authorization decisions survive a change of the ACLs",
+        file: "engine/shard/src/security/authorizer.rs",
+        original: "self.cache.get_mut().iter_mut().for_each(Vec::clear);",
+        mutated: "self.cache.get_mut().iter_mut().filter(|_| !MUTANT).for_each(Vec::clear);",
+    },
+    Mutant {
         name: "duplicate-appended",
         breaks: "a duplicate batch is appended",
         file: PRODUCERS,
