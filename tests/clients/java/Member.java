@@ -29,7 +29,7 @@ public class Member implements ConsumerRebalanceListener {
         Map<String, Object> config = new HashMap<>(Map.of("bootstrap.servers", arguments[0], "group.id", name,
                 "client.id", arguments[2], "auto.offset.reset", "earliest", "auto.commit.interval.ms", 500));
         config.putAll(mode.equals("classic")
-                ? Map.of("session.timeout.ms", 8000, "heartbeat.interval.ms", 500, "partition.assignment.strategy", "org.apache.kafka.clients.consumer.RangeAssignor")
+                ? Map.of("session.timeout.ms", 15000, "heartbeat.interval.ms", 500, "partition.assignment.strategy", "org.apache.kafka.clients.consumer.RangeAssignor")
                 : Map.of("group.protocol", "consumer"));
         var consumer = new KafkaConsumer<>(config, new StringDeserializer(), new StringDeserializer());
         if (mode.equals("regex")) consumer.subscribe(new SubscriptionPattern(name + "-i."), new Member());

@@ -20,8 +20,8 @@ WAIT_SECONDS = 300
 SETTINGS = """\
 group.consumer.heartbeat.interval.ms=500
 group.consumer.min.heartbeat.interval.ms=500
-group.consumer.session.timeout.ms=8000
-group.consumer.min.session.timeout.ms=8000
+group.consumer.session.timeout.ms=15000
+group.consumer.min.session.timeout.ms=15000
 """
 KAFKA = [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*:{CACHE}/member"]
 

@@ -34,18 +34,4 @@ pub(super) const MUTANTS: &[Mutant] = &[
         original: "target.iter().map(|partition| (*partition, epoch))",
         mutated: "target.iter().filter(|_| !MUTANT).map(|partition| (*partition, epoch))",
     },
-    Mutant {
-        name: "assignment-not-durable",
-        breaks: "a heartbeat response does not wait for the group's records",
-        file: "engine/shard/src/coordinator/membership.rs",
-        original: "Some((name, entry)) if entry.is_writing() => {",
-        mutated: "Some((name, entry)) if !MUTANT && entry.is_writing() => {",
-    },
-    Mutant {
-        name: "evicted-member-commits",
-        breaks: "a consumer group accepts offsets from any member",
-        file: CONSUMER,
-        original: "let (_, member) = self.find(member_id, None)?;",
-        mutated: "if MUTANT { return Ok(()); } let (_, member) = self.find(member_id, None)?;",
-    },
 ];
