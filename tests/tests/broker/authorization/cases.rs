@@ -79,7 +79,16 @@ fn added(name: &'static str) -> add_partitions_to_txn::AddPartitionsToTxnTopic<'
 }
 
 pub(super) fn all(fixture: &Fixture) -> Vec<Case> {
-    let groups = [records(fixture), topics(fixture), groups(fixture), transactions(), configs(), cluster(), security()];
+    let groups = [
+        records(fixture),
+        topics(fixture),
+        groups(fixture),
+        shares(fixture),
+        transactions(),
+        configs(),
+        cluster(),
+        security(),
+    ];
     groups.into_iter().flatten().collect()
 }
 
@@ -227,6 +236,37 @@ fn groups(&Fixture { t, .. }: &Fixture) -> Vec<Case> {
             "" => "30, 30", "!Describe Group:s" => "30", "Describe Group:s, Describe Topic" => "30, +\"m\""),
         case!(2, delete_groups::DeleteGroupsRequest { groups_names: a!["g", "absent"] },
             "" => "30, 30", "!Delete Group" => "30", "Delete Group:absent" => "30, +GROUP_ID_NOT_FOUND"),
+    ]
+}
+
+#[rustfmt::skip]
+fn shares(&Fixture { t, .. }: &Fixture) -> Vec<Case> {
+    let fetched = share_fetch::FetchTopic { topic_id: t, partitions: a![Default::default()] };
+    let described = describe_share_group_offsets::DescribeShareGroupOffsetsRequestTopic { topic_name: "t", partitions: a![0] };
+    let altered = alter_share_group_offsets::AlterShareGroupOffsetsRequestTopic { topic_name: "t", partitions: a![Default::default()] };
+    vec![
+        case!(1, share_fetch::ShareFetchRequest { group_id: Some("q"), member_id: Some("AAAAAAAAAAAAAAAAAAAAAQ"), max_records: 1, batch_size: 1, topics: a![fetched] },
+            "!Read Group:q" => "30", "!Read Topic" => "29", "Read Group:q, Read Topic" => ""),
+        case!(1, share_acknowledge::ShareAcknowledgeRequest { group_id: Some("q"), member_id: Some("AAAAAAAAAAAAAAAAAAAAAQ"), share_session_epoch: -1 },
+            "!Read Group:q" => "30", "Read Group:q" => ""),
+        case!(0, describe_share_group_offsets::DescribeShareGroupOffsetsRequest {
+            groups: a![describe_share_group_offsets::DescribeShareGroupOffsetsRequestGroup { group_id: "s", topics: Some(a![described]) }]
+        }, "!Describe Group:s" => "30", "!Describe Topic" => "29, coordinator", "Describe Group:s, Describe Topic" => ""),
+        case!(0, alter_share_group_offsets::AlterShareGroupOffsetsRequest { group_id: "idle", topics: a![altered] },
+            "!Read Group:idle" => "30", "Read Group:idle, Read Topic" => "", "!Read Topic" => "29, coordinator"),
+        case!(0, delete_share_group_offsets::DeleteShareGroupOffsetsRequest {
+            group_id: "idle", topics: a![delete_share_group_offsets::DeleteShareGroupOffsetsRequestTopic { topic_name: "t" }]
+        }, "!Delete Group:idle" => "30", "!Read Topic" => "29, coordinator", "Delete Group:idle, Read Topic" => ""),
+        case!(0, initialize_share_group_state::InitializeShareGroupStateRequest { group_id: "state", topics: a![initialize_share_group_state::InitializeStateData { topic_id: t, partitions: a![Default::default()] }] },
+            "!ClusterAction Cluster" => "31", "ClusterAction Cluster" => ""),
+        case!(0, read_share_group_state::ReadShareGroupStateRequest { group_id: "state", topics: a![read_share_group_state::ReadStateData { topic_id: t, partitions: a![Default::default()] }] },
+            "!ClusterAction Cluster" => "31", "ClusterAction Cluster" => ""),
+        case!(0, read_share_group_state_summary::ReadShareGroupStateSummaryRequest { group_id: "state", topics: a![read_share_group_state_summary::ReadStateSummaryData { topic_id: t, partitions: a![Default::default()] }] },
+            "!ClusterAction Cluster" => "31", "ClusterAction Cluster" => ""),
+        case!(0, write_share_group_state::WriteShareGroupStateRequest { group_id: "state", topics: a![write_share_group_state::WriteStateData { topic_id: t, partitions: a![Default::default()] }] },
+            "!ClusterAction Cluster" => "31", "ClusterAction Cluster" => ""),
+        case!(0, delete_share_group_state::DeleteShareGroupStateRequest { group_id: "state", topics: a![delete_share_group_state::DeleteStateData { topic_id: t, partitions: a![Default::default()] }] },
+            "!ClusterAction Cluster" => "31", "ClusterAction Cluster" => ""),
     ]
 }
 
