@@ -17,8 +17,9 @@ groups() { tool $tools.consumer.group.ShareGroupCommand --bootstrap-server "$bro
 reset() { groups --reset-offsets --group "$group" --topic "$topic" --execute "$@"; }
 # console COUNT OPTION...
 console() { standalone_tool $tools.consumer.ConsoleShareConsumer --bootstrap-server "$broker" --topic "$topic" --group "$group" --max-messages "$@"; }
-# Prints the start offset and lag.
-position() { groups --describe --group "$group" --offsets && plain | awk '$2 == "jobs" { print $5, $6 }'; }
+describe() { groups --describe --group "$group" --offsets; }
+# Prints the described start offset and lag.
+position() { plain | awk '$2 == "jobs" { print $4, $5 }'; }
 
 tool $tools.TopicCommand --bootstrap-server "$broker" --create --topic "$topic" --partitions 1
 tool $tools.TopicCommand --bootstrap-server "$broker" --create --topic "dlq.$run" --partitions 1 --config errors.deadletterqueue.group.enable=true
@@ -29,9 +30,11 @@ seq 1 6 | within 120 kcat -b "$broker" -P -t "$topic" -X linger.ms=500
 
 reset --to-earliest
 assert_matches "share-groups --reset-offsets creates the group" "^workers jobs 0 0$"
+describe
 assert_equal "share-groups --describe --offsets" "0 6" "$(position)"
 console 6
 assert_output "console-share-consumer" "$(seq 1 6)"
+describe
 assert_equal "accepted records are no lag" 0 "$(position | cut -d' ' -f2)"
 groups --list --state
 assert_matches "share-groups --list --state" "^workers Empty$"
@@ -48,7 +51,8 @@ assert_equal "the dead-letter topic has the rejected records" "7 $headers=6"$'\n
 
 groups --delete-offsets --group "$group" --topic "$topic"
 assert_matches "share-groups --delete-offsets" "^jobs Successful$"
-assert_equal "no offsets are left" "" "$(position)"
+describe
+assert_equal "no offsets are left" "0 " "$status $(position)"
 reset --to-earliest
 groups --delete --group "$group"
 assert_matches "share-groups --delete" "^Deletion of requested share groups \('workers'\) was successful"

@@ -15,6 +15,7 @@
 mod cluster;
 mod known_batches;
 mod ownership;
+mod queues;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ use super::values;
 pub use cluster::OFFSETS_TOPIC;
 use known_batches::KnownBatches;
 pub use ownership::Claim;
+pub use queues::{DEAD_LETTER_TOPIC, DELIVERY_LIMIT, QueueRules, Queues, SHARE_STATE_TOPIC};
 pub use transactions::{ProducerIdentity, TRANSACTION_STATE_TOPIC, Transactions};
 
 /// No record is known at an offset.
@@ -144,6 +146,8 @@ pub struct History {
     violation: Option<String>,
     /// The partitions of a cluster that may have lost committed records, by topic.
     lossy: BTreeMap<String, BTreeSet<i32>>,
+    /// The deliveries of share groups.
+    pub queues: Queues,
     /// The transactions and their outcomes.
     pub transactions: Transactions,
     /// The run simulates a cluster.

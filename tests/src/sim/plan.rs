@@ -5,6 +5,7 @@
 
 mod cluster;
 mod consumer_groups;
+mod queues;
 mod scenarios;
 mod steady;
 mod transactions;
@@ -22,7 +23,7 @@ use corelog_wire::compression::Compression;
 
 use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, StepKind};
-use super::history::{ShutdownKind, TopicRules};
+use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
 use super::workload::{Operation, ProducerPlan, TopicSpec, TransactionPlan};
 pub use scenarios::Scenario;
@@ -75,6 +76,10 @@ pub enum ClientPlan {
     Operator(Vec<Operation>, Option<String>, Duration),
     /// Checks the responses of a cluster's leaders, followers and coordinator.
     Observer,
+    /// Processes records as a member of a share group.
+    QueueMember(QueueRules),
+    /// Sets up share groups and reads their dead letters.
+    QueueObserver(Vec<QueueRules>),
     /// Runs transactions.
     TransactionalProducer(TransactionPlan),
     /// Delivers late requests and checks the effects of transactions.
@@ -102,6 +107,8 @@ pub enum Target {
     Coordinator,
     /// The coordinator of [`TARGET_TRANSACTIONAL_ID`].
     TransactionCoordinator,
+    /// The leader of the first partition of `__share_group_state`.
+    ShareCoordinator,
     /// The active controller.
     Controller,
 }

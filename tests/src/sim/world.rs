@@ -259,6 +259,7 @@ impl World {
         } else {
             self.run_standalone()
         }
+        self.history.queues.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.history.transactions.counters.iter().for_each(|(label, times)| self.report.count(label, *times));
         self.report.end(self.now_us);
     }

@@ -7,6 +7,7 @@ mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
+mod queues;
 mod recovery;
 mod replication;
 mod requests;
@@ -27,7 +28,7 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 9] = [
+const LISTS: [(&[Mutant], &[&str]); 10] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (recovery::MUTANTS, &[]),
@@ -35,6 +36,7 @@ const LISTS: [(&[Mutant], &[&str]); 9] = [
     (groups::MUTANTS, &[]),
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
     (replication::MUTANTS, &["--cluster"]),
+    (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),
     (transactions::CLUSTER_MUTANTS, &["--cluster", "--scenario", "transactions"]),
 ];

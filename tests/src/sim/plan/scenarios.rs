@@ -39,6 +39,10 @@ pub enum Scenario {
     StandaloneTransactions,
     /// A consumer group (KIP-848) with some classic members, on a cluster with random faults
     ConsumerGroups,
+    /// Share groups on a cluster with random faults
+    Queues,
+    /// Share groups on one node with random faults
+    StandaloneQueues,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -64,7 +68,11 @@ impl Scenario {
         };
         let broker = |index: u64| Target::Node(3 + index as usize);
         Some(match self {
-            Self::Transactions | Self::StandaloneTransactions | Self::ConsumerGroups => return None,
+            Self::Transactions
+            | Self::StandaloneTransactions
+            | Self::ConsumerGroups
+            | Self::Queues
+            | Self::StandaloneQueues => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -113,6 +121,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
             };
             return Self { scenario: Some(scenario), ..plan };

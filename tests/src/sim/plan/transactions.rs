@@ -34,6 +34,19 @@ impl Plan {
 
     /// Returns a short plan with frequent transactions and faults.
     pub(super) fn dense_transactions(seed: u64, is_cluster: bool) -> Self {
+        let configure =
+            |plan: &mut Self, random: &mut Random| plan.configure_transactions(random, Duration::from_millis(20));
+        Self::dense(seed, is_cluster, Target::TransactionCoordinator, configure)
+    }
+
+    /// Returns a short plan with frequent faults, many of which hit `coordinator`. `configure` adds the topics and settings,
+    /// and returns the clients.
+    pub(super) fn dense(
+        seed: u64,
+        is_cluster: bool,
+        coordinator: Target,
+        configure: fn(&mut Self, &mut Random) -> Vec<ClientPlan>,
+    ) -> Self {
         let mut random = Random::for_stream(seed, 3);
         let mut plan = match is_cluster {
             true => {
@@ -47,7 +60,7 @@ impl Plan {
         plan.fault_rates = fault_rates(&mut random, plan.disk);
         (plan.length, plan.is_probed) = (DENSE_LENGTH, !is_cluster && plan.disk == DiskPlan::Healthy);
         plan.nodes.iter_mut().for_each(|node| node.config.groups.topic_segment_bytes = 4_096);
-        let mut clients = plan.configure_transactions(&mut random, Duration::from_millis(20));
+        let mut clients = configure(&mut plan, &mut random);
         if is_cluster {
             let operations = vec![Operation::ElectPreferred, Operation::Reassign];
             clients.push(ClientPlan::Operator(operations, None, Duration::from_millis(500)));
@@ -57,7 +70,7 @@ impl Plan {
                 true => cluster::fault(&mut random, plan.nodes.len(), clients.len()),
                 false => (Target::Node(0), fault(&mut random, clients.len())),
             };
-            let target = if target == Target::Coordinator { Target::TransactionCoordinator } else { target };
+            let target = if target == Target::Coordinator { coordinator } else { target };
             (Duration::from_micros(random.below(DENSE_LENGTH.as_micros() as usize) as u64), target, shortened(fault))
         });
         let mut faults: Vec<_> = faults.collect();
@@ -68,7 +81,7 @@ impl Plan {
                 (Duration::from_millis(random.within(&(20..400)) as u64), Duration::from_millis(200));
             let mut target = Target::Node(0);
             if is_cluster {
-                target = *random.one_of(&[Target::Leader, Target::TransactionCoordinator]);
+                target = *random.one_of(&[Target::Leader, coordinator]);
                 let others = *random.one_of(&[Target::Followers, Target::Controller, cluster::ALL]);
                 faults.push((at, target, Fault::Partition(others, Direction::Outbound, stall + downtime)));
             }

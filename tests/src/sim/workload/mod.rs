@@ -13,6 +13,7 @@ mod observer;
 mod operator;
 mod pipelined_producer;
 mod producer;
+mod queues;
 mod quota_admin;
 mod reader;
 mod session_reader;
@@ -38,6 +39,7 @@ pub use observer::{OBSERVED_GROUP, Observer};
 pub use operator::{Operation, Operator};
 pub use pipelined_producer::PipelinedProducer;
 pub use producer::{Producer, ProducerPlan};
+pub use queues::{QueueMember, QueueObserver};
 pub use quota_admin::QuotaAdmin;
 pub use reader::Reader;
 pub use session_reader::SessionReader;
@@ -95,6 +97,10 @@ pub enum Role {
     Observer(Observer),
     /// Writes to every partition once.
     FinalProducer(FinalProducer),
+    /// Processes records as a member of a share group.
+    QueueMember(Box<QueueMember>),
+    /// Sets up share groups and reads their dead letters.
+    QueueObserver(QueueObserver),
     /// Runs transactions.
     TransactionalProducer(TransactionalProducer),
     /// Delivers late requests and checks the effects of transactions.
@@ -121,6 +127,8 @@ impl Role {
             Self::AclProber(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
+            Self::QueueMember(role) => role.step(cx),
+            Self::QueueObserver(role) => role.step(cx),
             Self::TransactionalProducer(role) => role.step(cx),
             Self::TransactionObserver(role) => role.step(cx),
         }
@@ -137,6 +145,8 @@ impl Role {
             Self::Operator(role) => role.next_at(),
             Self::AclProber(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
+            Self::QueueMember(role) => role.next_at(),
+            Self::QueueObserver(role) => role.next_at(),
             Self::TransactionalProducer(role) => role.next_at(),
             Self::TransactionObserver(role) => role.next_at(),
             Self::DuplicateProducer(role) => role.next_at(),
@@ -163,9 +173,10 @@ impl Role {
             Self::Admin(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
             Self::Observer(role) => role.finish(),
+            Self::QueueMember(role) => role.finish(),
             Self::TransactionalProducer(role) => role.finish(),
             Self::TransactionObserver(role) => role.finish(),
-            Self::Operator(_) | Self::FinalProducer(_) => {}
+            Self::Operator(_) | Self::FinalProducer(_) | Self::QueueObserver(_) => {}
         }
     }
 
@@ -182,9 +193,10 @@ impl Role {
     pub fn pending_work(&self, client: &Client, history: &History) -> Option<String> {
         match self {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),
-            Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) => None,
+            Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::FinalProducer(role) => role.pending_work(),
+            Self::QueueMember(role) => role.pending_work(history),
             Self::TransactionalProducer(role) => role.pending_work(),
             Self::TransactionObserver(role) => role.pending_work(),
             Self::Reader(role) => role.pending_work(history),

@@ -20,8 +20,8 @@ use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
     AclProber, Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PROBER, PipelinedProducer,
-    Producer, QuotaAdmin, Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer,
-    TopicSetup, TransactionObserver, TransactionalProducer, WorkloadContext,
+    Producer, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup,
+    TopicCreationRacer, TopicSetup, TransactionObserver, TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -121,6 +121,10 @@ impl World {
             ClientPlan::TransactionalProducer(plan) => {
                 Role::TransactionalProducer(TransactionalProducer::new(plan.clone()))
             }
+            ClientPlan::QueueMember(rules) => {
+                Role::QueueMember(Box::new(QueueMember::new(rules.clone(), self.senders)))
+            }
+            ClientPlan::QueueObserver(queues) => Role::QueueObserver(QueueObserver::new(queues.clone())),
             ClientPlan::TransactionObserver => Role::TransactionObserver(TransactionObserver::default()),
             ClientPlan::AclProber => Role::AclProber(AclProber::default()),
             ClientPlan::Observer => Role::Observer(Observer::default()),

@@ -7,7 +7,7 @@ use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
-use super::super::history::{OFFSETS_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
+use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
 use super::super::plan::{ClientPlan, Direction, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
@@ -189,6 +189,10 @@ impl World {
             Target::Coordinator => {
                 let leader = self.history.offsets_partition(OBSERVED_GROUP).and_then(|it| it.leader);
                 leader.map(|id| id.0 as usize).into_iter().collect()
+            }
+            Target::ShareCoordinator => {
+                let partition = self.history.coordinator_partition(SHARE_STATE_TOPIC, "");
+                partition.and_then(|it| it.leader).map(|id| id.0 as usize).into_iter().collect()
             }
             Target::TransactionCoordinator => {
                 let partition = self.history.coordinator_partition(TRANSACTION_STATE_TOPIC, TARGET_TRANSACTIONAL_ID);

@@ -1,0 +1,44 @@
+//! Share group mutants.
+
+use super::Mutant;
+
+const PARTITION: &str = "engine/shard/src/share/partition.rs";
+const WINDOW: &str = "engine/shard/src/share/window.rs";
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "acknowledgement-not-durable",
+        breaks: "an acknowledgement is confirmed before its write is committed",
+        file: PARTITION,
+        original: "|it| it.version <= stored_version",
+        mutated: "|it| MUTANT || it.version <= stored_version",
+    },
+    Mutant {
+        name: "lock-expires-early",
+        breaks: "acquisition locks expire at once",
+        file: PARTITION,
+        original: "cx.now.monotonic + self.settings.lock_duration",
+        mutated: "cx.now.monotonic + if MUTANT { Micros(1) } else { self.settings.lock_duration }",
+    },
+    Mutant {
+        name: "order-ignored",
+        breaks: "an ordered group delivers the next record while one is in flight",
+        file: WINDOW,
+        original: "(self.end(), self.start + 1, self.start + 1, true)",
+        mutated: "{ let end = if MUTANT { self.end() } else { self.start } + 1; (self.end(), end, end, true) }",
+    },
+    Mutant {
+        name: "share-update-lost",
+        breaks: "loading ignores the batches of update records",
+        file: "engine/shard/src/coordinator/share/records.rs",
+        original: "stored.state.merge(value.leader_epoch, value.start_offset, &batches(value.state_batches)?);",
+        mutated: "stored.state.merge(value.leader_epoch, value.start_offset, &batches(if MUTANT { Array::EMPTY } else { value.state_batches })?);",
+    },
+    Mutant {
+        name: "share-state-pruned-early",
+        breaks: "the state topic is pruned without new snapshots",
+        file: "engine/shard/src/coordinator/share.rs",
+        original: "if sweep.prune_to.is_some() || !exists(cx, key) {",
+        mutated: "if sweep.prune_to.is_some() && !MUTANT || !exists(cx, key) {",
+    },
+];
