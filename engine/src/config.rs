@@ -345,6 +345,8 @@ mod tests {
         for (text, variables) in [
             ("ssl.client.authentication=hunter2", ""),
             ("listener.name.a.ssl.client.authentication=hunter2", ""),
+            ("listener.name.ssl.client.auth=hunter2", ""),
+            ("listeners.name.a.ssl.client.auth=hunter2", ""),
             ("authoriser.class.name=hunter2", ""),
             ("", "KAFKA_TLS_CLIENT_AUTH=hunter2"),
             ("", "KAFKA_CORELOG_PEER_SECRETS=hunter2"),

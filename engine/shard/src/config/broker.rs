@@ -350,6 +350,7 @@ impl BrokerConfig {
     /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
+        self.check_client_auth_prefixes()?;
         self.sasl_listeners().map(drop)
     }
 

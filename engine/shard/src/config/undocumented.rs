@@ -26,6 +26,11 @@ pub fn tolerates_unknown(name: &str, hint: Hint) -> bool {
 
 fn is_strict(name: &str) -> bool {
     let has_prefix = |key: &str| STRICT_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
+    // A known key after a malformed listener prefix, as in `listener.name.ssl.client.auth`.
+    let mut suffixes = name.match_indices('.').map(|(at, _)| &name[at + 1..]);
+    if name.starts_with("listener") && suffixes.any(|key| has_prefix(key) && broker::row(key).is_some()) {
+        return true;
+    }
     match name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) {
         // A SASL mechanism may precede the key.
         Some((_, key)) => has_prefix(key) || key.split_once('.').is_some_and(|(_, key)| has_prefix(key)),

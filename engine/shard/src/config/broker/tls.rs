@@ -82,6 +82,24 @@ impl BrokerConfig {
         values
     }
 
+    /// Rejects `ssl.client.auth` for a listener that does not exist: a misspelt name would leave the real one open.
+    pub(super) fn check_client_auth_prefixes(&self) -> Result<(), ConfigError> {
+        if !self.has_role("broker") || !self.listeners.iter().any(|it| self.uses(&it.name, SecurityProtocol::is_tls)) {
+            return Ok(());
+        }
+        let names = self.listeners.iter().map(|it| &it.name).chain(&self.listeners.controller_names);
+        let names: Vec<&str> = names.map(String::as_str).chain(["PEER", "ADMIN"]).collect();
+        for (key, value) in &self.per_listener {
+            let Some((name, rest)) = key.strip_prefix("listener.name.").and_then(|it| it.split_once('.')) else {
+                continue;
+            };
+            if rest == CLIENT_AUTH && value.text() != "none" && !names.iter().any(|it| it.eq_ignore_ascii_case(name)) {
+                return Err(ConfigError::new(key, format!("no listener is named {name}; use {}", names.join(", "))));
+            }
+        }
+        Ok(())
+    }
+
     fn uses(&self, listener: &str, feature: fn(SecurityProtocol) -> bool) -> bool {
         self.listeners.protocol_of(listener).is_some_and(feature)
     }
@@ -178,6 +196,17 @@ mod tests {
         config.derive_cluster("h").map_err(|error| error.to_string())?;
         let peer = config.tls_listeners().into_iter().find(|it| matches!(it.role, TlsRole::Peer { .. }));
         Ok(peer.map(|it| format!("{} {}", it.listener, it.values.get(CLIENT_AUTH).map_or("none", String::as_str))))
+    }
+
+    #[test]
+    fn client_authentication_needs_an_existing_listener() {
+        for (listener, is_valid) in [("a", true), ("peer", true), ("ssl", false)] {
+            let mut config = BrokerConfig::default();
+            config.set("listeners", "A://:1").unwrap();
+            config.set("listener.security.protocol.map", "A:SSL").unwrap();
+            config.set(&format!("listener.name.{listener}.{CLIENT_AUTH}"), "required").unwrap();
+            assert_eq!(config.check_client_auth_prefixes().is_ok(), is_valid, "{listener}");
+        }
     }
 
     #[test]
