@@ -36,6 +36,13 @@ pub(super) struct Resource<'a> {
     pub(super) change: Result<ConfigChange<'a>, Rejection>,
 }
 
+impl<'a> Resource<'a> {
+    /// Distinguishes resources. `1` and `01` name the same broker.
+    fn identity(&self) -> (i8, Result<i32, &'a str>) {
+        (self.kind, self.name.parse::<i32>().ok().filter(|_| self.kind == BROKER_RESOURCE).ok_or(self.name))
+    }
+}
+
 /// A config request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedConfigChanges {
@@ -86,9 +93,9 @@ pub(super) fn alter(
     if let Some(delayed) = super::tls_check::start(cx, request_cx, encode, &resources) {
         return delayed;
     }
-    let mut occurrences: BTreeMap<(i8, &str), usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
     for resource in &resources {
-        *occurrences.entry((resource.kind, resource.name)).or_insert(0) += 1;
+        *occurrences.entry(resource.identity()).or_insert(0) += 1;
     }
     let mut pending = DelayedConfigChanges {
         to: request_cx.to,
@@ -98,7 +105,7 @@ pub(super) fn alter(
     };
     let mut staged = StagedChanges::default();
     for (index, resource) in resources.iter().enumerate() {
-        let outcome = match occurrences.get(&(resource.kind, resource.name)) {
+        let outcome = match occurrences.get(&resource.identity()) {
             Some(1) => authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name)
                 .and_then(|()| alter_resource(cx, resource, validate_only, &mut staged)),
             _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
