@@ -7,9 +7,10 @@
 mod discovery;
 mod handshake;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -24,7 +25,6 @@ use corelog_tls::{Session, SessionError};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use crate::net::distributor::ReactorInbox;
@@ -38,7 +38,7 @@ use handshake::{HandshakeError, Hello, Role};
 
 /// Time limit for resolving, connecting and the handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Concurrent inbound handshakes. Further connections wait in the backlog.
+/// Concurrent inbound handshakes. Beyond it, the address with the most loses its oldest.
 const HANDSHAKES_MAX: usize = 256;
 /// The kernel closes a connection whose data or keep-alive probes stay unacknowledged for this long.
 const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
@@ -232,17 +232,29 @@ impl Shared {
     }
 
     async fn accept_loop(self: Arc<Self>, listener: TcpListener) {
-        let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        // Oldest first.
+        let mut handshakes: Vec<(IpAddr, AbortHandle)> = Vec::new();
+        loop {
+            // Let accepted connections proceed before a burst can evict them.
+            tokio::task::yield_now().await;
             match listener.accept().await {
                 Ok((stream, address)) => {
+                    handshakes.retain(|(_, task)| !task.is_finished());
+                    if handshakes.len() >= HANDSHAKES_MAX {
+                        let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+                        for (ip, _) in &handshakes {
+                            *counts.entry(*ip).or_default() += 1;
+                        }
+                        let victim = (0..handshakes.len()).min_by_key(|at| Reverse(counts[&handshakes[*at].0]));
+                        handshakes.remove(victim.expect("the list is full")).1.abort();
+                    }
                     let shared = Arc::clone(&self);
-                    tokio::spawn(async move {
+                    let task = tokio::spawn(async move {
                         if let Err(error) = with_timeout(shared.respond(stream)).await {
                             shared.report(&format!("from {}", address.ip().to_canonical()), &error);
                         }
-                        drop(permit);
                     });
+                    handshakes.push((address.ip(), task.abort_handle()));
                 }
                 Err(error) => {
                     self.warn(format!("cannot accept peer connections, retrying shortly: {error}"));
