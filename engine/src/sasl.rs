@@ -8,6 +8,7 @@ mod jwt;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::thread;
 
@@ -20,6 +21,8 @@ pub use jwt::{KeySet, verify};
 
 /// Verifications that may wait, for all shards together.
 const QUEUED_MAX: usize = 4096;
+/// Limit on their tokens and passwords.
+const QUEUED_BYTES_MAX: usize = 8 << 20;
 
 /// The result of a verification for a connection.
 type Outcome = (ConnectionId, Result<Verified, String>);
@@ -43,6 +46,19 @@ struct Job {
     verification: Box<Verification>,
     results: Sender<Outcome>,
     wakeup: Arc<EventFd>,
+    charge: Charge,
+}
+
+/// A job's part of the queued bytes, until it is dropped.
+struct Charge {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// A node's SASL settings for its reactors. The threads end with the last clone.
@@ -51,6 +67,7 @@ pub struct Sasl {
     /// By listener: the largest frame before authentication, or `None` without SASL.
     pub(crate) frame_bytes_max: Vec<Option<usize>>,
     jobs: Option<SyncSender<Job>>,
+    queued_bytes: Arc<AtomicUsize>,
 }
 
 impl Sasl {
@@ -68,13 +85,14 @@ impl Sasl {
         let providers = oauth.collect::<Result<Vec<_>, _>>()?;
         let (jobs, queue) = mpsc::sync_channel::<Job>(QUEUED_MAX);
         thread::Builder::new().name("sasl".to_owned()).spawn(move || {
-            for Job { connection, verification, results, wakeup } in queue {
+            for Job { connection, verification, results, wakeup, charge } in queue {
+                drop(charge);
                 // The reactor may have stopped.
                 let _ = results.send((connection, run(&providers, *verification)));
                 let _ = wakeup.write(1);
             }
         })?;
-        Ok(Self { frame_bytes_max, jobs: Some(jobs) })
+        Ok(Self { frame_bytes_max, jobs: Some(jobs), queued_bytes: Arc::default() })
     }
 
     /// Connects a reactor to the thread, if there is one.
@@ -82,7 +100,7 @@ impl Sasl {
         let Some(jobs) = self.jobs.clone() else { return Ok(None) };
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, results) = mpsc::channel();
-        Ok(Some(Verifier { jobs, sender, results, wakeup }))
+        Ok(Some(Verifier { jobs, queued_bytes: Arc::clone(&self.queued_bytes), sender, results, wakeup }))
     }
 }
 
@@ -101,6 +119,7 @@ fn run(providers: &[Option<jwks::Provider>], verification: Verification) -> Resu
 /// One reactor's link to the `sasl` thread. Each connection has at most one result in it.
 pub(crate) struct Verifier {
     jobs: SyncSender<Job>,
+    queued_bytes: Arc<AtomicUsize>,
     sender: Sender<Outcome>,
     results: Receiver<Outcome>,
     wakeup: Arc<EventFd>,
@@ -109,8 +128,15 @@ pub(crate) struct Verifier {
 impl Verifier {
     /// Queues a verification without blocking.
     pub(crate) fn submit(&self, connection: ConnectionId, verification: Box<Verification>) {
-        let job = Job { connection, verification, results: self.sender.clone(), wakeup: Arc::clone(&self.wakeup) };
-        if self.jobs.try_send(job).is_err() {
+        let bytes = match &*verification {
+            Verification::SaltPassword { password, salt, .. } => password.expose().len() + salt.len(),
+            Verification::Jwt { token, .. } => token.expose().len(),
+        };
+        let fits = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= QUEUED_BYTES_MAX;
+        let charge = Charge { bytes, total: Arc::clone(&self.queued_bytes) };
+        let job =
+            Job { connection, verification, results: self.sender.clone(), wakeup: Arc::clone(&self.wakeup), charge };
+        if !fits || self.jobs.try_send(job).is_err() {
             let _ = self.sender.send((connection, Err("too many logins are in progress".to_owned())));
             let _ = self.wakeup.write(1);
         }
@@ -124,5 +150,29 @@ impl Verifier {
     /// Returns the eventfd that signals results. It is never reset, so it must be watched edge-triggered.
     pub(crate) fn descriptor(&self) -> RawFd {
         self.wakeup.as_raw_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_shard::types::ListenerId;
+    use corelog_wire::sasl::SecretBytes;
+
+    use super::*;
+
+    #[test]
+    fn queue_is_bounded_in_bytes() {
+        let (jobs, queue) = mpsc::sync_channel(QUEUED_MAX);
+        let verifier = Sasl { jobs: Some(jobs), ..Sasl::default() }.verifier().unwrap().unwrap();
+        for _ in 0..2 {
+            for connection in 0..10 {
+                let token = SecretBytes::new(vec![b'a'; QUEUED_BYTES_MAX / 8]);
+                verifier
+                    .submit(ConnectionId(connection), Box::new(Verification::Jwt { listener: ListenerId(0), token }));
+            }
+            let refused: Vec<_> =
+                std::iter::from_fn(|| verifier.poll()).map(|(id, result)| (id.0, result.is_err())).collect();
+            assert_eq!((refused, queue.try_iter().count()), (vec![(8, true), (9, true)], 8));
+        }
     }
 }

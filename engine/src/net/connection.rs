@@ -105,6 +105,15 @@ enum Phase {
     Ended,
 }
 
+/// The frame memory that a connection allocates from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pool {
+    Clients,
+    Peers,
+    /// Clients that have yet to complete SASL authentication.
+    Logins,
+}
+
 /// A partially received large frame.
 struct LargeFrame {
     length: usize,
@@ -125,6 +134,8 @@ pub(crate) struct Connection {
     pub(crate) listener: Option<ListenerId>,
     /// The frame limit until SASL authentication has succeeded.
     pub(crate) unauthenticated_bytes_max: Option<usize>,
+    /// The result of the last [`Connection::select_pool`].
+    pool: Pool,
     socket: Socket,
     pub(crate) tls: Option<Box<Tls>>,
     key: u32,
@@ -173,6 +184,7 @@ impl Connection {
             client_addr,
             listener,
             unauthenticated_bytes_max: None,
+            pool: Pool::Clients,
             socket: Socket::new(stream, key),
             tls: None,
             key,
@@ -209,6 +221,30 @@ impl Connection {
 
     pub(crate) fn is_peer(&self) -> bool {
         self.listener.is_none()
+    }
+
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        self.unauthenticated_bytes_max.is_some()
+    }
+
+    pub(crate) fn has_large_frame(&self) -> bool {
+        self.large.is_some()
+    }
+
+    /// The pool in whose queue the connection waits.
+    pub(crate) fn awaited_pool(&self) -> Option<Pool> {
+        self.large.as_ref().filter(|large| large.waiting).map(|_| self.pool)
+    }
+
+    /// Returns the pool for the next operation. It does not change while the connection is queued.
+    pub(crate) fn select_pool(&mut self) -> Pool {
+        self.pool = match self.awaited_pool() {
+            Some(pool) => pool,
+            None if self.is_peer() => Pool::Peers,
+            None if self.is_unauthenticated() => Pool::Logins,
+            None => Pool::Clients,
+        };
+        self.pool
     }
 
     fn frame_limit(&self, io: &Io<'_>) -> FrameLimit {

@@ -4,7 +4,8 @@
 //! [`ConnectionId`] consists of shard, serial number and slab key. It repeats only after 2^28 connections, so a late
 //! action for a closed connection is ignored.
 //!
-//! Peer connections have their own frame memory, and are exempt from the limits that protect against clients.
+//! Peer connections have their own frame memory, and are exempt from the limits that protect against clients. So that
+//! clients that have not logged in cannot delay the others, they too have their own, and are evicted first.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +21,7 @@ use slab::Slab;
 
 use super::admission::Admission;
 use super::connection::tls::{Tls, TlsBuffers};
-use super::connection::{CloseReason, Connection, Io};
+use super::connection::{CloseReason, Connection, Io, Pool};
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
 use crate::peer::PeerConnection;
 use crate::runtime::frame_memory::FrameMemory;
@@ -42,6 +43,10 @@ const CHECK_INTERVAL_US: u64 = 500_000;
 /// A reactor's cap on peer frame memory, which one frame at a time may exceed. It is only a safeguard: followers request
 /// no more than they can store.
 const PEER_MEMORY_BYTES: usize = 256 << 20;
+/// A reactor's frame memory for clients that have not logged in, which one frame at a time may exceed.
+const LOGIN_MEMORY_BYTES: usize = 4 << 20;
+/// Connections that may wait for that memory. Each further one evicts the slowest.
+const LOGINS_WAITING_MAX: usize = 128;
 /// Limit on connection warnings. The excess is only counted.
 const LOGGED_PER_SECOND: u32 = 20;
 
@@ -162,8 +167,8 @@ impl<T> DelayQueue<T> {
 pub(crate) struct Connections {
     limits: ConnectionLimits,
     slab: Slab<Box<Connection>>,
-    /// The frame memory of clients, then that of peers.
-    admissions: [Admission; 2],
+    /// Indexed by [`Pool`].
+    admissions: [Admission; 3],
     /// Number of peer connections.
     peers: usize,
     batches: SendBatches,
@@ -202,10 +207,12 @@ impl Connections {
         sasl: &Sasl,
     ) -> Self {
         let peer_memory = FrameMemory::new(PEER_MEMORY_BYTES, limits.peer_frame_bytes_max);
+        // Half of this budget is the reserve, of which a login uses no more than its frame limit.
+        let login_memory = FrameMemory::new(2 * LOGIN_MEMORY_BYTES, memory.frame_bytes_max());
         Self {
             limits,
             slab: Slab::new(),
-            admissions: [memory, peer_memory].map(Admission::new),
+            admissions: [memory, peer_memory, login_memory].map(Admission::new),
             peers: 0,
             batches: SendBatches::default(),
             pipes: Pipes::default(),
@@ -367,6 +374,7 @@ impl Connections {
         self.with(ring, key, now_us, |connection, io| connection.received(completion, io));
         let Some(connection) = self.slab.get(key as usize) else { return };
         let (id, has_frames, has_timeout) = (connection.id, connection.has_frames(), connection.has_timeout());
+        let awaits_login_memory = connection.awaited_pool() == Some(Pool::Logins);
         if has_frames && connection.is_peer() {
             self.events.push_back(ConnectionEvent::PeerFrames(id));
         } else if has_frames {
@@ -380,9 +388,12 @@ impl Connections {
         if has_timeout {
             self.schedule_check(now_us);
         }
-        if self.partial_bytes > self.limits.unfinished_bytes_max {
-            self.close_slowest_unfinished(ring, now_us);
+        if awaits_login_memory && self.admissions[Pool::Logins as usize].waiting() > LOGINS_WAITING_MAX {
+            self.close_slowest(ring, now_us, |it| it.is_unauthenticated() && it.has_large_frame());
         }
+        while self.partial_bytes > self.limits.unfinished_bytes_max
+            && self.close_slowest(ring, now_us, |it| it.partial_bytes() > 0)
+        {}
     }
 
     /// Handles a send completion.
@@ -537,8 +548,14 @@ impl Connections {
         }
         self.check_postponed = false;
         let limits = self.limits;
-        let under_pressure = self.admissions[0].waiting() > 0 || self.partial_bytes > limits.unfinished_bytes_max / 2;
-        let input_us = if under_pressure { limits.pressure_stall_us } else { limits.input_stall_us };
+        let stall_us = |pool: Pool, partial_bytes: usize| {
+            let is_short =
+                self.admissions[pool as usize].waiting() > 0 || partial_bytes > limits.unfinished_bytes_max / 2;
+            if is_short { limits.pressure_stall_us } else { limits.input_stall_us }
+        };
+        let authenticated = self.slab.iter().filter(|(_, connection)| !connection.is_unauthenticated());
+        let input_us = stall_us(Pool::Clients, authenticated.map(|(_, connection)| connection.partial_bytes()).sum());
+        let login_input_us = stall_us(Pool::Logins, self.partial_bytes);
         let clients = self.slab.iter().filter(|(_, connection)| !connection.is_peer());
         let unsent = clients.map(|(_, connection)| connection.unsent_memory());
         let (total, largest) = unsent.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));
@@ -554,6 +571,7 @@ impl Connections {
                 continue;
             }
             self.check_at_us = Some(now_us + CHECK_INTERVAL_US.min(limits.pressure_stall_us).min(limits.linger_us));
+            let input_us = if connection.is_unauthenticated() { login_input_us } else { input_us };
             let (input_us, output_us) = match connection.is_peer() {
                 true => (limits.input_stall_us, limits.output_stall_us),
                 false if connection.is_open() => (input_us, output_us.max(idle_us)),
@@ -578,15 +596,16 @@ impl Connections {
         }
     }
 
-    /// Closes the connections with the oldest incomplete frames until the rest fit the limit.
-    fn close_slowest_unfinished(&mut self, ring: &mut Ring, now_us: u64) {
-        while self.partial_bytes > self.limits.unfinished_bytes_max {
-            let unfinished = self.slab.iter_mut().filter(|(_, connection)| connection.partial_bytes() > 0);
-            // Connections that are waiting for the broker are closed last.
-            let slowest = unfinished.min_by_key(|(_, connection)| connection.mid_frame_since().unwrap_or(u64::MAX));
-            let (key, _) = slowest.expect("a connection holds the counted bytes");
-            self.with(ring, key as u32, now_us, |_, _| Err(CloseReason::MemoryPressure));
-        }
+    /// Closes the candidate with the oldest incomplete frame, preferring those that have not logged in. Returns `false`
+    /// if there is no candidate.
+    fn close_slowest(&mut self, ring: &mut Ring, now_us: u64, is_candidate: fn(&Connection) -> bool) -> bool {
+        let candidates = self.slab.iter().filter(|(_, connection)| is_candidate(connection));
+        // Connections that are waiting for the broker are closed last.
+        let slowest =
+            candidates.min_by_key(|(_, it)| (!it.is_unauthenticated(), it.mid_frame_since().unwrap_or(u64::MAX)));
+        let Some((key, _)) = slowest else { return false };
+        self.with(ring, key as u32, now_us, |_, _| Err(CloseReason::MemoryPressure));
+        true
     }
 
     /// Frees the buffers of operations whose completions were discarded.
@@ -622,7 +641,7 @@ impl Connections {
     ) {
         let Some(connection) = self.slab.get_mut(key as usize) else { return };
         let is_peer = connection.is_peer();
-        let admission = &mut self.admissions[usize::from(is_peer)];
+        let admission = &mut self.admissions[connection.select_pool() as usize];
         let (batches, pipes) = (&mut self.batches, &mut self.pipes);
         let mut io = Io { ring, admission, batches, pipes, tls_buffers: &mut self.tls_buffers, now_us };
         let partial_bytes = connection.partial_bytes();

@@ -13,6 +13,8 @@ use serde_json::Value;
 
 /// Keys of a set that are used. This bounds the work for a token without a key id.
 const KEYS_MAX: usize = 256;
+/// Limit on the encoded header, which is parsed before anything is authenticated.
+const HEADER_BYTES_MAX: usize = 4096;
 
 /// The reason given for a token that names no key of the set.
 pub(super) const UNKNOWN_KEY: &str = "the token's signing key is not in the JWKS";
@@ -102,6 +104,12 @@ impl KeySet {
 /// # Errors
 /// The reason for the refusal. It does not quote the token.
 pub fn verify(token: &[u8], keys: &KeySet, config: &OAuthConfig) -> Result<Claims, String> {
+    if token.split(|byte| *byte == b'.').next().is_some_and(|header| header.len() > HEADER_BYTES_MAX) {
+        return Err(format!("the token's header exceeds {HEADER_BYTES_MAX} bytes"));
+    }
+    if token.split(|byte| *byte == b'.').count() != 3 {
+        return Err(reason(&ErrorKind::InvalidToken.into()));
+    }
     // Fails only if it is installed already.
     let _ = PROVIDER.install_default();
     let header = jsonwebtoken::decode_header(token).map_err(|error| reason(&error))?;
@@ -199,6 +207,10 @@ mod tests {
         for (alg, kid) in [("HS256", "k"), ("HS256", "shared"), ("ES256", "k"), ("EdDSA", "cipher"), ("EdDSA", "x")] {
             assert_eq!(check(alg, Some(kid), &good, &pair).unwrap_err(), UNKNOWN_KEY);
         }
+        assert!(check("EdDSA", Some(&"k".repeat(HEADER_BYTES_MAX)), &good, &pair).unwrap_err().contains("header"));
+        let mut large = good.clone();
+        large["groups"] = json!("g".repeat(40_000));
+        assert!(check("EdDSA", Some("k"), &large, &pair).is_ok());
         assert!(check("none", Some("k"), &good, &pair).unwrap_err().contains("unsigned"));
         for claim in ["sub", "iss", "aud", "exp", "nbf"] {
             let wrong = if claim == "sub" { json!(1) } else { json!("other") };

@@ -71,6 +71,11 @@ impl Echo {
                 let segments = (0..count).step_by(1 << 20).map(|at| mebibyte.slice(..(count - at).min(1 << 20)));
                 Self::reply(actions, connection, segments.collect());
             }
+            // Echo, and treat the client as logged in.
+            b'A' => {
+                actions.push(Action::Authenticated(connection));
+                Self::reply(actions, connection, vec![frame]);
+            }
             // Echo, then close.
             b'C' => {
                 Self::reply(actions, connection, vec![frame]);

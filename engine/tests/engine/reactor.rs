@@ -7,6 +7,8 @@ use crate::echo::{Client, EchoServer, HEAD, request};
 use crate::{on_each_backend, sleep_until};
 use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig};
 use corelog_engine::runtime::ring::Features;
+use corelog_engine::sasl::Sasl;
+use corelog_shard::config::BrokerConfig;
 
 const MIB: usize = 1 << 20;
 
@@ -320,6 +322,42 @@ fn partial_request_limit_evicts_the_slowest() {
         assert_eq!(other.call(&request(b'E', 16_000)), request(b'E', 16_000));
         clients.clear();
         other.await_counts(|[open, ..]| open == 1);
+        server.stop();
+    });
+}
+
+#[test]
+fn unfinished_logins_neither_delay_nor_evict_authenticated_clients() {
+    on_each_backend(|| {
+        let mut broker = BrokerConfig::default();
+        broker.set("listeners", "SASL_PLAINTEXT://:1").unwrap();
+        broker.set("sasl.enabled.mechanisms", "SCRAM-SHA-256").unwrap();
+        let connections = ConnectionLimits {
+            unfinished_bytes_max: 100_000,
+            input_stall_us: 3_600_000_000,
+            pressure_stall_us: 3_600_000_000,
+            ..ConnectionLimits::default()
+        };
+        let sasl = Sasl::start(&broker).unwrap();
+        let config = ReactorConfig { connections, sasl, frame_memory_bytes: 4 * MIB, ..ReactorConfig::default() };
+        let server = EchoServer::start(config);
+        let [mut user, mut observer] = [server.connect(), server.connect()];
+        user.call(&request(b'A', HEAD));
+        observer.call(&request(b'A', HEAD));
+        let frame = request(b'E', 10_000);
+        user.0.write_all(&[&10_000u32.to_be_bytes(), &frame[..5_000]].concat()).unwrap();
+        observer.counts();
+        let start = [&65_000u32.to_be_bytes()[..], &[1; 10_000]].concat();
+        let mut strangers: Vec<_> = (0..100).map(|_| server.connect()).collect();
+        strangers.iter_mut().for_each(|stranger| stranger.0.write_all(&start).unwrap());
+        // 65 have a buffer, and 9 can wait for one.
+        observer.await_counts(|[_, closed, _]| closed >= 20);
+        user.0.write_all(&frame[5_000..]).unwrap();
+        assert!(user.receive() == frame);
+        assert!(user.call(&request(b'E', 500_000)) == request(b'E', 500_000));
+        drop(strangers);
+        observer.await_counts(|[open, ..]| open == 2);
+        assert!(server.connect().call(&request(b'A', 60_000)) == request(b'A', 60_000), "a large token");
         server.stop();
     });
 }
