@@ -1,6 +1,7 @@
 //! Share sessions: the partitions that a member fetches from this broker, and the order of its requests (KIP-932).
 //!
-//! A session belongs to the shard of the connection that opened it, and ends with that connection.
+//! A session belongs to the shard of the connection that opened it, and ends with that connection. Only its
+//! principal can continue, replace or close it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -12,7 +13,7 @@ use corelog_wire::ids::TopicId;
 
 use super::Holder;
 use crate::limits;
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, Principal};
 
 /// A topic id and partition index.
 pub(crate) type TopicPartition = (TopicId, i32);
@@ -23,6 +24,7 @@ pub(crate) struct SessionRequest<'a> {
     pub(crate) group: &'a str,
     pub(crate) member: &'a str,
     pub(crate) connection: ConnectionId,
+    pub(crate) principal: &'a Principal,
     pub(crate) epoch: i32,
     pub(crate) added: &'a [TopicPartition],
     pub(crate) forgotten: &'a [TopicPartition],
@@ -31,6 +33,7 @@ pub(crate) struct SessionRequest<'a> {
 #[derive(Debug)]
 struct Session {
     holder: Arc<Holder>,
+    principal: Principal,
     next_epoch: i32,
     partitions: BTreeSet<TopicPartition>,
 }
@@ -53,10 +56,11 @@ impl ShareSessions {
         request: &SessionRequest<'_>,
         sessions_max: usize,
     ) -> Result<(Arc<Holder>, Vec<TopicPartition>), ErrorCode> {
-        let SessionRequest { group, member, connection, epoch, added, forgotten } = *request;
+        let SessionRequest { group, member, connection, principal, epoch, added, forgotten } = *request;
         let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
         let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
         match (epoch, known) {
+            (_, Some(known)) if known.principal != *principal => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
             (OPEN_EPOCH, None) if self.count >= sessions_max => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
             (OPEN_EPOCH, _) | (CLOSE_EPOCH, Some(_)) => {}
             (_, None) => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
@@ -73,7 +77,12 @@ impl ShareSessions {
             }
             let holder = Arc::new(Holder { group: group.into(), member: member.into(), connection });
             let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
-            of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
+            of_member.push(Session {
+                holder,
+                principal: principal.clone(),
+                next_epoch: OPEN_EPOCH,
+                partitions: BTreeSet::new(),
+            });
             self.count += 1;
         }
         let session =

@@ -30,10 +30,10 @@ use crate::handlers::delayed::{
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::quota::Kind;
-use crate::security::Resource;
+use crate::security::{Authorizer, Resource};
 use crate::share::sessions::{SessionRequest, TopicPartition};
 use crate::share::{self, Acknowledgement, Acquisition, Budget, Holder, Outcome, Reply, Request, Write};
-use crate::types::{Micros, Offset, RequestId, ShardId, ShardTopology};
+use crate::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
 
 /// Kafka's limit on the length of a member id.
 const MEMBER_ID_BYTES_MAX: usize = 36;
@@ -48,6 +48,8 @@ pub(crate) struct DelayedShareFetch {
     id: RequestId,
     to: ReplyTo,
     holder: Arc<Holder>,
+    /// The client and the version of the ACLs when the request began, if there is an authorizer.
+    reader: Option<(Session, u64)>,
     /// Sorted by partition.
     entries: Vec<Entry>,
     owners: Vec<Owner>,
@@ -192,7 +194,8 @@ fn begin(
     let member = request.member.filter(|member| (1..=MEMBER_ID_BYTES_MAX).contains(&member.len()));
     let member = member.ok_or(ErrorCode::INVALID_REQUEST)?;
     let added: Vec<_> = request.partitions.iter().filter(|_| to.api == ApiKey::ShareFetch).map(|it| it.0).collect();
-    let session = SessionRequest { group, member, connection: id.connection, epoch, added: &added, forgotten };
+    let (connection, principal) = (id.connection, &request_cx.session().principal);
+    let session = SessionRequest { group, member, connection, principal, epoch, added: &added, forgotten };
     let sessions_max = cx.config.groups.share_sessions_max.div_ceil(cx.topology.shard_count as usize);
     let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max)?;
     if budget.records <= 0 {
@@ -257,6 +260,7 @@ fn begin(
         id,
         to,
         holder,
+        reader: cx.authorizer.map(|authorizer| (request_cx.session().clone(), authorizer.version())),
         entries,
         owners,
         budget,
@@ -335,6 +339,25 @@ impl DelayedShareFetch {
         self.is_due = true;
     }
 
+    /// Stops acquiring if the client has lost a permission. Records that it may no longer read are withheld, and become
+    /// available again when their locks expire.
+    fn enforce_revocations(&mut self, cx: &Context<'_>) {
+        let version = cx.authorizer.map(Authorizer::version);
+        let Some((session, _)) = self.reader.as_ref().filter(|(_, known)| Some(*known) != version) else { return };
+        let authorize = |resource| cx.authorize(session, ApiKey::ShareFetch, AclOperation::Read, resource);
+        let is_group_denied = !self.owners.is_empty() && authorize(Resource::Group(&self.holder.group)).is_err();
+        for &(index, (topic_id, _)) in self.owners.iter().flat_map(|owner| owner.partitions.iter()) {
+            let topic = cx.metadata.image().topic_by_id(topic_id);
+            let denial = topic.and_then(|topic| authorize(Resource::Topic(topic.name())).err());
+            // A denial of the group is not a partition's error. The next request reports it.
+            if is_group_denied || denial.is_some() {
+                let entry = &mut self.entries[index];
+                (entry.acquisition, entry.error) = (Acquisition::default(), denial.unwrap_or(entry.error));
+                (self.budget.records, self.is_due) = (0, true);
+            }
+        }
+    }
+
     fn unwatch(&mut self, services: &mut Services, cx: &mut Context<'_>) {
         for owner in &mut self.owners {
             if core::mem::take(&mut owner.is_watching) {
@@ -355,6 +378,7 @@ impl DelayedShareFetch {
 impl DelayedOperation for DelayedShareFetch {
     fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.unwatch(services, cx);
+        self.enforce_revocations(cx);
         for entry in
             self.entries.iter_mut().filter(|it| it.acquisition.needs_confirmation && !it.confirmation.is_none())
         {
@@ -425,6 +449,7 @@ impl DelayedOperation for DelayedShareFetch {
     }
 
     fn poll_read(&mut self, env: &mut Env<'_>, memory: ReadBudget) -> ReadStatus {
+        self.enforce_revocations(&env.cx);
         if let Some(index) = self.next_owner().filter(|_| self.visiting.is_none()) {
             match memory.grant(self.record_bytes) {
                 None if self.budget.is_untouched => return ReadStatus::NeedsMemory,

@@ -1,6 +1,7 @@
 //! Share groups through their APIs. Comments that name Kafka 4.4.0 state what was observed on that version.
 
 mod administration;
+mod authorization;
 mod delivery;
 
 use alloc::string::{String, ToString};
