@@ -11,13 +11,12 @@ pub(super) struct Property {
     pub(super) value: String,
 }
 
-/// A malformed `\uXXXX` escape in a properties file.
+/// A malformed `\uXXXX` escape in a properties file. It is not quoted, because it may be part of a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: invalid Unicode escape \"\\u{digits}\"")]
+#[error("line {line}: invalid Unicode escape; write a backslash as \\\\")]
 pub struct PropertyError {
     /// Line number, 1-based.
     pub line: usize,
-    digits: String,
 }
 
 /// Parses `key=value`, `key: value` and `key value` lines, with `#` and `!` comments, backslash continuations, and the
@@ -77,7 +76,7 @@ fn unescape(line: usize, text: &str) -> Result<String, PropertyError> {
                 let digits: String = chars.by_ref().take(4).collect();
                 let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
                 let character = code.and_then(char::from_u32);
-                out.push(character.ok_or(PropertyError { line, digits })?);
+                out.push(character.ok_or(PropertyError { line })?);
             }
             Some(other) => out.push(other),
             None => {}
@@ -117,6 +116,6 @@ mod tests {
         assert_eq!(pairs("a==b\r\n"), [pair(1, "a", "=b")]);
         assert_eq!(pairs("# C:\\users\na=b"), [pair(2, "a", "b")]);
         let error = properties("x=1\ny=\\u12").nth(1).unwrap().unwrap_err();
-        assert_eq!((error.line, error.to_string().contains("\\u12")), (2, true));
+        assert_eq!((error.line, error.to_string().contains("12")), (2, false));
     }
 }

@@ -155,3 +155,35 @@ fn stalled_handshakes_do_not_lock_out_other_clients() {
     assert_eq!((&stalled[0]).read(&mut [0]).unwrap(), 0, "the oldest handshake was ended");
     assert_eq!(server.echo.stop().connections.tls_handshakes, 1);
 }
+
+#[test]
+fn common_name_does_not_count_under_name_constraints() {
+    let fields = |name: &str| {
+        let mut fields = rcgen::CertificateParams::default();
+        fields.distinguished_name.push(rcgen::DnType::CommonName, name);
+        (fields, rcgen::KeyPair::generate().unwrap())
+    };
+    for is_constrained in [false, true] {
+        let ((mut authority, authority_key), (mut leaf, key)) = (fields("authority"), fields("localhost"));
+        authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        authority.name_constraints = is_constrained.then(|| rcgen::NameConstraints {
+            permitted_subtrees: vec![rcgen::GeneralSubtree::DnsName("localhost".to_owned())],
+            excluded_subtrees: Vec::new(),
+        });
+        leaf.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth);
+        let trusted = authority.self_signed(&authority_key).unwrap().pem();
+        let chain = leaf.signed_by(&key, &rcgen::Issuer::new(authority, authority_key)).unwrap().pem();
+        let values = [("ssl.keystore.key", key.serialize_pem()), ("ssl.keystore.certificate.chain", chain)];
+        let settings =
+            TlsSettings { listener: "SSL".into(), role: TlsRole::Client(ListenerId(0)), values: values.into() };
+        let tls = TlsService::start(vec![settings]).unwrap();
+        let echo = EchoServer::start(ReactorConfig { tls, ..ReactorConfig::default() });
+        let client = ClientTls::new(&[("ssl.truststore.certificates", trusted)].into_iter().collect()).unwrap();
+        let server = Server { echo, client };
+        let mut stream = server.connect();
+        let result = stream.write_all(&framed(&request(b'E', HEAD))).and_then(|()| stream.flush());
+        let result = result.and_then(|()| stream.read_exact(&mut [0; 4 + HEAD]));
+        assert_eq!(result.is_err(), is_constrained, "{result:?}");
+        server.echo.stop();
+    }
+}

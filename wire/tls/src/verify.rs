@@ -3,7 +3,8 @@
 //! Chains are verified by rustls-webpki. Three cases that it rejects are common with Kafka, because Java accepts them:
 //! - A certificate that is itself in the trust store, even if it is marked as an authority.
 //! - A version 1 certificate, as `openssl x509 -req` creates. Its issuer must be in the trust store.
-//! - A server certificate without DNS names, whose common name is then compared with the host name.
+//! - A server certificate without DNS names, whose common name is then compared with the host name, unless name
+//!   constraints apply to it.
 //!
 //! As in Java, a trusted certificate can issue others only if it is an authority.
 
@@ -89,10 +90,20 @@ impl Verifier {
             let algorithms = algorithms.filter(|it| is_algorithm(leaf.fields().signature(), &it.signature_alg_id()));
             issuer.fields().subject() == leaf.fields().issuer()
                 && issuer.is_authority()
-                && matches!(issuer.fields().get_extension::<NameConstraints>(), Ok(None))
+                && !has_name_constraints(issuer)
                 && is_signed_by(issuer, algorithms, &signed, signature)
         };
         if self.trusted.iter().any(has_signed) { Ok(true) } else { Err(CertificateError::UnknownIssuer) }
+    }
+
+    /// Whether a certificate of the chain, or a trusted issuer of one, may have name constraints.
+    fn is_constrained(&self, leaf: &Certificate, intermediates: &[CertificateDer<'_>]) -> bool {
+        let is_constrained = |it: &Certificate| {
+            let mut issuers = self.trusted.iter().filter(|issuer| issuer.fields().subject() == it.fields().issuer());
+            has_name_constraints(it) || issuers.any(has_name_constraints)
+        };
+        is_constrained(leaf)
+            || !intermediates.iter().all(|der| Certificate::parse(der).is_ok_and(|it| !is_constrained(&it)))
     }
 
     fn verify_tls12(&self, message: &[u8], der: &[u8], signed: &DigitallySignedStruct) -> Signature {
@@ -113,6 +124,10 @@ impl Verifier {
 
 type Signature = Result<HandshakeSignatureValid, Error>;
 
+fn has_name_constraints(certificate: &Certificate) -> bool {
+    !matches!(certificate.fields().get_extension::<NameConstraints>(), Ok(None))
+}
+
 /// Compares an algorithm identifier with the contents of an encoded one.
 fn is_algorithm(algorithm: &AlgorithmIdentifierOwned, contents: &[u8]) -> bool {
     algorithm.to_der().is_ok_and(|der| AnyRef::from_der(&der).is_ok_and(|any| any.value() == contents))
@@ -130,10 +145,11 @@ fn is_signed_by(
         .any(|algorithm| algorithm.verify_signature(key.subject_public_key.raw_bytes(), message, signature).is_ok())
 }
 
-/// Checks that a certificate is valid for a host (RFC 2818).
-fn verify_name(leaf: &Certificate, name: &ServerName<'_>) -> Result<(), Error> {
+/// Checks that a certificate is valid for a host (RFC 2818). Name constraints are not checked against the common name,
+/// so it does not count if `is_constrained`.
+fn verify_name(leaf: &Certificate, name: &ServerName<'_>, is_constrained: bool) -> Result<(), Error> {
     let has_dns_name = leaf.alternative_names().iter().any(|it| matches!(it, GeneralName::DnsName(_)));
-    let common_name = leaf.common_name().filter(|it| !has_dns_name && it.parse::<IpAddr>().is_err());
+    let common_name = leaf.common_name().filter(|it| !has_dns_name && !is_constrained && it.parse::<IpAddr>().is_err());
     if let (ServerName::DnsName(host), Some(common_name)) = (name, &common_name) {
         let (host, pattern) = match (host.as_ref().split_once('.'), common_name.strip_prefix("*.")) {
             (Some((_, domain)), Some(pattern)) => (domain, pattern),
@@ -162,7 +178,7 @@ impl ServerCertVerifier for Verifier {
         let leaf = Certificate::parse(leaf)?;
         self.verify_server_chain(&leaf, intermediates, now)?;
         if self.is_strict {
-            verify_name(&leaf, name)?;
+            verify_name(&leaf, name, self.is_constrained(&leaf, intermediates))?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -351,6 +351,11 @@ impl BrokerConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
         self.check_client_auth_prefixes()?;
+        for key in ["alter.config.policy.class.name", "create.topic.policy.class.name"] {
+            if self.explicit(key).is_some_and(|class| !class.is_empty()) {
+                return Err(ConfigError::new(key, "Java classes cannot be loaded; remove this key, and use ACLs"));
+            }
+        }
         self.sasl_listeners().map(drop)
     }
 
@@ -467,7 +472,8 @@ impl BrokerConfig {
 
     /// Returns the keys that were set but have no effect, sorted.
     pub fn unused(&self) -> impl Iterator<Item = &str> {
-        self.unused.iter().map(String::as_str)
+        let orphans = self.per_listener.keys().filter(|key| self.unknown_listener(key).is_some());
+        self.unused.iter().chain(orphans.filter(|key| !self.unused.contains(*key))).map(String::as_str)
     }
 
     /// Returns the static value of a key, if one was set.
@@ -554,7 +560,8 @@ fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
     let is_synonym_of =
         |topic_key: &ConfigKey<TopicConfig>| topic_key.synonyms.iter().any(|synonym| synonym.name == row.name);
     match row.effect {
-        Effect::Ignored => true,
+        // These two select the listener whose security the peer connections must match.
+        Effect::Ignored => !matches!(row.name, "inter.broker.listener.name" | "security.inter.broker.protocol"),
         Effect::Field(_) => false,
         Effect::TopicDefault => {
             TOPIC_KEYS.iter().filter(|row| is_synonym_of(row)).all(|row| matches!(row.effect, Effect::Ignored))

@@ -18,6 +18,8 @@ pub const LOGGERS: [(&str, &str); 6] = [
 ];
 
 const UNSET: u8 = u8::MAX;
+/// The level of audit lines: `INFO`.
+const AUDIT_LEVEL: u8 = 3;
 
 /// The levels of [`LOGGERS`], as indexes into [`LOG_LEVELS`].
 #[derive(Debug)]
@@ -54,6 +56,11 @@ impl Loggers {
     /// Returns the name of a logger's effective level.
     pub(crate) fn level(&self, logger: usize) -> &'static str {
         LOG_LEVELS[usize::from(self.changed(logger).unwrap_or(self.at_startup[logger]))]
+    }
+
+    /// Whether [`Self::set`] with these arguments would leave the audit log disabled.
+    pub(crate) fn silences_audit(&self, logger: usize, level: Option<u8>) -> bool {
+        LOGGERS[logger].1 == "audit" && level.unwrap_or(self.at_startup[logger]) < AUDIT_LEVEL
     }
 
     /// Sets a logger's level, or removes the one that was set.

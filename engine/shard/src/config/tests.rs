@@ -277,6 +277,26 @@ fn data_directory_fixes_journal_file_size() {
 }
 
 #[test]
+fn policy_classes_are_refused() {
+    for key in ["alter.config.policy.class.name", "create.topic.policy.class.name"] {
+        let mut config = BrokerConfig::default();
+        config.set(key, "com.example.Policy").unwrap();
+        assert_eq!(config.validate().unwrap_err().key, key);
+    }
+}
+
+#[test]
+fn keys_of_absent_listeners_are_listed_as_unused() {
+    let config = configured(&[
+        ("inter.broker.listener.name", "PLAINTEXT"),
+        ("listener.name.plaintext.connections.max.reauth.ms", "1"),
+        ("listener.name.absent.connections.max.reauth.ms", "1"),
+    ])
+    .unwrap();
+    assert_eq!(config.unused().collect::<Vec<_>>(), ["listener.name.absent.connections.max.reauth.ms"]);
+}
+
+#[test]
 fn ignored_keys_are_accepted_and_listed() {
     let config = configured(&[
         ("process.roles", "broker,controller"),

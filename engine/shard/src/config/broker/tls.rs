@@ -87,17 +87,26 @@ impl BrokerConfig {
         if !self.has_role("broker") || !self.listeners.iter().any(|it| self.uses(&it.name, SecurityProtocol::is_tls)) {
             return Ok(());
         }
-        let names = self.listeners.iter().map(|it| &it.name).chain(&self.listeners.controller_names);
-        let names: Vec<&str> = names.map(String::as_str).chain(["PEER", "ADMIN"]).collect();
         for (key, value) in &self.per_listener {
-            let Some((name, rest)) = key.strip_prefix("listener.name.").and_then(|it| it.split_once('.')) else {
-                continue;
-            };
-            if rest == CLIENT_AUTH && value.text() != "none" && !names.iter().any(|it| it.eq_ignore_ascii_case(name)) {
-                return Err(ConfigError::new(key, format!("no listener is named {name}; use {}", names.join(", "))));
+            if let Some((name, CLIENT_AUTH)) = self.unknown_listener(key)
+                && value.text() != "none"
+            {
+                let names = self.listener_names().collect::<Vec<_>>().join(", ");
+                return Err(ConfigError::new(key, format!("no listener is named {name}; use {names}")));
             }
         }
         Ok(())
+    }
+
+    /// Splits `listener.name.<listener>.<key>` if there is no such listener.
+    pub(super) fn unknown_listener<'a>(&self, key: &'a str) -> Option<(&'a str, &'a str)> {
+        let parts = key.strip_prefix("listener.name.")?.split_once('.');
+        parts.filter(|(name, _)| !self.listener_names().any(|it| it.eq_ignore_ascii_case(name)))
+    }
+
+    fn listener_names(&self) -> impl Iterator<Item = &str> {
+        let names = self.listeners.iter().map(|it| &it.name).chain(&self.listeners.controller_names);
+        names.map(String::as_str).chain(["PEER", "ADMIN"])
     }
 
     fn uses(&self, listener: &str, feature: fn(SecurityProtocol) -> bool) -> bool {

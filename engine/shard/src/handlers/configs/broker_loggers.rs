@@ -9,6 +9,9 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::describe_configs::invalid_request;
 use crate::config::{ConfigDescription, Kind, LOG_LEVELS, LOGGERS, Loggers};
+use crate::context::Context;
+use crate::handlers::RequestContext;
+use crate::security::audit::Quoted;
 
 pub(super) fn describe(loggers: &Loggers, is_requested: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
     let describe = |(logger, &(name, target)): (usize, &(&'static str, &str))| ConfigDescription {
@@ -30,8 +33,20 @@ pub(super) fn alter(
     validate_only: bool,
 ) -> Result<(), Rejection> {
     let changes = operations.iter().map(|(name, operation)| check(name, operation)).collect::<Result<Vec<_>, _>>()?;
+    if changes.iter().any(|&(logger, level)| loggers.silences_audit(logger, level)) {
+        let message = "The audit log cannot be disabled at run time; corelog.audit needs at least INFO".into();
+        return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
+    }
     changes.into_iter().filter(|_| !validate_only).for_each(|(logger, level)| loggers.set(logger, level));
     Ok(())
+}
+
+/// Records operations that [`alter`] has applied.
+pub(super) fn audit(cx: &Context<'_>, request_cx: &RequestContext<'_>, operations: &[(&str, ConfigOperation<'_>)]) {
+    for (name, operation) in operations {
+        let level = if let ConfigOperation::Set(level) = operation { *level } else { "default" };
+        request_cx.audit_change(cx, format_args!("action=set_log_level logger={} level={level}", Quoted(name)));
+    }
 }
 
 fn check(name: &str, operation: &ConfigOperation<'_>) -> Result<(usize, Option<u8>), Rejection> {

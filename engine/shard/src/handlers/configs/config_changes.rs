@@ -107,7 +107,7 @@ pub(super) fn alter(
     for (index, resource) in resources.iter().enumerate() {
         let outcome = match occurrences.get(&resource.identity()) {
             Some(1) => authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name)
-                .and_then(|()| alter_resource(cx, resource, validate_only, &mut staged)),
+                .and_then(|()| alter_resource(cx, request_cx, resource, validate_only, &mut staged)),
             _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
         };
         if let Ok(Some(proposal)) = outcome {
@@ -129,6 +129,7 @@ pub(super) fn alter(
 /// Returns the proposal to wait for, if any.
 fn alter_resource(
     cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
     resource: &Resource<'_>,
     validate_only: bool,
     staged: &mut StagedChanges,
@@ -155,7 +156,11 @@ fn alter_resource(
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
             let ConfigChange::Incremental(operations) = change else { return Err(unknown_resource(resource.kind)) };
-            broker_loggers::alter(&cx.config.loggers, operations, validate_only).map(|()| None)
+            broker_loggers::alter(&cx.config.loggers, operations, validate_only)?;
+            if !validate_only {
+                broker_loggers::audit(cx, request_cx, operations);
+            }
+            Ok(None)
         }
         other => Err(unknown_resource(other)),
     }

@@ -232,6 +232,29 @@ fn audit_log_escapes_text_and_hides_secrets() {
 }
 
 #[test]
+fn log_levels_are_audited_and_cannot_silence_the_audit_log() {
+    let mut host = secured();
+    let (root, node) = (log_in(&mut host, 1, "root"), format!("{}", host.config().node_id));
+    take_audit_lines(&mut host);
+    for (name, value, validate_only, is_applied) in [
+        ("corelog.audit", Some("INFO"), false, true),
+        ("corelog.audit", Some("WARN"), false, false),
+        // The level at startup is WARN.
+        ("corelog.audit", None, false, false),
+        ("root", Some("ERROR"), true, false),
+        ("root", Some("ERROR"), false, true),
+    ] {
+        let configs = [AlterableConfig { name, config_operation: i8::from(value.is_none()), value }];
+        let resources = [AlterConfigsResource { resource_type: 8, resource_name: &node, configs: (&configs).into() }];
+        host.round_trip(root, 1, &IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only });
+        let expected = format!("action=set_log_level logger={name:?} level={}", value.unwrap_or("default"));
+        let lines = take_audit_lines(&mut host);
+        assert!(lines.len() == usize::from(is_applied) && lines.iter().all(|it| it.ends_with(&expected)), "{lines:?}");
+        assert_eq!(host.config().loggers.changed_level("audit"), Some(3));
+    }
+}
+
+#[test]
 fn audit_log_counts_denials_beyond_its_budget() {
     let mut host = secured();
     let mallory = log_in(&mut host, 1, "mallory");
