@@ -195,6 +195,8 @@ impl TopicCreator {
                 ("compression.type", Some("uncompressed")),
                 ("min.insync.replicas", Some(&*min_isr)),
                 ("unclean.leader.election.enable", Some("false")),
+                // A marker must not outlive the record of its decision, whatever the default level is.
+                ("corelog.durability", Some("fsync")),
             ]),
         }
         let topic = NewTopic {
