@@ -1,6 +1,7 @@
-//! Size limits and cordons in a cluster.
+//! Size limits, disk space and cordons in a cluster.
 
 use corelog_client::admin::{self, NewTopic};
+use corelog_tests::crash::mounts::{self, Mounted};
 use corelog_tests::harness::client::{Client, batch_of_size};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
@@ -77,4 +78,30 @@ fn static_cordon_lasts_while_it_is_configured() {
     cluster.restart(2);
     client.wait_for_brokers(&[1, 2]);
     client.create_topic("t", 1, 2);
+}
+
+/// A follower that stopped at a record would never reach the transaction markers after it.
+#[test]
+#[ignore = "needs root"]
+fn leader_refuses_records_that_its_followers_cannot_store() {
+    mounts::enter_namespace().unwrap();
+    let image = tempfile::NamedTempFile::new().unwrap();
+    image.as_file().set_len(160 << 20).unwrap();
+    Mounted::format(image.path()).unwrap();
+    let disk = Mounted::new(image.path()).unwrap();
+    let mut cluster = Cluster::new(1, Cluster::small().set("log.segment.bytes", "4194304"));
+    cluster.add(1);
+    cluster.spawn(2, cluster.options(2).data_dir(&disk.data_dir()));
+    cluster.wait_ready();
+    let mut admin = ClusterClient::new(&cluster.bootstrap());
+    admin.wait_for_brokers(&[1, 2]);
+    admin.create_topic("t", 2, 2);
+    let partition = admin.wait_in_sync("t", 2).iter().position(|it| it.leader == Some(1)).unwrap() as i32;
+    let (mut client, batch) = (Client::connect(cluster.address(1)).unwrap(), batch_of_size(900_000));
+    wait_until("the leader has the topic", || client.fetch("t", partition, 0, 1).unwrap().error.is_none());
+    let mut errors = (0..200).map(|_| client.produce("t", partition, Some(&batch)).unwrap().error);
+    assert_eq!(errors.find(|error| !error.is_none()), Some(ErrorCode::KAFKA_STORAGE_ERROR));
+    // The follower must confirm the new log start offset, and its disk is then free again.
+    client.delete_records("t", partition, -1).unwrap();
+    wait_until("records are accepted", || client.produce("t", partition, Some(&batch)).unwrap().error.is_none());
 }

@@ -87,6 +87,8 @@ struct Session {
     unused: i64,
     /// The throttle rate that the leader knows.
     throttle: Option<u64>,
+    /// The state of the disk that the leader knows.
+    is_disk_low: bool,
     ping_at: Instant,
     /// In the future while an oversized frame is due.
     received_at: Instant,
@@ -136,6 +138,7 @@ impl Fetchers {
             outstanding: 0,
             unused: 0,
             throttle: None,
+            is_disk_low: false,
             ping_at: cx.now.monotonic + PING_INTERVAL,
             received_at: cx.now.monotonic,
         });
@@ -310,11 +313,15 @@ impl Session {
         let (credit, is_ping) = ((window - self.outstanding).max(0), self.ping_at <= cx.now.monotonic);
         let has_entries =
             !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
-        if !has_entries && !is_ping && credit < window / 4 && self.throttle == template.throttle {
+        let is_disk_low = cx.logs.is_disk_low();
+        let is_known = self.throttle == template.throttle && self.is_disk_low == is_disk_low;
+        if !has_entries && !is_ping && credit < window / 4 && is_known {
             return None;
         }
         let (broker_epoch, throttle) = (template.broker_epoch, template.throttle);
-        let mut request = Request { broker_epoch, credit: credit as u32, throttle, is_ping, ..Request::default() };
+        self.is_disk_low = is_disk_low;
+        let mut request =
+            Request { broker_epoch, credit: credit as u32, throttle, is_ping, is_disk_low, ..Request::default() };
         (self.outstanding, self.unused, self.throttle) = (self.outstanding + credit, self.unused + credit, throttle);
         if is_ping {
             self.ping_at = cx.now.monotonic + PING_INTERVAL;

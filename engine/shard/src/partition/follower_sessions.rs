@@ -61,6 +61,7 @@ struct Session {
     offset_updates: Deferred,
     response: Response,
     is_pinged: bool,
+    is_disk_low: bool,
     expires_at: Instant,
 }
 
@@ -94,6 +95,7 @@ impl FollowerSessions {
             offset_updates: Deferred::default(),
             response: Response::default(),
             is_pinged: false,
+            is_disk_low: false,
             expires_at: now + SESSION_TIMEOUT,
         };
         self.sessions.insert(connection, session);
@@ -101,6 +103,11 @@ impl FollowerSessions {
 
     pub(super) fn contains(&self, connection: ConnectionId) -> bool {
         self.sessions.contains_key(&connection)
+    }
+
+    /// Returns whether the follower of a session has reported that its disk is nearly full.
+    pub(super) fn is_disk_low(&self, connection: ConnectionId) -> bool {
+        self.sessions.get(&connection).is_some_and(|session| session.is_disk_low)
     }
 
     pub(super) fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
@@ -219,6 +226,7 @@ impl Session {
         self.credit = (self.credit + i64::from(request.credit)).min(CREDIT_MAX);
         self.throttle_rate = request.throttle;
         self.is_pinged |= request.is_ping;
+        self.is_disk_low = request.is_disk_low;
         for id in &request.cancellations {
             self.end_stream(cx, table, *id);
         }

@@ -28,6 +28,8 @@ pub(super) struct Leader {
     epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
     pub(super) has_min_isr: bool,
+    /// The number of followers that the ISR can lose without falling below `min.insync.replicas`.
+    pub(super) spare_followers: usize,
     /// The number of replicas, without those that a reassignment is adding.
     pub(super) replication_factor: usize,
     pub(super) followers: Vec<Follower>,
@@ -85,6 +87,7 @@ impl Leader {
             epoch: log.leader_epoch,
             partition_epoch: PartitionEpoch(-1),
             has_min_isr: false,
+            spare_followers: 0,
             replication_factor: 1,
             followers: Vec::new(),
             proposal: None,
@@ -100,6 +103,7 @@ impl Leader {
         min_isr: usize,
     ) -> isize {
         self.has_min_isr = assignment.isr.len() >= min_isr;
+        self.spare_followers = assignment.isr.len().saturating_sub(min_isr);
         self.replication_factor = assignment.replication_factor();
         if self.partition_epoch == assignment.partition_epoch && self.epoch == assignment.leader_epoch {
             return 0;

@@ -53,6 +53,8 @@ pub(super) struct Request {
     pub(super) throttle: Option<u64>,
     /// Asks for a response, even an empty one.
     pub(super) is_ping: bool,
+    /// The follower's disk is nearly full.
+    pub(super) is_disk_low: bool,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) acks: Vec<Ack>,
     pub(super) cancellations: Vec<StreamId>,

@@ -81,6 +81,16 @@ impl Replicas {
         self.table.leader(id).is_some_and(|leader| leader.has_min_isr)
     }
 
+    /// Returns whether `min.insync.replicas` depends on a follower whose disk is nearly full. The leader then refuses
+    /// new records, because that follower would stop at them and never store the markers that end open transactions.
+    #[inline]
+    pub(crate) fn lacks_follower_space(&self, id: PartitionId) -> bool {
+        self.table.leader(id).filter(|leader| !leader.followers.is_empty()).is_some_and(|leader| {
+            let streams = leader.in_sync().filter_map(|follower| follower.stream.as_ref());
+            streams.filter(|stream| self.sessions.is_disk_low(stream.session)).count() > leader.spare_followers
+        })
+    }
+
     /// Returns whether consumers may read this replica's committed records.
     pub(crate) fn is_online(&self, id: PartitionId) -> bool {
         self.table.get(id).is_some_and(|replica| !matches!(replica.role, Role::Offline))

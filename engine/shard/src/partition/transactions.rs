@@ -45,12 +45,12 @@ pub(crate) fn is_coordinator_deposed(
 
 /// Returns whether a batch holds only records of the transaction coordinator that end transactions.
 pub(crate) fn ends_transactions(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
-    /// From PrepareCommit to CompleteAbort.
-    const ENDING_STATUSES: Range<i8> = 2..6;
+    /// Every other status ends a transaction, or is the epoch bump with which librdkafka completes an abort.
+    const ONGOING: i8 = 1;
     log.topic == TRANSACTION_STATE_TOPIC
         && batch.records(batch.payload()).all(|record| {
             let value = record.ok().and_then(|record| TransactionLogValue::from_bytes(record.value?).ok());
-            value.is_some_and(|value| ENDING_STATUSES.contains(&value.transaction_status))
+            value.is_some_and(|value| value.transaction_status != ONGOING)
         })
 }
 

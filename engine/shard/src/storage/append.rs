@@ -239,7 +239,11 @@ impl Appender {
         let mut level = partition.next_durability(records);
         match new.producer {
             None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
-            Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, .. }) => {
+            Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, base_sequence, .. }) => {
+                // An offset commit has no sequence. It must not be lost if the transaction's records survive.
+                if base_sequence < 0 {
+                    level = Durability::Fsync;
+                }
                 cx.producer_limit.add_open(partition.open_transaction(producer_id).is_none().into());
             }
             Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {

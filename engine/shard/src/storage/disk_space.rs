@@ -13,6 +13,8 @@ use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
 const REJECTED_PRODUCERS_MAX: usize = 1_024;
+/// Space that a follower keeps for the records that its leaders accept before they learn that it is nearly full.
+const FOLLOWER_HEADROOM_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskSpace {
@@ -38,6 +40,11 @@ impl DiskSpace {
     /// Returns whether a batch was rejected and would still not fit.
     pub(super) fn is_full(&self) -> bool {
         self.rejected_bytes > 0
+    }
+
+    /// Returns whether leaders should stop accepting records that this disk must store.
+    pub(super) fn is_low(&self) -> bool {
+        self.available < self.reserve_bytes.min(FOLLOWER_HEADROOM_BYTES_MAX)
     }
 
     /// Checks that a new batch fits and does not follow a rejected first batch.

@@ -345,6 +345,11 @@ impl LogStore {
         self.has_buffer_space(bytes) || self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
     }
 
+    /// Returns whether the disk is nearly full.
+    pub(crate) fn is_disk_low(&self) -> bool {
+        self.disk.is_low()
+    }
+
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
     pub(crate) fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let admitted = bytes.min(self.tails.admitted_bytes_max);

@@ -317,6 +317,9 @@ fn append(
     let validated = validated(&batch);
     let is_reserved =
         kind == BatchKind::Reserved || kind == BatchKind::Preferred && cx.logs.has_buffer_space(batch.size());
+    if !is_reserved && cx.replicas.lacks_follower_space(log) {
+        return Err(client_error(ErrorCode::KAFKA_STORAGE_ERROR));
+    }
     let appended = match is_reserved {
         true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
         false => cx.logs.append(cx.now, log, &batch, &validated),

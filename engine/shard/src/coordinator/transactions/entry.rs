@@ -21,7 +21,7 @@ use crate::io::LogLevel;
 use crate::limits;
 use crate::partition::calls::{Call, CallId, CallOwner};
 use crate::storage::Marker;
-use crate::types::{Instant, LeaderEpoch, Micros, RequestId};
+use crate::types::{Instant, LeaderEpoch, Micros, ProducerEpoch, RequestId};
 
 /// The time for which an operation waits for the previous transaction, or for a producer id.
 const HOLD_TIMEOUT: Micros = Micros::from_secs(2);
@@ -410,10 +410,13 @@ impl Entry {
 
 impl Write {
     fn record(&self, id: &Arc<str>) -> Result<Record, EncodeError> {
+        let is_bump = self.state.as_ref().is_some_and(|state| state.producer.epoch > ProducerEpoch(0));
         let mut set = Record::new(match self.state.as_ref().map(|state| (state.status, state.partitions.is_empty())) {
             Some((Status::Prepare { .. }, false)) => BatchKind::Reserved,
             // Producers can repeat the abort of an empty transaction without limit, and a completion is optional.
             Some((Status::Prepare { .. } | Status::Complete { .. }, _)) => BatchKind::Preferred,
+            // After a failed produce, librdkafka's abort completes only once the epoch is bumped.
+            Some((Status::Empty, _)) if is_bump => BatchKind::Preferred,
             Some((Status::Empty | Status::Ongoing, _)) | None => BatchKind::Plain,
         });
         let key = TransactionLogKey { transactional_id: id }.to_bytes()?;

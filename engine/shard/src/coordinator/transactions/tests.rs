@@ -317,6 +317,8 @@ fn a_full_disk_stops_new_transactions_but_not_the_end_of_open_ones() {
     assert_eq!([f.state("a"), f.state("b")], ["CompleteCommit", "CompleteAbort"]);
     assert_eq!((f.markers(), f.offset()), (2, Some(7)));
     assert_eq!(f.add("a", a), ErrorCode::NOT_COORDINATOR);
+    assert!(f.init("b").is_ok(), "a known id can bump its epoch");
+    assert_eq!(f.init("c").err(), Some(ErrorCode::NOT_COORDINATOR));
 }
 
 #[test]

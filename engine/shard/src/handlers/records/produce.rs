@@ -327,6 +327,11 @@ fn check_append<'r>(
         record_refusal(cx, topic, index, Some(records));
         return Err(Box::new(result.with_error_message(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
+    if cx.replicas.lacks_follower_space(id) {
+        record_refusal(cx, topic, index, Some(records));
+        let message = "The disks of the in-sync followers are nearly full";
+        return Err(Box::new(result.with_error_message(ErrorCode::KAFKA_STORAGE_ERROR, message)));
+    }
     let config = &cx.logs.partition(id).config;
     match check_size(config, records.len()) {
         Ok(()) => Ok((id, result, records)),
