@@ -65,15 +65,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
-        superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?;",
-        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?; }
+        self.sync_log_dirs()?;
+        superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?;",
+        mutated: "if MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?; }
         for (topology, partitions) in new.topologies().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end: (self.incarnation, 0), partitions };
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
-        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(start_error)?; }",
+        self.sync_log_dirs()?;
+        if !MUTANT { superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?; }",
     },
 ];

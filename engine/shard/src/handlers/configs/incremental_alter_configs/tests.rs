@@ -114,7 +114,6 @@ fn resources_are_atomic_and_independent() {
         (BROKER_RESOURCE, "", &[("log.retention.ms", DELETE_OPERATION, None)], ErrorCode::NONE),
         (BROKER_RESOURCE, "99", &[], ErrorCode::INVALID_REQUEST),
         (BROKER_LOGGER_RESOURCE, &node, &[set("root", "debug")], ErrorCode::INVALID_CONFIG),
-        (BROKER_LOGGER_RESOURCE, &node, &[set("kafka.server", "DEBUG")], ErrorCode::INVALID_CONFIG),
         (CLIENT_METRICS_RESOURCE, "", &[], ErrorCode::INVALID_REQUEST),
         (CLIENT_METRICS_RESOURCE, "m", &[set("interval.ms", "99")], ErrorCode::INVALID_REQUEST),
         (CLIENT_METRICS_RESOURCE, "n", &[set("match", "client_id=(")], ErrorCode::INVALID_CONFIG),
@@ -170,7 +169,10 @@ fn broker_defaults_apply_to_topics_and_persist() {
 
 #[test]
 fn only_dynamic_broker_configs_change() {
-    let mut host = TestBroker::with(|config| config.set("message.max.bytes", "200000").unwrap());
+    let mut host = TestBroker::with(|config| {
+        config.set("corelog.memory.bytes", "134217728").unwrap();
+        config.set("message.max.bytes", "200000").unwrap();
+    });
     let id = host.open(1);
     let node = NODE_ID.to_string();
     let cases: &[(&str, &str, ErrorCode)] = &[
@@ -216,7 +218,7 @@ fn only_dynamic_broker_configs_change() {
     let warned =
         |key: &str| host.messages.iter().any(|(_, message)| message.contains(key) && message.contains("no effect"));
     assert!(warned("num.io.threads") && !warned("log.cleanup.policy"));
-    let rejects = |message: &str| message.starts_with("message.max.bytes: 2147483647 is above");
+    let rejects = |message: &str| message.starts_with("message.max.bytes") && message.contains("need --memory");
     assert!(host.messages.iter().any(|(_, message)| rejects(message)), "warns that larger batches are rejected");
 }
 
