@@ -32,6 +32,7 @@ use crate::limits;
 use crate::metrics::{ShareCounts, SharePartitionStats};
 use crate::partition::calls::{CallId, CallOutput};
 use crate::partition::replica;
+use crate::partition::share_state::StateKey;
 use crate::storage::{LogEvents, LogStore, PartitionId, ReadId, Slices};
 use crate::types::{ConnectionId, Instant, Micros, Offset, RequestId};
 
@@ -275,7 +276,8 @@ impl SharePartitions {
                 if !self.table.partitions.contains_key(&key) {
                     let memory =
                         cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
-                    if self.table.partitions.len() as u64 >= memory / limits::SHARE_PARTITION_BYTES {
+                    let entries = self.table.partitions.len() * StateKey::weight(&holder.group);
+                    if entries as u64 >= memory / limits::SHARE_PARTITION_BYTES {
                         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
                     }
                     self.table.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));

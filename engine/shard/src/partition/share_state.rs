@@ -31,6 +31,11 @@ impl StateKey {
         Self { topic_id: topic_id.0, partition, group: group.into() }
     }
 
+    /// Returns the number of entries that a key of `group` counts as against limits. Every key copies the group id.
+    pub(crate) fn weight(group: &str) -> usize {
+        1 + group.len() / 256
+    }
+
     /// Returns the partition whose leader is the coordinator, if the state topic exists. Kafka chooses the same one.
     pub(crate) fn coordinator(&self, image: &MetadataImage) -> Option<(TopicId, i32)> {
         let topic = image.topic_by_name(SHARE_STATE_TOPIC)?;

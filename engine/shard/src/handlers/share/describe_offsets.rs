@@ -57,14 +57,18 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeShareGroupOffsetsRequest<'_> = request_cx.decode()?;
-    let topics = request.groups.iter().flat_map(|group| group.topics.unwrap_or_default());
-    request_cx.check_entries(request.groups.len() + topics.map(|topic| 1 + topic.partitions.len()).sum::<usize>())?;
+    let entries = request.groups.iter().map(|group| {
+        let topics = group.topics.unwrap_or_default();
+        1 + topics.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>() * StateKey::weight(group.group_id)
+    });
+    request_cx.check_entries(entries.sum())?;
     let (mut groups, mut lookups) = (PerGroup::new(request_cx.is_subrequest, request.groups.len()), Vec::new());
     for requested in request.groups {
         let (entry, group) = (groups.len(), requested.group_id);
         let found = authorize(cx, request_cx, group).and_then(|()| services.coordinator.locate(cx, group));
         groups.push(found, |location| {
-            let selected = location.and_then(|index| match lookups.len() < limits::REQUEST_ENTRIES_MAX {
+            let has_room = lookups.len() * StateKey::weight(group) < limits::REQUEST_ENTRIES_MAX;
+            let selected = location.and_then(|index| match has_room {
                 _ if group.is_empty() => Err(ErrorCode::INVALID_GROUP_ID),
                 true => Ok(select(services, cx, request_cx, index, requested)),
                 false => Err(ErrorCode::INVALID_REQUEST),

@@ -50,7 +50,8 @@ macro_rules! state_handlers {
                 request_cx: &RequestContext<'_>,
             ) -> Result<HandlerResult, RequestError> {
                 let request: $request = request_cx.decode()?;
-                request_cx.check_entries(request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum())?;
+                let entries: usize = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
+                request_cx.check_entries(entries * StateKey::weight(request.group_id))?;
                 let operations = request.topics.iter().flat_map(|topic| {
                     topic.partitions.iter().map(move |it| ((topic.topic_id, it.partition), { let $partition = it; $operation }))
                 });
