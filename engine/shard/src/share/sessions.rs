@@ -67,7 +67,9 @@ impl ShareSessions {
             (_, Some(known)) if known.next_epoch != epoch => return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
             (_, Some(_)) => {}
         }
-        if epoch != CLOSE_EPOCH && self.partitions + new > limits::FETCH_SESSIONS_PARTITIONS_MAX {
+        let kept = known.filter(|_| epoch != OPEN_EPOCH).map_or(0, |known| known.partitions.len());
+        let is_too_large = kept + new > limits::REQUEST_ENTRIES_MAX;
+        if epoch != CLOSE_EPOCH && (is_too_large || self.partitions + new > limits::FETCH_SESSIONS_PARTITIONS_MAX) {
             return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
         }
         if epoch == OPEN_EPOCH || epoch == CLOSE_EPOCH {
