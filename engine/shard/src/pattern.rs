@@ -45,7 +45,8 @@ impl Pattern {
     }
 }
 
-/// Escapes the literals in `\Q...\E`, which Java's `Pattern.quote` produces.
+/// Escapes the literals in `\Q...\E`, which Java's `Pattern.quote` produces, and the hyphen in `[\w-.]`, which Java and
+/// RE2 take literally.
 fn unquote(pattern: &str) -> String {
     let (mut result, mut chars) = (String::new(), pattern.chars());
     while let Some(char) = chars.next() {
@@ -55,7 +56,13 @@ fn unquote(pattern: &str) -> String {
                 result.push_str(&regex::escape(literal));
                 chars = rest.chars();
             }
-            None if char == '\\' => result.extend([char].into_iter().chain(chars.next())),
+            None if char == '\\' => {
+                let escaped = chars.next();
+                result.extend([char].into_iter().chain(escaped));
+                if escaped.is_some_and(|class| "dDsSwW".contains(class)) && chars.as_str().starts_with('-') {
+                    result.push('\\');
+                }
+            }
             None => result.push(char),
         }
     }
@@ -81,6 +88,8 @@ mod tests {
             (r"11\.1\..*", "11.1.7", true),
             (r"\d+", "12a", false),
             (r"\w*", "", true),
+            (r"[\w-.]+", "a-b.c", true),
+            (r"\d-\d", "1-2", true),
             ("(?i)java", "JAVA", true),
             ("ä", "ä", true),
             (r"\Qa.b\E.", "a.bc", true),
