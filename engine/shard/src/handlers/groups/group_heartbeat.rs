@@ -27,6 +27,7 @@ use crate::coordinator::membership::{Convert, UPGRADE};
 use crate::coordinator::requests::{LocateError, WriteStatus};
 use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::share::fetch::MEMBER_ID_BYTES_MAX;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::pattern::Pattern;
 use crate::security::Resource;
@@ -140,7 +141,10 @@ pub(crate) mod share {
             is_full: topics.is_some(),
         };
         let is_valid = request.member_epoch != JOIN_EPOCH || topics.is_some_and(|topics| !topics.is_empty());
-        let validate = |_: &Context<'_>| require(is_valid, "SubscribedTopicNames must be set in first request.");
+        let validate = |_: &Context<'_>| {
+            require(request.member_id.len() <= MEMBER_ID_BYTES_MAX, "MemberId is too long.")
+                .and_then(|()| require(is_valid, "SubscribedTopicNames must be set in first request."))
+        };
         let call = Call { request_cx, group: request.group_id, heartbeat: &heartbeat, topics, create: |_, _, _| None };
         Ok(call.run(&mut services.coordinator, cx, validate, |group: &mut Group<Share>, gx| {
             group.heartbeat(gx, &heartbeat, |subscription| Subscription::update(subscription, topics, None))

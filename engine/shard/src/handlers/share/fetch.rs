@@ -36,7 +36,7 @@ use crate::share::{self, Acknowledgement, Acquisition, Budget, Holder, Outcome, 
 use crate::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
 
 /// Kafka's limit on the length of a member id.
-const MEMBER_ID_BYTES_MAX: usize = 36;
+pub(crate) const MEMBER_ID_BYTES_MAX: usize = 36;
 /// The time after the long poll at which unresponsive shards are given up. It exceeds the owners' own timeouts.
 const OWNER_TIMEOUT: Micros = Micros::from_secs(12);
 /// Ranges of equal acknowledgements per request, to bound memory amplification.
