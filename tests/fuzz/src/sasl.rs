@@ -46,7 +46,7 @@ pub fn connection(input: &[u8]) {
     }
     for message in messages.split(|byte| *byte == SEPARATOR).take(8) {
         match framing {
-            1 => _ = node.send(connection, i16::from(mode / 16 % 3), &SaslAuthenticateRequest { auth_bytes: message }),
+            1 => node.send(connection, i16::from(mode / 16 % 3), &SaslAuthenticateRequest { auth_bytes: message }),
             _ => node.event(Event::Frame { connection, frame: message.to_vec().into() }),
         }
         node.run_until_idle();

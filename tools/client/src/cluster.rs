@@ -78,6 +78,7 @@ struct Link {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "links are open nearly all of the time")]
 enum LinkState {
     Connecting { deadline: Duration },
     Open(Connection<Tag>),

@@ -266,6 +266,7 @@ macro_rules! delayed_operations {
     ($($name:ident($type:ty): [$($event:ident),*] $(gathers $results:ty)?;)*) => {
         /// Any delayed operation.
         #[derive(Debug)]
+        #[allow(clippy::large_enum_variant, reason = "boxing would allocate for every Produce and Fetch")]
         pub(crate) enum Delayed {
             $($name($type),)*
         }

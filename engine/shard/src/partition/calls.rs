@@ -333,8 +333,11 @@ impl Calls {
     /// Returns whether anything waits to be sent or delivered.
     #[inline]
     pub(crate) fn has_output(&self) -> bool {
-        !(self.unrouted.is_empty() && self.results.is_empty() && self.to_shards.is_empty() && self.to_peers.is_empty())
-            || !self.outputs_to_peers.is_empty()
+        !(self.unrouted.is_empty()
+            && self.results.is_empty()
+            && self.to_shards.is_empty()
+            && self.to_peers.is_empty()
+            && self.outputs_to_peers.is_empty())
     }
 
     /// Returns whether no call or connection exists.

@@ -262,7 +262,9 @@ macro_rules! keys {
     (@row $name:expr, $kind:expr, $default:expr, $doc:literal, $field:ident, $convert:expr) => {
         field($name, $kind, $default, $doc, |config, value| {
             let convert: fn(&Value) -> _ = $convert;
-            config.sasl.$field = convert(value);
+            #[allow(clippy::redundant_closure_call, reason = "the binding gives the closure its type")]
+            let converted = convert(value);
+            config.sasl.$field = converted;
             Ok(())
         })
     };

@@ -72,7 +72,7 @@ fn fetched(host: &mut TestBroker, id: ConnectionId) -> (ErrorCode, i32, Vec<(Err
     let reply = host.reply(id);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, 12, &reply);
     let partitions = response.responses.iter().flat_map(|topic| topic.partitions);
-    let partitions = partitions.map(|it| (it.error_code, it.records.is_some_and(|records| records.len() > 0)));
+    let partitions = partitions.map(|it| (it.error_code, it.records.is_some_and(|records| !records.is_empty())));
     (response.error_code, response.session_id, partitions.collect())
 }
 
