@@ -44,7 +44,7 @@ dump --deep-iteration --files "$(joined <"$scratch/logs")" >"$scratch/batches"
 # The tool prints "-1 is followed by" for any segment with a nonzero base offset, including Kafka's own. Ignore it.
 error_patterns='mismatch|is followed by|out of order|isvalid: false|invalid bytes|exception|not sane|corrupt|could not|error'
 error_patterns="$error_patterns|not found|schema|unknown"
-assert_equal "no errors in batches and records" "" "$(grep -v '^  -1 is followed by' "$scratch/batches" | grep -iE "$error_patterns" | head -5)"
+assert_equal "no errors in batches and records" "" "$(sed '/^  -1 is followed by/d; s/__dlq\.errors//g' "$scratch/batches" | grep -iE "$error_patterns" | head -5)"
 assert_equal "every segment was read" "$(cat "$scratch/logs")" "$(sed -n 's/^Dumping //p' "$scratch/batches")"
 
 # Check record counts, and offset continuity across batches and segments.
@@ -149,7 +149,9 @@ if [ -z "$sealed" ] && [ -s "$scratch/groups" ]; then
     grep '^| offset: ' "$scratch/decoded" | grep -v ' endTxnMarker: ' >"$scratch/group-records" || true
     offset='\{"type":"1","data":\{"group":".*","topic":".*","partition":[0-9]+\}\} payload: (<DELETE>|\{"version":"[0-4]","data":\{"offset":.*)'
     group='\{"type":"2","data":\{"group":".*"\}\} payload: (<DELETE>|\{"version":"[0-4]","data":\{"protocolType":.*)'
-    assert_equal "every record of groups is decoded" "" "$(grep -vE " key: ($offset|$group)\$" "$scratch/group-records" | head -5 | cut -c 1-200)"
+    # Consumer, share and streams groups have record types from 3 on.
+    other='\{"type":"[0-9]+","data":\{"groupId":".*\}\} payload: (<DELETE>|\{"version":"[0-9]+","data":\{.*)'
+    assert_equal "every record of groups is decoded" "" "$(grep -vE " key: ($offset|$group|$other)\$" "$scratch/group-records" | head -5 | cut -c 1-200)"
     assert_equal "there are offsets and groups" "yes yes" "$(grep -q '"type":"1"' "$scratch/group-records" && echo yes) $(
         grep -q '"type":"2"' "$scratch/group-records" && echo yes)"
     echo "$(wc -l <"$scratch/group-records") records of groups"

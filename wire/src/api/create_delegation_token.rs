@@ -14,9 +14,9 @@ message! {
     /// The CreateDelegationToken request body.
     pub struct CreateDelegationTokenRequest<'a> {
         /// The owner's principal type; null for the requester.
-        owner_principal_type: Option<&'a str> [3+, nullable 3+],
+        owner_principal_type: Option<&'a str> [3+, nullable 3+, default Some("")],
         /// The owner's name; null for the requester.
-        owner_principal_name: Option<&'a str> [3+, nullable 3+],
+        owner_principal_name: Option<&'a str> [3+, nullable 3+, default Some("")],
         /// The further principals that may renew the token.
         renewers: Array<'a, CreatableRenewers<'a>> [0+],
         /// The maximum lifetime in milliseconds; -1 for the broker's.
