@@ -3,7 +3,7 @@
 #
 # usage: pipelines.sh [--kafka] [PIPELINE]...
 #
-#   PIPELINE   java librdkafka go streams (the default), connect flink spark storm samza; all run at the same time
+#   PIPELINE   java librdkafka go streams (the default), streams-protocol connect flink spark storm samza; all run at once
 #   --kafka    start Apache Kafka instead of Corelog, to verify the expectations
 #
 # A failed run keeps its logs and data directories.
@@ -20,6 +20,7 @@ for name in "$@"; do
         librdkafka) ;;
         go) install_go ;;
         java) install_pipeline streams ;;
+        streams-protocol) install_jars && install_pipeline streams ;;
         streams | connect | flink | spark | storm | samza) install_pipeline "$name" ;;
         *) sed -n '4,7s/^# \{0,1\}//p' pipelines.sh >&2 && exit 2 ;;
     esac

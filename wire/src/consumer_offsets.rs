@@ -1,9 +1,10 @@
 //! Record formats of the `__consumer_offsets` topic.
 //!
 //! Keys start with a 2-byte record type and values with a 2-byte version. A null value is a tombstone. This module has
-//! the records of offsets and classic groups, and [`modern`] has the others.
+//! the records of offsets and classic groups, and [`modern`] and [`streams`] have the others.
 
 pub mod modern;
+pub mod streams;
 
 use alloc::vec::Vec;
 

@@ -2,7 +2,7 @@
 //!
 //! [`runtime`] loads the partitions and appends changes to them as Kafka-format [`records`]. [`group`] implements
 //! membership, and [`offsets`] holds committed offsets. [`requests`] and [`membership`] are the interface for the API
-//! handlers. Consumer and share groups are stored through a [`writer`].
+//! handlers. All but classic groups are stored through a [`writer`].
 //!
 //! Invariants:
 //! - Offset commits and group creations and deletions become visible only once the high watermark has passed them.

@@ -59,6 +59,8 @@ pub(crate) mod groups {
     pub(crate) mod offset_delete;
     pub(crate) mod offset_fetch;
     pub(super) mod routing;
+    pub(crate) mod streams_group_heartbeat;
+    pub(crate) mod streams_group_topology_description_update;
     pub(crate) mod sync_group;
     pub(crate) mod txn_offset_commit;
 }
@@ -108,6 +110,7 @@ pub(crate) mod topics {
     pub(crate) mod list_partition_reassignments;
     pub(crate) mod metadata;
     pub(crate) mod partition_changes;
+    pub(crate) mod streams_topics;
 }
 
 pub(crate) mod transactions {
@@ -267,6 +270,9 @@ handlers! {
     OffsetFetch => groups::offset_fetch [Describe Group, Describe Topic], has_large_response: true;
     ShareGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
     ShareGroupHeartbeat => groups::group_heartbeat::share [Read Group, Describe Topic];
+    StreamsGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    StreamsGroupHeartbeat => groups::streams_group_heartbeat [Read Group, Describe Topic, Create Cluster, Create Topic];
+    StreamsGroupTopologyDescriptionUpdate => groups::streams_group_topology_description_update [Read Group];
     SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
     TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
     DeleteRecords => records::delete_records [Delete Topic];
@@ -347,6 +353,7 @@ delayed_operations! {
     OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
     OffsetDelete(groups::offset_delete::DelayedOffsetDelete): [Expired, GroupWritten];
     OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] gathers Vec<(usize, groups::offset_fetch::GroupOffsets)>;
+    StreamsHeartbeat(groups::streams_group_heartbeat::DelayedStreamsHeartbeat): [Expired, GroupWritten];
     SyncGroup(groups::sync_group::DelayedSyncGroup): [GroupSynced];
     DeleteRecords(records::delete_records::DelayedDeleteRecords): [Expired, Interrupted, NewRecords]
         gathers Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
@@ -390,7 +397,8 @@ pub(crate) fn deadline(now: Instant, wait_ms: i64) -> Instant {
     now.saturating_add(Micros::from_millis(wait_ms))
 }
 
-/// The key, minimum version and maximum version that tests expect ApiVersions to advertise by default.
+/// The key, minimum version and maximum version that a broker listener of Kafka 4.4.0 advertises by default. Tests expect
+/// the same of Corelog.
 #[cfg(test)]
 #[rustfmt::skip]
 pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
@@ -401,6 +409,6 @@ pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
     (40, 1, 2), (41, 1, 3), (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1),
     (49, 0, 1), (50, 0, 0), (51, 0, 0), (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (65, 0, 0),
     (66, 0, 2), (68, 0, 1), (69, 0, 1), (74, 0, 1), (75, 0, 0), (76, 1, 1), (77, 1, 1), (78, 1, 2), (79, 1, 2),
-    (80, 0, 1), (81, 0, 0), (83, 0, 0), (84, 0, 0), (85, 0, 1), (86, 0, 0), (87, 0, 1), (90, 0, 1), (91, 0, 0),
-    (92, 0, 0), (94, 0, 0),
+    (80, 0, 1), (81, 0, 0), (83, 0, 0), (84, 0, 0), (85, 0, 1), (86, 0, 0), (87, 0, 1), (88, 0, 1), (89, 0, 1),
+    (90, 0, 1), (91, 0, 0), (92, 0, 0), (93, 0, 0), (94, 0, 0),
 ];

@@ -169,6 +169,9 @@ pub const GROUP_TOPICS_READ_MAX: usize = 500_000;
 /// Groups per shard. Creating more fails with COORDINATOR_NOT_AVAILABLE.
 pub const GROUPS_PER_SHARD_MAX: usize = 100_000;
 
+/// Input partitions of a streams topology. A group with more is not ready.
+pub const STREAMS_PARTITIONS_MAX: usize = 100_000;
+
 /// Committed offsets per group. Committing more fails with INVALID_COMMIT_OFFSET_SIZE.
 pub const OFFSETS_PER_GROUP_MAX: usize = 200_000;
 

@@ -436,6 +436,10 @@ impl Shard {
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
             Body::Call(call) => self.calls.handle_shard_call(from, call),
             Body::RequestProducerIds => self.services.producer_ids.requesters.push(from),
+            Body::CreateStreamsTopics(topics) => {
+                let (_, _, mut env) = self.split(now, actions);
+                topics.create(env.services, &mut env.cx);
+            }
             Body::CreateShareStateTopic => {
                 let (_, _, mut env) = self.split(now, actions);
                 env.services.create_share_state_topic(&mut env.cx);

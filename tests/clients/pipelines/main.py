@@ -2,7 +2,9 @@
 
 import logging
 import shutil
+import re
 import signal
+import subprocess
 import sys
 import tempfile
 import time
@@ -13,7 +15,7 @@ from pathlib import Path
 from confluent_kafka import ConsumerGroupTopicPartitions, IsolationLevel, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 from pipeline import KEYS, PARTITIONS, Pipeline, Reader
-from processes import Process, start_cluster
+from processes import CACHE, JAVA, Process, start_cluster
 
 WAIT_SECONDS = 600
 REQUEST_SECONDS = 5
@@ -23,6 +25,14 @@ FEED_INTERVAL_SECONDS = 0.2
 # this many times.
 EXITS_MAX = 10
 
+STREAMS_SETTINGS = """\
+group.streams.num.standby.replicas=1
+group.streams.min.heartbeat.interval.ms=1000
+group.streams.heartbeat.interval.ms=1000
+group.streams.min.session.timeout.ms=15000
+group.streams.session.timeout.ms=15000
+"""
+
 
 class Failure(Exception):
     pass
@@ -31,7 +41,7 @@ class Failure(Exception):
 class Scenario:
     def __init__(self, system, names, directory):
         self.started = time.monotonic()
-        self.nodes, self.bootstrap = start_cluster(system, directory)
+        self.nodes, self.bootstrap = start_cluster(system, directory, STREAMS_SETTINGS)
         self.pipelines = [Pipeline(name, self.bootstrap, directory) for name in names]
         self.workers = [worker for pipeline in self.pipelines for worker in pipeline.workers]
         self.log = logging.getLogger("librdkafka")
@@ -205,12 +215,44 @@ class Scenario:
             self.wait(f"{name} commits the end of its input", has_committed_input)
             print(f"ok      {name}: the committed offsets are the end of the input")
 
+    def verify_streams_group(self, pipeline):
+        """Describes and deletes the group with kafka-streams-groups."""
+        name = pipeline.name
+
+        def tool(*arguments):
+            command = [*JAVA, "-cp", f"{CACHE}/jars/*", "org.apache.kafka.tools.streams.StreamsGroupCommand"]
+            command += ["--bootstrap-server", self.bootstrap, "--timeout", "60000", *arguments]
+            return subprocess.run(command, capture_output=True, text=True, timeout=WAIT_SECONDS).stdout
+
+        def internal_topics():
+            topics = self.admin.list_topics(timeout=REQUEST_SECONDS).topics.values()
+            return sorted((it.topic.split("-")[-1], len(it.partitions)) for it in topics if it.topic.startswith(f"{name}-KSTREAM"))
+
+        def has_standbys():
+            members = tool("--describe", "--group", name, "--members")
+            tasks = {role: re.findall(rf"{role}: *((?:\d+:\[[\d,]+\];? *)+)", members) for role in ("ACTIVE", "STANDBY")}
+            counts = {role: [len(re.findall(r"\d+[,\]]", it)) for it in found] for role, found in tasks.items()}
+            print(f"        tasks per member: {counts}")
+            return counts["ACTIVE"] == [PARTITIONS] * 2 and sum(counts["STANDBY"]) == PARTITIONS
+
+        self.check(f"{name}: internal topics", [("changelog", PARTITIONS), ("repartition", PARTITIONS)], internal_topics())
+        self.wait(f"{name} has balanced active tasks, and a standby of each stateful one", has_standbys)
+        self.check(f"{name}: offsets of the input are described", PARTITIONS, tool("--describe", "--group", name).count(f" {pipeline.input} "))
+        for worker in pipeline.workers:
+            worker.kill()
+        self.wait(f"the members of {name} expire", lambda: re.search(rf"{name} +Empty", tool("--list", "--state")))
+        tool("--delete", "--group", name, "--delete-all-internal-topics")
+        self.wait(f"the internal topics of {name} are deleted", lambda: not internal_topics())
+        self.check(f"{name}: the group is deleted", False, name in tool("--list"))
+
     def run(self):
         self.start()
         self.inject_faults()
         self.next_feed = float("inf")
         for pipeline in self.pipelines:
             self.verify(pipeline)
+            if pipeline.kind.is_streams_group:
+                self.verify_streams_group(pipeline)
         if self.failures:
             raise Failure(f"{self.failures} checks")
 

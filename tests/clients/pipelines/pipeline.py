@@ -23,6 +23,8 @@ class Kind:
     # Two workers share a group, abort one transaction in five, and commit offsets with the others.
     is_plain_client: bool = False
     is_stateful: bool = False
+    # Two workers form a streams group (KIP-1071) with standby tasks.
+    is_streams_group: bool = False
     # False if the engine's Kafka sink delivers at least once.
     is_exactly_once: bool = True
 
@@ -32,6 +34,7 @@ KINDS = {
     "librdkafka": Kind(is_plain_client=True),
     "go": Kind(is_plain_client=True),
     "streams": Kind(("streams", "Count"), is_stateful=True),
+    "streams-protocol": Kind(("streams", "Count"), is_stateful=True, is_streams_group=True),
     "connect": Kind(("connect", "FileSource")),
     "flink": Kind(("flink", "Count"), is_stateful=True),
     "spark": Kind(("spark", "Copy"), is_exactly_once=False),
@@ -78,7 +81,7 @@ class Pipeline:
         self.expected = []
         # Reads the committed output during the faults.
         self.reader = None
-        instances = [f"{name}-{index}" for index in range(2 if self.kind.is_plain_client else 1)]
+        instances = [f"{name}-{index}" for index in range(2 if self.kind.is_plain_client or self.kind.is_streams_group else 1)]
         self.workers = [Process(directory, instance, self.command(bootstrap, instance)) for instance in instances]
 
     def command(self, bootstrap, instance):

@@ -19,6 +19,7 @@ mod consumer_protocol;
 mod coordinator;
 mod membership;
 mod offsets;
+pub(crate) mod streams_protocol;
 pub mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,6 +51,13 @@ pub enum GroupProtocol {
     Consumer {
         /// An id that no other member has, or has had.
         member_id: String,
+    },
+    /// KIP-1071, with one stateful subtopology for each topic. Otherwise like [`Self::Consumer`].
+    Streams {
+        /// An id that no other member has, or has had.
+        member_id: String,
+        /// Members with the same process id do not hold the same task.
+        process_id: String,
     },
 }
 
@@ -245,7 +253,7 @@ impl GroupMember {
             assignor: config.assignors[0],
             member_id: match &config.protocol {
                 GroupProtocol::Classic => String::new(),
-                GroupProtocol::Consumer { member_id } => member_id.clone(),
+                GroupProtocol::Consumer { member_id } | GroupProtocol::Streams { member_id, .. } => member_id.clone(),
             },
             config,
             topics,

@@ -23,6 +23,7 @@ use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics, OffsetFetchResponse,
 };
 use corelog_wire::api::share_group_describe::{ShareGroupDescribeRequest, ShareGroupDescribeResponse};
+use corelog_wire::api::streams_group_describe::{StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
 use corelog_wire::decoder::DecodeError;
@@ -36,6 +37,7 @@ use crate::admin::{ApiError, Outcome};
 use crate::call::{Call, CallError, Target};
 use crate::connection::Response;
 use crate::driver::Driver;
+use crate::group_member::streams_protocol;
 use crate::group_member::subscription::{Partitions, decode_assignment};
 use crate::group_member::{CoordinatorLookup, find_coordinator, read_coordinator};
 use crate::limits::RETRY_BACKOFF;
@@ -209,6 +211,47 @@ pub fn decode_describe_modern_group(response: &Response) -> Result<Option<GroupD
     };
     group.iter_mut().for_each(|group| group.members.sort_by(|a, b| a.id.cmp(&b.id)));
     Ok(group)
+}
+
+/// Builds a StreamsGroupDescribe request (KIP-1071).
+pub fn describe_streams_group(coordinator: i32, group: Arc<str>) -> Call {
+    let call = Call::new(ApiKey::StreamsGroupDescribe, move |header| {
+        encode_request(header, &StreamsGroupDescribeRequest { group_ids: (&[&*group]).into(), ..Default::default() })
+    });
+    call.to(Target::Broker(coordinator))
+}
+
+/// Decodes the response to [`describe_streams_group`]. Returns `None` if it lists no group.
+///
+/// A member is assigned the inputs of its active tasks. If a subtopology's inputs differ in size, some do not exist.
+pub fn decode_describe_streams_group(response: &Response) -> Result<Option<GroupDescription>, DecodeError> {
+    let Some(group) = response.decode::<StreamsGroupDescribeResponse<'_>>()?.groups.first() else { return Ok(None) };
+    let subtopologies = group.topology.and_then(|it| it.subtopologies).unwrap_or_default();
+    let inputs = |id| {
+        let found = subtopologies.iter().filter(|it| it.subtopology_id == id);
+        found
+            .flat_map(|it| it.source_topics.iter().chain(it.repartition_source_topics.iter().map(|it| it.name)))
+            .collect()
+    };
+    let members = group.members.iter().map(|member| MemberDescription {
+        id: member.member_id.to_owned(),
+        instance_id: member.instance_id.map(str::to_owned),
+        client_id: member.client_id.to_owned(),
+        host: member.client_host.trim_start_matches('/').to_owned(),
+        assigned: Some(streams_protocol::partitions(member.assignment.active_tasks, inputs)),
+    });
+    let mut members: Vec<_> = members.collect();
+    members.sort_by(|a, b| a.id.cmp(&b.id));
+    Ok(Some(GroupDescription {
+        id: group.group_id.to_owned(),
+        error: group.error_code,
+        message: group.error_message.map(str::to_owned),
+        state: group.group_state.to_owned(),
+        protocol_type: "streams".to_owned(),
+        protocol: group.assignor_name.unwrap_or_default().to_owned(),
+        epoch: Some(group.group_epoch),
+        members,
+    }))
 }
 
 /// Builds a DeleteGroups request. The group must be empty.

@@ -172,6 +172,9 @@ impl GroupAdmin {
             "share" => {
                 return self.describe_as(group, groups::describe_share_group, groups::decode_describe_modern_group);
             }
+            "streams" => {
+                return self.describe_as(group, groups::describe_streams_group, groups::decode_describe_streams_group);
+            }
             "" | "classic" => {}
             _ if listed.state == "Empty" => {}
             kind => notice(format_args!("group {group} uses the {kind} protocol; its members are not shown")),

@@ -243,17 +243,25 @@ fn group_errors() {
 
 #[test]
 fn manages_groups_of_the_consumer_protocol() {
+    manages_modern_group("consumer", GroupProtocol::Consumer { member_id: "first".into() });
+}
+
+#[test]
+fn manages_streams_groups() {
+    manages_modern_group("streams", GroupProtocol::Streams { member_id: "first".into(), process_id: "p".into() });
+}
+
+fn manages_modern_group(kind: &str, protocol: GroupProtocol) {
     let cluster = Cluster::start();
     let (topic, group) = (unique_name("modern"), unique_name("modern"));
     cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 5);
     let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
-    let protocol = GroupProtocol::Consumer { member_id: "first".into() };
     driver.client_mut().0.join_group(GroupConfig { protocol, ..GroupConfig::new(&group, vec![topic.clone()]) });
     let is_settled = |client: &Client| client.is_group_stable() && client.group_partitions().count() == 2;
     driver.until(WAIT_MAX, |client| is_settled(client).then_some(())).unwrap();
 
-    assert!(cluster.run_ok(&["group", "list", "--type", "consumer"]).contains(&format!("{group}\tStable\tconsumer")));
+    assert!(cluster.run_ok(&["group", "list", "--type", kind]).contains(&format!("{group}\tStable\t{kind}")));
     assert!(!cluster.run_ok(&["group", "list", "--type", "classic,share"]).contains(&group));
     let members = cluster.run_ok(&["group", "describe", &group, "--members"]);
     assert_eq!((rows(&members)[0][0], rows(&members)[0][4]), ("first", &*format!("{topic}:0,1")));
@@ -268,7 +276,7 @@ fn manages_groups_of_the_consumer_protocol() {
     driver.until(WAIT_MAX, |client| client.is_out_of_group().then_some(())).unwrap();
     cluster.run_ok(&reset);
     let described = cluster.json(&["group", "describe", &group]);
-    assert_eq!((&described["state"], &described["epoch"]), (&"Empty".into(), &3.into()));
+    assert!(described["state"] == "Empty" && described["epoch"].as_i64() >= Some(3), "{described}");
     assert_eq!(described["partitions"][1]["committed"], 5);
     cluster.run_ok(&["group", "delete", &group]);
     assert!(!cluster.run_ok(&["group", "list"]).contains(&group));

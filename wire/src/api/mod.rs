@@ -71,6 +71,9 @@ pub mod share_acknowledge;
 pub mod share_fetch;
 pub mod share_group_describe;
 pub mod share_group_heartbeat;
+pub mod streams_group_describe;
+pub mod streams_group_heartbeat;
+pub mod streams_group_topology_description_update;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
@@ -302,6 +305,12 @@ macro_rules! api_table {
             /// Reads the start offsets of share partitions.
             ReadShareGroupStateSummary = 87, versions 0-1, advertised from 0, flexible 0+;
                 read_share_group_state_summary ReadShareGroupStateSummaryRequest ReadShareGroupStateSummaryResponse;
+            /// Joins, stays in or leaves a streams group.
+            StreamsGroupHeartbeat = 88, versions 0-1, advertised from 0, flexible 0+;
+                streams_group_heartbeat StreamsGroupHeartbeatRequest StreamsGroupHeartbeatResponse;
+            /// Describes streams groups.
+            StreamsGroupDescribe = 89, versions 0-1, advertised from 0, flexible 0+;
+                streams_group_describe StreamsGroupDescribeRequest StreamsGroupDescribeResponse;
             /// Describes the start offsets of share groups.
             DescribeShareGroupOffsets = 90, versions 0-1, advertised from 0, flexible 0+;
                 describe_share_group_offsets DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse;
@@ -311,6 +320,10 @@ macro_rules! api_table {
             /// Deletes an empty share group's state for topics.
             DeleteShareGroupOffsets = 92, versions 0-0, advertised from 0, flexible 0+;
                 delete_share_group_offsets DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse;
+            /// Stores the description of a streams group's topology.
+            StreamsGroupTopologyDescriptionUpdate = 93, versions 0-0, advertised from 0, flexible 0+;
+                streams_group_topology_description_update StreamsGroupTopologyDescriptionUpdateRequest
+                StreamsGroupTopologyDescriptionUpdateResponse;
             /// Removes a controller's registration.
             UnregisterController = 94, versions 0-0, advertised from 0, flexible 0+;
                 unregister_controller UnregisterControllerRequest UnregisterControllerResponse;

@@ -23,6 +23,9 @@ DEPARTURES = {
     ("TransactionLogValue", "order"): "tagged fields are declared in tag order, which does not affect the encoding",
 }
 
+# Fields that exist from version 1 and reuse the structs of a request with version 0 only.
+SHARED_STRUCTS = "StreamsGroupDescribeResponse.groups.topology_description."
+
 COLUMNS = ["type", "versions", "nullable", "tag", "ignorable", "default"]
 
 
@@ -99,7 +102,8 @@ def main():
     problems = []
 
     def differ(name, column, theirs, here):
-        if (name, column) not in DEPARTURES:
+        is_shared = name.startswith(SHARED_STRUCTS) and (theirs, here) == ("1+", "0+")
+        if (name, column) not in DEPARTURES and not is_shared:
             problems.append(f"{name}: {column} is {here} here and {theirs} in Kafka")
 
     for message, (key, versions, flexible) in messages:

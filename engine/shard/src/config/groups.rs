@@ -43,6 +43,10 @@ pub struct GroupsConfig {
     pub share_members_max: usize,
     /// `group.share.max.share.sessions`.
     pub share_sessions_max: usize,
+    /// `group.coordinator.rebalance.protocols` includes `streams`.
+    pub is_streams_protocol_enabled: bool,
+    /// `group.streams.max.size`.
+    pub streams_members_max: usize,
     /// Configuration of a group without overrides.
     pub defaults: GroupConfig,
 }

@@ -123,6 +123,7 @@ impl Coordinator {
         let before = match self.entry(index, group).map(|entry| &entry.group) {
             Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
             Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
+            Some(Group::Streams(group)) if group.members().is_empty() => 0,
             Some(_) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
             None => 0,
         };
@@ -299,7 +300,13 @@ impl Coordinator {
             Group::Consumer(group) => {
                 let partitions =
                     offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
-                group.check_commit(&committer, partitions)?;
+                group.check_commit(&committer, partitions.map(Some))?;
+            }
+            Group::Streams(group) => {
+                group.check_commit(
+                    &committer,
+                    offsets.iter().map(|(topic, index, _)| group.protocol.task_of(topic, *index)),
+                )?;
             }
         }
         if offsets.is_empty() {
@@ -345,8 +352,11 @@ impl Coordinator {
         member_id: Option<&str>,
         epoch: i32,
     ) -> Result<(), ErrorCode> {
-        let group = self.entry(index, group).and_then(|entry| Consumer::of(&entry.group));
-        group.map_or(Ok(()), |group| group.check_fetch(member_id, epoch))
+        match self.entry(index, group).map(|entry| &entry.group) {
+            Some(Group::Consumer(group)) => group.check_fetch(member_id, epoch),
+            Some(Group::Streams(group)) => group.check_fetch(member_id, epoch),
+            Some(Group::Classic(_) | Group::Share(_)) | None => Ok(()),
+        }
     }
 
     /// Returns a group's durable offsets, if it exists.

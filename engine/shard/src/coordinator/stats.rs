@@ -33,7 +33,7 @@ impl<'a> GroupStats<'a> {
         self.entry.group.state()
     }
 
-    /// The group's type: `classic`, `consumer` or `share`.
+    /// The group's type: `classic`, `consumer`, `share` or `streams`.
     pub fn group_type(&self) -> &'static str {
         self.entry.group.type_name()
     }

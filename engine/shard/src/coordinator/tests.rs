@@ -42,6 +42,7 @@ mod members;
 mod migration;
 mod offset_removal;
 mod replication;
+mod streams_groups;
 
 use fixtures::*;
 

@@ -19,6 +19,7 @@ use corelog_replication::metadata::{MetadataImage, MetadataRecord};
 use corelog_replication::quorum::{Committed, ProposalId};
 
 use super::records::fetch::sub_fetch::SubFetch;
+use super::topics::streams_topics::StreamsTopics;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
 use crate::metadata::{Operation, QuorumStatus};
@@ -53,6 +54,8 @@ pub(crate) enum Body {
     ProducerIds(Vec<i64>),
     /// To the metadata shard: `__share_group_state` is needed. There is no response, so the sender retries.
     CreateShareStateTopic,
+    /// To the metadata shard: a streams group needs topics. There is no response, so the sender retries.
+    CreateStreamsTopics(StreamsTopics),
     /// From the metadata shard to the control plane: a request for the active controller.
     Operation(ProposalId, Operation),
     /// The response to [`Self::Operation`].

@@ -447,10 +447,15 @@ fn api_versions() {
         let (name, epoch) = ("metadata.version", response.finalized_features_epoch);
         match version >= 3 {
             true => {
-                let all =
-                    [(name, 7, 30), ("transaction.version", 0, 2), ("group.version", 0, 1), ("share.version", 0, 2)];
+                let all = [
+                    (name, 7, 30),
+                    ("transaction.version", 0, 2),
+                    ("group.version", 0, 1),
+                    ("share.version", 0, 2),
+                    ("streams.version", 0, 1),
+                ];
                 assert!(supported.eq(all.into_iter().take(if version >= 4 { all.len() } else { 1 })));
-                assert!(finalized.eq(all.map(|(name, _, level)| (name, level, level))) && epoch == 3);
+                assert!(finalized.eq(all.map(|(name, _, level)| (name, level, level))) && epoch == 4);
             }
             false => assert!(supported.len() == 0 && finalized.len() == 0 && epoch == -1),
         }

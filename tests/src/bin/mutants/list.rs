@@ -28,13 +28,14 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 10] = [
+const LISTS: [(&[Mutant], &[&str]); 11] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),
     (groups::MUTANTS, &[]),
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
+    (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),
     (replication::MUTANTS, &["--cluster"]),
     (queues::MUTANTS, &["--scenario", "standalone-queues"]),
     (transactions::MUTANTS, &["--scenario", "standalone-transactions"]),

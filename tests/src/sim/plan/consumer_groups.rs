@@ -56,6 +56,27 @@ impl Plan {
         }
     }
 
+    /// Returns a [dense plan](Self::dense_consumer_groups) whose members use the streams protocol (KIP-1071).
+    pub(super) fn dense_streams_groups(seed: u64) -> Self {
+        let (mut plan, mut random) = (Self::dense_consumer_groups(seed), Random::for_stream(seed, 88));
+        let settings = [
+            ("group.streams.session.timeout.ms", "2000"),
+            ("group.streams.heartbeat.interval.ms", "250"),
+            ("group.streams.assignment.interval.ms", *random.one_of(&["0", "300"])),
+            ("group.streams.initial.rebalance.delay.ms", *random.one_of(&["0", "500"])),
+            ("group.streams.num.standby.replicas", *random.one_of(&["0", "1", "2"])),
+        ];
+        for node in &mut plan.nodes {
+            settings.iter().for_each(|(key, value)| node.config.set(key, value).expect("valid"));
+        }
+        for (_, client) in &mut plan.clients {
+            let ClientPlan::Member(config) = client else { continue };
+            let process_id = format!("process-{}", random.below(3));
+            config.protocol = GroupProtocol::Streams { member_id: String::new(), process_id };
+        }
+        plan
+    }
+
     /// Returns a short cluster plan in which members and the coordinator fail often.
     pub(super) fn dense_consumer_groups(seed: u64) -> Self {
         let mut random = Random::for_stream(seed, 9);

@@ -39,6 +39,8 @@ pub enum Scenario {
     StandaloneTransactions,
     /// A consumer group (KIP-848) with some classic members, on a cluster with random faults
     ConsumerGroups,
+    /// A streams group (KIP-1071) with standby tasks, on a cluster with random faults
+    StreamsGroups,
     /// Share groups on a cluster with random faults
     Queues,
     /// Share groups on one node with random faults
@@ -71,6 +73,7 @@ impl Scenario {
             Self::Transactions
             | Self::StandaloneTransactions
             | Self::ConsumerGroups
+            | Self::StreamsGroups
             | Self::Queues
             | Self::StandaloneQueues => return None,
             Self::IsolatedLeader => {
@@ -121,6 +124,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
+                Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
                 _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
             };

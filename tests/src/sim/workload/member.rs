@@ -26,7 +26,7 @@ impl Member {
     /// Creates a member that joins on its first step. `number` is unique in the run.
     pub fn new(mut config: GroupConfig, number: u32) -> Self {
         let id = format!("member-{number}");
-        if let GroupProtocol::Consumer { member_id } = &mut config.protocol {
+        if let GroupProtocol::Consumer { member_id } | GroupProtocol::Streams { member_id, .. } = &mut config.protocol {
             member_id.clone_from(&id);
         }
         Self {

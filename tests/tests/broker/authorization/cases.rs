@@ -234,6 +234,17 @@ fn groups(&Fixture { t, .. }: &Fixture) -> Vec<Case> {
             "!Read Group:s" => "30", "!Describe Topic" => "29, coordinator", "Read Group:s, Describe Topic" => "+error_code: NONE"),
         case!(1, share_group_describe::ShareGroupDescribeRequest { group_ids: a!["s", "absent"] },
             "" => "30, 30", "!Describe Group:s" => "30", "Describe Group:s, Describe Topic" => "30, +\"m\""),
+        case!(1, streams_group_heartbeat::StreamsGroupHeartbeatRequest {
+            group_id: "k", member_id: "m", rebalance_timeout_ms: 60_000, process_id: Some("p"), client_tags: Some(a![]),
+            active_tasks: Some(a![]), standby_tasks: Some(a![]), warmup_tasks: Some(a![]),
+            topology: Some(m!(streams_group_heartbeat::Topology {
+                subtopologies: a![m!(streams_group_heartbeat::Subtopology { subtopology_id: "0", source_topics: a!["t"] })]
+            }))
+        }, "!Read Group:k" => "30", "!Describe Topic" => "29, coordinator", "Read Group:k, Describe Topic" => "+error_code: NONE"),
+        case!(1, streams_group_describe::StreamsGroupDescribeRequest { group_ids: a!["k", "absent"] },
+            "" => "30, 30", "!Describe Group:k" => "30", "Describe Group:k, Describe Topic" => "30, +\"m\""),
+        case!(0, streams_group_topology_description_update::StreamsGroupTopologyDescriptionUpdateRequest { group_id: "k", member_id: "m" },
+            "!Read Group:k" => "30", "Read Group:k" => "+UNSUPPORTED_VERSION"),
         case!(2, delete_groups::DeleteGroupsRequest { groups_names: a!["g", "absent"] },
             "" => "30, 30", "!Delete Group" => "30", "Delete Group:absent" => "30, +GROUP_ID_NOT_FOUND"),
     ]

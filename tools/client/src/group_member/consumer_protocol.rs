@@ -11,15 +11,18 @@ use corelog_wire::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH,
     TopicPartitions,
 };
+use corelog_wire::api::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use corelog_wire::api_key::ApiKey;
+use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::ids::TopicId;
 
 use super::coordinator::malformed;
 use super::membership::millis;
+use super::streams_protocol::Tasks;
 use super::subscription::Partitions;
-use super::{GroupError, GroupEvent, GroupMember, OwnedPartition, Phase};
+use super::{GroupError, GroupEvent, GroupMember, GroupProtocol, OwnedPartition, Phase};
 use crate::cluster::Cluster;
 use crate::connection::Response;
 use crate::consumer::Consumer;
@@ -28,11 +31,27 @@ use crate::consumer::Consumer;
 #[derive(Debug, Default)]
 pub(super) struct Reconciliation {
     /// The latest assignment, sorted, until the member has adopted it.
-    target: Option<Vec<(TopicId, i32)>>,
+    pub(super) target: Option<Vec<(TopicId, i32)>>,
+    pub(super) tasks: Tasks,
     /// Whether the coordinator is known to have the subscription. Cleared while a heartbeat is in flight.
     is_synchronized: bool,
     /// Whether the member has adopted an assignment and not said so yet.
     must_confirm: bool,
+}
+
+/// Decodes the response to either heartbeat. That of the streams protocol is also returned as it is.
+pub(super) fn decode_heartbeat(
+    response: &Response,
+) -> Result<(ConsumerGroupHeartbeatResponse<'_>, Option<StreamsGroupHeartbeatResponse<'_>>), DecodeError> {
+    if response.api != ApiKey::StreamsGroupHeartbeat {
+        return Ok((response.decode()?, None));
+    }
+    let streams: StreamsGroupHeartbeatResponse<'_> = response.decode()?;
+    let StreamsGroupHeartbeatResponse { error_code, member_epoch, heartbeat_interval_ms, .. } = streams;
+    Ok((
+        ConsumerGroupHeartbeatResponse { error_code, member_epoch, heartbeat_interval_ms, ..Default::default() },
+        Some(streams),
+    ))
 }
 
 impl GroupMember {
@@ -47,6 +66,7 @@ impl GroupMember {
                 if self.config.instance_id.is_some() { STATIC_LEAVE_EPOCH } else { LEAVE_EPOCH }
             }
             Phase::Stable => {
+                self.resolve_tasks(cluster);
                 self.reconcile(now, cluster);
                 let Reconciliation { is_synchronized, must_confirm, .. } = self.reconciliation;
                 if !matches!(self.phase, Phase::Stable) || is_synchronized && !must_confirm && now < self.heartbeat_at {
@@ -99,6 +119,15 @@ impl GroupMember {
         epoch: i32,
     ) -> Result<Option<u64>, GroupError> {
         let is_full = epoch == JOIN_EPOCH || epoch > JOIN_EPOCH && !self.reconciliation.is_synchronized;
+        if let GroupProtocol::Streams { process_id, .. } = &self.config.protocol {
+            return self.send_streams_heartbeat(
+                now,
+                cluster,
+                epoch,
+                process_id,
+                is_full || self.reconciliation.must_confirm,
+            );
+        }
         let names: Vec<&str> = self.topics.iter().map(|name| &**name).collect();
         let mut by_topic: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
         self.owned.iter().for_each(|((_, index), it)| by_topic.entry(it.topic_id).or_default().push(*index));
@@ -125,16 +154,17 @@ impl GroupMember {
         now: Duration,
         response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let response: ConsumerGroupHeartbeatResponse<'_> =
-            response.decode().map_err(|error| malformed(ApiKey::ConsumerGroupHeartbeat, error))?;
+        let api = response.api;
+        let (response, streams) = decode_heartbeat(response).map_err(|error| malformed(api, error))?;
         match response.error_code {
             ErrorCode::NONE if response.member_epoch > JOIN_EPOCH => {}
-            ErrorCode::NONE => return Err(malformed(ApiKey::ConsumerGroupHeartbeat, "invalid member epoch")),
+            ErrorCode::NONE => return Err(malformed(api, "invalid member epoch")),
             // The group was deleted or became a classic group after it had removed the member.
             ErrorCode::GROUP_ID_NOT_FOUND if self.generation > JOIN_EPOCH => return Ok(ErrorCode::FENCED_MEMBER_EPOCH),
             ErrorCode::UNKNOWN_MEMBER_ID => return Ok(ErrorCode::FENCED_MEMBER_EPOCH),
             error => return Ok(error),
         }
+        streams.iter().for_each(|response| self.handle_tasks(response));
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.iter();
             let mut target: Vec<_> =
@@ -155,6 +185,6 @@ impl GroupMember {
 
     /// Returns whether the member has an assignment that it has not adopted yet.
     pub(super) fn is_reconciling(&self) -> bool {
-        self.reconciliation.target.is_some()
+        self.reconciliation.target.is_some() || self.reconciliation.tasks.active.is_some()
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberIdentity};
@@ -15,6 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use super::assignor::{Member, PartitionCounts};
+use super::consumer_protocol::decode_heartbeat;
 use super::coordinator::{ErrorAction, classify, malformed};
 use super::subscription::{Partitions, Subscription, decode_assignment, encode_assignment};
 use super::{GroupError, GroupEvent, GroupMember, LeaderState, OwnedPartition, Phase};
@@ -293,7 +293,7 @@ impl GroupMember {
     ) -> Result<ErrorCode, GroupError> {
         let error = match response.api {
             ApiKey::LeaveGroup => response.decode().map(|it: LeaveGroupResponse<'_>| it.error_code),
-            _ => response.decode().map(|it: ConsumerGroupHeartbeatResponse<'_>| it.error_code),
+            _ => decode_heartbeat(response).map(|(it, _)| it.error_code),
         };
         let error = error.unwrap_or(ErrorCode::NONE);
         if matches!(classify(error), ErrorAction::Retry | ErrorAction::Rediscover) {

@@ -1,4 +1,4 @@
-//! Broker keys of consumer (KIP-848) and share (KIP-932) groups.
+//! Broker keys of consumer (KIP-848), share (KIP-932) and streams (KIP-1071) groups.
 
 use alloc::string::String;
 
@@ -70,6 +70,7 @@ pub(super) const GROUP_COORDINATOR_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Enabled rebalance protocols.",
         |config, value| {
             config.groups.is_consumer_protocol_enabled = value.list().iter().any(|it| it == "consumer");
+            config.groups.is_streams_protocol_enabled = value.list().iter().any(|it| it == "streams");
             Ok(())
         },
     ),
@@ -96,6 +97,27 @@ pub(super) const GROUP_COORDINATOR_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Maximum number of members of a share group.",
         |config, value| {
             config.groups.share_members_max = value.size();
+            Ok(())
+        },
+    ),
+    field("group.streams.assignors", List(&[]), Some("sticky"), "The assignor of streams groups.", |_, value| {
+        match value.list() {
+            [name]
+                if name == "sticky"
+                    || name.starts_with("org.apache.kafka.") && name.ends_with(".StickyTaskAssignor") =>
+            {
+                Ok(())
+            }
+            _ => Err("must be sticky".into()),
+        }
+    }),
+    field(
+        "group.streams.max.size",
+        Int(1, I32_MAX),
+        Some("2147483647"),
+        "Maximum number of members of a streams group.",
+        |config, value| {
+            config.groups.streams_members_max = value.size();
             Ok(())
         },
     ),
@@ -156,12 +178,41 @@ pub(super) const GROUP_DEFAULT_KEYS: &[ConfigKey<BrokerConfig>] = group_defaults
         "Duration of a share group's record acquisition lock.";
     "group.share.session.timeout.ms", Int(1, I32_MAX) => "45000",
         "Session timeout for members of a share group.";
+    "group.streams.assignment.interval.ms", Int(0, I32_MAX) => "1000",
+        "Minimum time between assignments of a streams group.";
+    "group.streams.heartbeat.interval.ms", Int(1, I32_MAX) => "5000",
+        "Heartbeat interval for members of streams groups.";
+    "group.streams.initial.rebalance.delay.ms", Int(0, I32_MAX) => "3000",
+        "How long the first rebalance of a new streams group waits for more members.";
+    "group.streams.max.assignment.interval.ms", Int(0, I32_MAX) => "15000",
+        "Maximum assignment interval that a streams group may set.";
+    "group.streams.max.heartbeat.interval.ms", Int(1, I32_MAX) => "15000",
+        "Maximum heartbeat interval that a streams group may set.";
+    "group.streams.max.session.timeout.ms", Int(1, I32_MAX) => "60000",
+        "Maximum session timeout that a streams group may set.";
+    "group.streams.max.standby.replicas", Int(0, I32_MAX) => "2",
+        "Maximum number of standby replicas that a streams group may set.";
+    "group.streams.min.assignment.interval.ms", Int(0, I32_MAX) => "0",
+        "Minimum assignment interval that a streams group may set.";
+    "group.streams.min.heartbeat.interval.ms", Int(1, I32_MAX) => "5000",
+        "Minimum heartbeat interval that a streams group may set.";
+    "group.streams.min.session.timeout.ms", Int(1, I32_MAX) => "45000",
+        "Minimum session timeout that a streams group may set.";
+    "group.streams.num.standby.replicas", Int(0, I32_MAX) => "0",
+        "Standby replicas of each task of a streams group.";
+    "group.streams.rack.aware.assignment.tags", List(&[]) => "",
+        "Tags of clients over which standby replicas are spread.";
+    "group.streams.session.timeout.ms", Int(1, I32_MAX) => "45000",
+        "Session timeout for members of a streams group.";
 };
 
 /// Checks that the default heartbeat intervals are shorter than the sessions.
 pub(super) fn check_defaults(defaults: &GroupConfig) -> Result<(), ConfigError> {
-    let protocols =
-        [("group.consumer.session.timeout.ms", defaults.consumer), ("group.share.session.timeout.ms", defaults.share)];
+    let protocols = [
+        ("group.consumer.session.timeout.ms", defaults.consumer),
+        ("group.share.session.timeout.ms", defaults.share),
+        ("group.streams.session.timeout.ms", defaults.streams),
+    ];
     match protocols.into_iter().find(|(_, it)| it.session_timeout_ms <= it.heartbeat_interval_ms) {
         Some((key, _)) => Err(ConfigError::new(key, "must be greater than the heartbeat interval")),
         None => Ok(()),

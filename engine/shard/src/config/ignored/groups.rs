@@ -1,4 +1,4 @@
-//! Ignored keys for transactions, coordinators and streams groups.
+//! Ignored keys for transactions and coordinators.
 
 use super::*;
 
@@ -17,36 +17,6 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Maximum write buffer that the group coordinator retains for reuse.";
     "group.coordinator.threads", Int(1, I32_MAX) => Some("4"),
         "Number of threads of the group coordinator.";
-    "group.streams.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"),
-        "Minimum time between assignments of a streams group.";
-    "group.streams.assignors", List(&[]) => Some("sticky"),
-        "The assignors that streams groups can choose from.";
-    "group.streams.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Heartbeat interval for members of streams groups.";
-    "group.streams.initial.rebalance.delay.ms", Int(0, I32_MAX) => Some("3000"),
-        "How long the first rebalance of a new streams group waits for more members.";
-    "group.streams.max.assignment.interval.ms", Int(0, I32_MAX) => Some("15000"),
-        "Maximum assignment interval that a streams group may set.";
-    "group.streams.max.heartbeat.interval.ms", Int(1, I32_MAX) => Some("15000"),
-        "Maximum heartbeat interval that a streams group may set.";
-    "group.streams.max.session.timeout.ms", Int(1, I32_MAX) => Some("60000"),
-        "Maximum session timeout that a streams group may set.";
-    "group.streams.max.size", Int(1, I32_MAX) => Some("2147483647"),
-        "Maximum number of members of a streams group.";
-    "group.streams.max.standby.replicas", Int(0, I32_MAX) => Some("2"),
-        "Maximum number of standby replicas that a streams group may set.";
-    "group.streams.min.assignment.interval.ms", Int(0, I32_MAX) => Some("0"),
-        "Minimum assignment interval that a streams group may set.";
-    "group.streams.min.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"),
-        "Minimum heartbeat interval that a streams group may set.";
-    "group.streams.min.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Minimum session timeout that a streams group may set.";
-    "group.streams.num.standby.replicas", Int(0, I32_MAX) => Some("0"),
-        "Standby replicas of each task of a streams group.";
-    "group.streams.rack.aware.assignment.tags", List(&[]) => Some(""),
-        "Tags of clients over which standby replicas are spread.";
-    "group.streams.session.timeout.ms", Int(1, I32_MAX) => Some("45000"),
-        "Session timeout for members of a streams group.";
     "group.streams.topology.description.plugin.class", Class => None,
         "Class that keeps descriptions of streams topologies.";
     "offsets.topic.compression.codec", Int(I32_MIN, I32_MAX) => Some("0"),

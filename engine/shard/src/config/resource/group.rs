@@ -1,7 +1,8 @@
-//! Per-group keys of consumer (KIP-848), share (KIP-932) and streams groups. Those of streams groups have no effect.
+//! Per-group keys of consumer (KIP-848), share (KIP-932) and streams (KIP-1071) groups.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym, Value, find, set_defaults};
 use crate::config::{BrokerConfig, ConfigErrorKind};
@@ -34,6 +35,14 @@ pub struct GroupConfig {
     pub dead_letter_topic: Option<String>,
     /// `errors.deadletterqueue.copy.record.enable`.
     pub dead_letter_copies_record: bool,
+    /// The `streams.*` keys that concern membership.
+    pub streams: MembershipConfig,
+    /// `streams.initial.rebalance.delay.ms`.
+    pub streams_initial_delay_ms: u64,
+    /// `streams.num.standby.replicas`.
+    pub standby_replicas: usize,
+    /// `streams.rack.aware.assignment.tags`.
+    pub rack_aware_tags: Vec<String>,
 }
 
 /// The timing of a group's membership protocol. All values are non-negative.
@@ -183,19 +192,26 @@ pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
         "Session timeout for members of the share group.",
         |config, value| config.share.session_timeout_ms = value.int();
     "streams.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"), of "group.streams.assignment.interval.ms",
-        "Minimum time between assignments of the streams group.";
+        "Minimum time between assignments of the streams group.",
+        |config, value| config.streams.assignment_interval_ms = value.int();
     "streams.assignor.name", Choice(&["sticky"]) => None,
-        "The assignor of the streams group; the first of the broker's if none is set.";
+        "The assignor of the streams group; the first of the broker's if none is set.",
+        |_config, _value| {};
     "streams.heartbeat.interval.ms", Int(1, I32_MAX) => Some("5000"), of "group.streams.heartbeat.interval.ms",
-        "Heartbeat interval for members of the streams group.";
+        "Heartbeat interval for members of the streams group.",
+        |config, value| config.streams.heartbeat_interval_ms = value.int();
     "streams.initial.rebalance.delay.ms", Int(0, I32_MAX) => Some("3000"), of "group.streams.initial.rebalance.delay.ms",
-        "How long the first rebalance of the streams group waits for more members.";
+        "How long the first rebalance of the streams group waits for more members.",
+        |config, value| config.streams_initial_delay_ms = value.unsigned();
     "streams.num.standby.replicas", Int(0, I32_MAX) => Some("0"), of "group.streams.num.standby.replicas",
-        "Standby replicas of each task of the streams group.";
+        "Standby replicas of each task of the streams group.",
+        |config, value| config.standby_replicas = value.size();
     "streams.rack.aware.assignment.tags", List(&[]) => Some(""), of "group.streams.rack.aware.assignment.tags",
-        "Tags of members over which standby replicas are spread.";
+        "Tags of members over which standby replicas are spread.",
+        |config, value| config.rack_aware_tags = value.list().to_vec();
     "streams.session.timeout.ms", Int(1, I32_MAX) => Some("45000"), of "group.streams.session.timeout.ms",
-        "Session timeout for members of the streams group.";
+        "Session timeout for members of the streams group.",
+        |config, value| config.streams.session_timeout_ms = value.int();
 };
 
 fn offset_reset(text: &str) -> Result<ShareOffsetReset, ConfigErrorKind> {

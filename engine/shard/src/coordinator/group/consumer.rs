@@ -18,7 +18,6 @@ use corelog_wire::consumer_offsets::modern::{
 };
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
-use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::classic::MemberId;
@@ -28,7 +27,6 @@ use super::modern::records::RecordKey;
 use super::modern::subscriptions::{Subscription, Subscriptions};
 use super::modern::{self, GroupContext, Heartbeat, HeartbeatResult, Protocol, Rejection};
 use crate::config::{BrokerConfig, ConsumerAssignor, GroupConfig, MembershipConfig};
-use crate::coordinator::requests::Committer;
 use crate::types::{Micros, Session};
 
 /// Pause between two slices of a search for the topics of a regular expression.
@@ -123,8 +121,7 @@ impl Protocol for Consumer {
         details.classic.as_ref().map(|classic| classic.session_timeout_ms)
     }
 
-    /// A static classic member does not announce that it leaves.
-    fn is_replaceable(details: &ConsumerDetails) -> bool {
+    fn is_classic(details: &ConsumerDetails) -> bool {
         details.classic.is_some()
     }
 
@@ -274,44 +271,4 @@ impl ConsumerGroup {
         }
         Ok(result)
     }
-
-    /// Validates the sender of an offset commit for `partitions`. An earlier epoch is accepted for partitions that the
-    /// member has held since then (KIP-1251).
-    pub(crate) fn check_commit(
-        &self,
-        committer: &Committer<'_>,
-        mut partitions: impl Iterator<Item = TopicPartition>,
-    ) -> Result<(), ErrorCode> {
-        let Committer { member_id, instance_id, generation: epoch, producer, .. } = *committer;
-        let is_anonymous = member_id.is_empty() && instance_id.is_none();
-        if epoch < 0 && (self.members().is_empty() || producer.is_some() && is_anonymous) {
-            return Ok(());
-        }
-        let (_, member) = self.find(member_id, None)?;
-        let is_classic = member.profile.details.classic.is_some();
-        if !is_classic && producer.is_none() && !committer.knows_member_epochs() {
-            return Err(ErrorCode::UNSUPPORTED_VERSION);
-        }
-        let was_held = |partition| member.current.held_since(&partition).is_some_and(|since| since <= epoch);
-        if epoch == member.current.epoch || epoch < member.current.epoch && partitions.all(was_held) {
-            return Ok(());
-        }
-        Err(stale_epoch_error(is_classic || !committer.knows_member_epochs()))
-    }
-
-    /// Validates the sender of an OffsetFetch request. A member needs its exact epoch.
-    pub(crate) fn check_fetch(&self, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
-        if member_id.is_none() && epoch < 0 {
-            return Ok(());
-        }
-        let (_, member) = self.find(member_id.unwrap_or_default(), None)?;
-        match epoch == member.current.epoch {
-            true => Ok(()),
-            false => Err(stale_epoch_error(member.profile.details.classic.is_some())),
-        }
-    }
-}
-
-fn stale_epoch_error(is_classic: bool) -> ErrorCode {
-    if is_classic { ErrorCode::ILLEGAL_GENERATION } else { ErrorCode::STALE_MEMBER_EPOCH }
 }

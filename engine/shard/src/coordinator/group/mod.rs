@@ -4,6 +4,7 @@ pub(crate) mod classic;
 pub(crate) mod consumer;
 pub(crate) mod modern;
 pub(crate) mod share;
+pub(crate) mod streams;
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -15,6 +16,7 @@ use self::consumer::{Consumer, ConsumerGroup};
 use self::modern::records::LoadedRecords;
 use self::modern::{AnyGroup, GroupContext, Protocol};
 use self::share::{Share, ShareGroup};
+use self::streams::{Streams, StreamsGroup};
 use crate::types::{Instant, RequestId};
 
 /// Estimated fixed memory per group that is not a classic one.
@@ -27,6 +29,7 @@ pub(crate) enum Group {
     Classic(classic::Group<RequestId>),
     Consumer(Box<ConsumerGroup>),
     Share(Box<ShareGroup>),
+    Streams(Box<StreamsGroup>),
 }
 
 /// A view of a [`Group`] that does not distinguish the protocols of [`modern`].
@@ -82,7 +85,7 @@ macro_rules! modern_group_types {
     };
 }
 
-modern_group_types!(Consumer, Share);
+modern_group_types!(Consumer, Share, Streams);
 
 impl Group {
     pub(crate) fn classic(&self) -> Option<&classic::Group<RequestId>> {

@@ -1,4 +1,4 @@
-//! Membership of the groups whose assignment the coordinator computes: consumer (KIP-848) and share (KIP-932) groups.
+//! Membership of the groups whose assignment the coordinator computes: consumer, share and streams groups.
 //!
 //! A change of members, subscriptions or topics raises the *group epoch*. An assignor then computes the *target
 //! assignment* for that epoch, and each member converges to its target in its own heartbeats ([`reconcile`]). A
@@ -15,6 +15,7 @@
 //! - A heartbeat of a reconciled member costs O(log n) in the number of members, unless it computes an assignment.
 
 pub(crate) mod assignor;
+mod commits;
 mod heartbeat;
 pub(crate) mod partitions;
 mod reconcile;
@@ -70,9 +71,14 @@ pub(crate) trait Protocol: Debug + Default + Sized {
         None
     }
 
-    /// Returns whether a member may take over the instance id of one that has not left.
-    fn is_replaceable(_: &Self::Details) -> bool {
+    /// Returns whether a member uses the classic protocol. A static one then does not announce that it leaves.
+    fn is_classic(_: &Self::Details) -> bool {
         false
+    }
+
+    /// Returns false while the group cannot have an assignment.
+    fn is_ready(&self) -> bool {
+        true
     }
 
     /// Returns the estimated bytes of the indexes.
@@ -492,6 +498,7 @@ impl<P: Protocol> AnyGroup for Group<P> {
     fn state(&self) -> &'static str {
         match self.members.len() {
             0 => "Empty",
+            _ if !self.protocol.is_ready() => "NotReady",
             _ if !P::REVOKES => "Stable",
             _ if self.epoch > self.assignment_epoch => "Assigning",
             _ if self.members.values().all(|member| member.is_reconciled(self.assignment_epoch)) => "Stable",

@@ -1,4 +1,6 @@
-//! ConsumerGroupDescribe (KIP-848) and ShareGroupDescribe (KIP-932) handlers.
+//! ConsumerGroupDescribe (KIP-848), ShareGroupDescribe (KIP-932) and StreamsGroupDescribe (KIP-1071) handlers.
+
+mod streams;
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -22,6 +24,7 @@ use crate::coordinator::group::consumer::{Consumer, ConsumerDetails};
 use crate::coordinator::group::modern::partitions::{ByTopic, TopicPartition, sorted};
 use crate::coordinator::group::modern::{AnyGroup, Group, Profile, Protocol, Rejection};
 use crate::coordinator::group::share::Share;
+use crate::coordinator::group::streams::Streams;
 use crate::coordinator::requests::LocateError;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
@@ -33,6 +36,7 @@ use crate::security::Resource;
 pub(crate) struct DelayedGroupDescribe {
     to: ReplyTo,
     groups: PerGroup<Described>,
+    wants_topology_description: bool,
 }
 
 /// A group id with its description.
@@ -45,6 +49,8 @@ pub(crate) struct Description {
     assignment_epoch: i32,
     assignor: &'static str,
     members: Vec<Member>,
+    /// Replaces `members` for a streams group.
+    streams: streams::StreamsDescription,
     authorized_operations: Option<i32>,
 }
 
@@ -63,13 +69,14 @@ pub(crate) fn handle(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let (group_ids, with_operations) = match request_cx.to.api {
+    let (group_ids, with_operations, wants_topology_description) = match request_cx.to.api {
+        ApiKey::StreamsGroupDescribe => request_cx.decode().map(streams::fields),
         ApiKey::ShareGroupDescribe => request_cx
             .decode()
-            .map(|it: ShareGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations)),
+            .map(|it: ShareGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations, false)),
         _ => request_cx
             .decode()
-            .map(|it: ConsumerGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations)),
+            .map(|it: ConsumerGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations, false)),
     }?;
     request_cx.check_entries(group_ids.len())?;
     let mut groups = PerGroup::new(request_cx.is_subrequest, group_ids.len());
@@ -88,7 +95,10 @@ pub(crate) fn handle(
             (group.into(), described.map(|it| Description { authorized_operations: operations, ..it }))
         });
     }
-    let (shards, pending) = (groups.pending_shards().to_vec(), DelayedGroupDescribe { to: request_cx.to, groups });
+    let (shards, pending) = (
+        groups.pending_shards().to_vec(),
+        DelayedGroupDescribe { to: request_cx.to, groups, wants_topology_description },
+    );
     if shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -106,6 +116,9 @@ fn describe(
 ) -> Result<Description, Rejection> {
     if *remaining == 0 {
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
+    }
+    if request_cx.to.api == ApiKey::StreamsGroupDescribe {
+        return streams::describe(cx, request_cx, coordinator.modern_group::<Streams>(index, group)?, remaining);
     }
     let description = if request_cx.to.api == ApiKey::ShareGroupDescribe {
         let details =
@@ -153,7 +166,7 @@ impl Description {
             }
         });
         let (state, epoch, assignment_epoch) = (group.state(), group.epoch, group.assignment_epoch);
-        Self { state, epoch, assignment_epoch, assignor, members: members.collect(), authorized_operations: None }
+        Self { state, epoch, assignment_epoch, assignor, members: members.collect(), ..Self::default() }
     }
 }
 
@@ -185,6 +198,9 @@ impl DelayedOperation for DelayedGroupDescribe {
             Err(local) => return HandlerResult::SubResponse(SubResponse::GroupDescribe(local)),
         };
         let (image, none) = (cx.metadata.image(), Description::default());
+        if self.to.api == ApiKey::StreamsGroupDescribe {
+            return streams::respond(self.to, image, &groups, self.wants_topology_description);
+        }
         let all = groups.iter().flat_map(|(_, described)| described).flat_map(|it| &it.members);
         let lists = all.map(|it| {
             (

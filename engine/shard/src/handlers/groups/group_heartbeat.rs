@@ -31,6 +31,7 @@ use crate::handlers::share::fetch::MEMBER_ID_BYTES_MAX;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::pattern::Pattern;
 use crate::security::Resource;
+use crate::types::ShardId;
 
 /// The first ConsumerGroupHeartbeat version in which the client generates its member id (KIP-1082).
 const FIRST_WITH_CLIENT_MEMBER_ID: i16 = 1;
@@ -152,11 +153,11 @@ pub(crate) mod share {
     }
 }
 
-fn require(condition: bool, message: &str) -> Result<(), Rejection> {
+pub(super) fn require(condition: bool, message: &str) -> Result<(), Rejection> {
     if condition { Ok(()) } else { Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)) }
 }
 
-fn client_host(request_cx: &RequestContext<'_>) -> String {
+pub(super) fn client_host(request_cx: &RequestContext<'_>) -> String {
     format!("/{}", request_cx.session().address.ip())
 }
 
@@ -170,29 +171,30 @@ fn subscribed_topics<'a>(
 }
 
 /// A decoded heartbeat of the protocol `P`.
-struct Call<'a, P: GroupType> {
-    request_cx: &'a RequestContext<'a>,
-    group: &'a str,
-    heartbeat: &'a Heartbeat<'a, TopicPartition>,
-    topics: Option<&'a [&'a str]>,
-    create: Convert<P>,
+pub(super) struct Call<'a, P: GroupType> {
+    pub(super) request_cx: &'a RequestContext<'a>,
+    pub(super) group: &'a str,
+    pub(super) heartbeat: &'a Heartbeat<'a, P::Unit>,
+    /// The topics that the client must be allowed to describe. `None` if the request adds nothing to the member.
+    pub(super) topics: Option<&'a [&'a str]>,
+    pub(super) create: Convert<P>,
 }
 
-impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
-    /// Authorizes, routes, validates and applies the heartbeat.
-    fn run(
+impl<P: GroupType> Call<'_, P> {
+    /// Authorizes, routes, validates and applies the heartbeat. Fails with the shard to forward it to.
+    pub(super) fn execute<R>(
         &self,
         coordinator: &mut Coordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
-        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Outcome,
-    ) -> HandlerResult {
+        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
+    ) -> Result<(Result<R, Rejection>, WriteStatus), ShardId> {
         let Self { request_cx, group, heartbeat, .. } = *self;
-        let (to, topics) = (request_cx.to, self.topics.unwrap_or_default());
+        let topics = self.topics.unwrap_or_default();
         let index = match authorize(cx, request_cx, group).and_then(|()| locate(coordinator, cx, request_cx, group)) {
             Ok(index) => index,
-            Err(LocateError::OtherShard(shard)) => return HandlerResult::Forward(shard),
-            Err(LocateError::Rejected(error)) => return respond(to, &Err(error.into())),
+            Err(LocateError::OtherShard(shard)) => return Err(shard),
+            Err(LocateError::Rejected(error)) => return Ok((Err(error.into()), WriteStatus::NotNeeded)),
         };
         let authorized =
             topics.iter().try_for_each(|it| request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(it)));
@@ -209,9 +211,27 @@ impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
             .and_then(|()| coordinator.check_heartbeat::<P>(cx, index, group, heartbeat, bytes))
             .and_then(|()| coordinator.update_group(cx, index, group, create, apply));
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-        if outcome.is_err() || coordinator.wait_for_group(cx, index, group, waiter) == WriteStatus::NotNeeded {
-            return respond(to, &outcome);
-        }
+        let status =
+            if outcome.is_ok() { coordinator.wait_for_group(cx, index, group, waiter) } else { WriteStatus::NotNeeded };
+        Ok((outcome, status))
+    }
+}
+
+impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
+    /// Calls [`Self::execute`] and responds.
+    fn run(
+        &self,
+        coordinator: &mut Coordinator,
+        cx: &mut Context<'_>,
+        validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
+        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Outcome,
+    ) -> HandlerResult {
+        let to = self.request_cx.to;
+        let outcome = match self.execute(coordinator, cx, validate, apply) {
+            Ok((outcome, WriteStatus::Pending)) => outcome,
+            Ok((outcome, WriteStatus::NotNeeded)) => return respond(to, &outcome),
+            Err(shard) => return HandlerResult::Forward(shard),
+        };
         let units = outcome.as_ref().ok().and_then(|it| it.assignment.as_ref()).map_or(0, Vec::len);
         let wait = Wait::new(units * size_of::<TopicPartition>());
         let wait = wait.deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));

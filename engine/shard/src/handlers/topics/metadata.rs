@@ -217,7 +217,7 @@ impl TopicCreator {
         self.create_with(cx, &topics)
     }
 
-    fn create_with(
+    pub(super) fn create_with(
         &mut self,
         cx: &mut Context<'_>,
         topics: &[NewTopic<'_>],

@@ -35,3 +35,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "target.iter().filter(|_| !MUTANT).map(|partition| (*partition, epoch))",
     },
 ];
+
+pub(super) const STREAMS_MUTANTS: &[Mutant] = &[Mutant {
+    name: "active-task-shared",
+    breaks: "a task becomes active while a member of another process still runs it",
+    file: "engine/shard/src/coordinator/group/streams.rs",
+    original: "*role == Role::Active && task.role == Role::Active",
+    mutated: "!MUTANT && *role == Role::Active && task.role == Role::Active",
+}];

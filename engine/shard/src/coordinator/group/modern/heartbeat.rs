@@ -158,7 +158,7 @@ impl<P: Protocol> Group<P> {
             return Ok(id);
         };
         let old = &self.members[&old_id];
-        if !may_replace && old.current.epoch != STATIC_LEAVE_EPOCH && !P::is_replaceable(&old.profile.details) {
+        if !may_replace && old.current.epoch != STATIC_LEAVE_EPOCH && !P::is_classic(&old.profile.details) {
             let message = format!("Static member {id} cannot join: its instance id is owned by member {old_id}.");
             return Err(Rejection::new(ErrorCode::UNRELEASED_INSTANCE_ID, message));
         }

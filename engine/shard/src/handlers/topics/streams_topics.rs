@@ -1,0 +1,102 @@
+//! Creates the changelog and repartition topics of streams groups (KIP-1071).
+//!
+//! The coordinator's shard authorizes and validates the topics, so that it can report errors, and the metadata shard
+//! proposes them. Nothing waits for the result: a later heartbeat sees the topics or tries again.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_replication::controller::{self, NewTopic};
+use corelog_replication::limits::PARTITIONS_PER_REQUEST_MAX;
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::streams_group_heartbeat::TopicInfo;
+
+use super::create_topics::check_configs;
+use super::metadata::topic_defaults;
+use crate::context::Context;
+use crate::coordinator::group::streams::topology::{Topology, listed};
+use crate::handlers::messages::Body;
+use crate::handlers::{RequestContext, Services};
+use crate::ids::random_topic_id;
+use crate::security::Resource;
+use crate::security::audit::Quoted;
+use crate::types::METADATA_SHARD;
+
+/// Internal topics of a topology that a client may create.
+#[derive(Debug)]
+pub(crate) struct StreamsTopics {
+    topology: Arc<Topology>,
+    names: BTreeSet<String>,
+}
+
+fn new_topic(topic: TopicInfo<'_>) -> NewTopic<'_> {
+    NewTopic {
+        name: topic.name,
+        num_partitions: topic.partitions,
+        replication_factor: if topic.replication_factor == 0 { -1 } else { topic.replication_factor },
+        assignments: Vec::new(),
+        configs: topic.topic_configs.iter().map(|config| (config.key, Some(config.value))).collect(),
+    }
+}
+
+impl StreamsTopics {
+    /// Returns as many of the missing topics as can be created at once, and the reasons why others cannot be created.
+    pub(crate) fn plan(
+        cx: &Context<'_>,
+        request_cx: &RequestContext<'_>,
+        topology: &Arc<Topology>,
+    ) -> (Option<Self>, Option<String>) {
+        let (image, config) = (cx.metadata.image(), cx.config);
+        let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
+        let (allowed, denied): (Vec<_>, Vec<_>) = topology.missing_topics(image).into_iter().partition(|topic| {
+            may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
+        });
+        let mut partitions = 0;
+        let fitting = allowed.into_iter().take_while(|topic| {
+            let is_first = partitions == 0;
+            partitions += topic.partitions as usize;
+            is_first || partitions <= PARTITIONS_PER_REQUEST_MAX
+        });
+        let (topics, mut rng_state): (Vec<_>, _) = (fitting.map(new_topic).collect(), 1);
+        let results = controller::create_topics(
+            image,
+            &topics,
+            &topic_defaults(config),
+            &mut || random_topic_id(&mut rng_state),
+            &|configs| check_configs(config, configs),
+            true,
+        );
+        let mut errors: Vec<_> = denied.iter().map(|topic| format!("{}: not authorized", topic.name)).collect();
+        let mut names = BTreeSet::new();
+        for result in results {
+            match result.outcome {
+                Ok(created) => {
+                    let (topic, partitions) = (Quoted(&result.name), created.num_partitions);
+                    request_cx
+                        .audit_change(cx, format_args!("action=create_topic topic={topic} partitions={partitions}"));
+                    names.insert(result.name);
+                }
+                Err(rejection) => errors.push(format!("{}: {}", result.name, rejection.message)),
+            }
+        }
+        let error = (!errors.is_empty()).then(|| format!("cannot create {}", listed(errors)));
+        ((!names.is_empty()).then(|| Self { topology: Arc::clone(topology), names }), error)
+    }
+
+    /// Proposes the topics that are still missing, or passes them to the metadata shard.
+    pub(crate) fn create(self, services: &mut Services, cx: &mut Context<'_>) {
+        if !cx.topology.is_metadata_shard() {
+            services.outbox.send(METADATA_SHARD, Body::CreateStreamsTopics(self), cx.actions);
+        } else if !cx.logs.is_stopping() {
+            let missing = self.topology.missing_topics(cx.metadata.image()).into_iter();
+            let topics: Vec<_> = missing.filter(|topic| self.names.contains(topic.name)).map(new_topic).collect();
+            // The audit log already has these changes.
+            let audited = cx.metadata.proposed.take();
+            services.topic_creator.create_with(cx, &topics);
+            cx.metadata.proposed = audited;
+        }
+    }
+}
