@@ -118,8 +118,9 @@ macro_rules! differential {
                             // The oracles lack these internal records; `against_kafka` covers them.
                             "OffsetCommitKey" | "OffsetCommitValue" | "GroupMetadataKey" | "GroupMetadataValue" => {}
                             "TransactionLogKey" | "TransactionLogValue" | "ShareSnapshotValue" | "ShareUpdateValue" => {}
-                            // The oracles predate this API; `against_kafka` covers it.
+                            // The oracles predate these APIs; `against_kafka` covers them.
                             "UnregisterControllerRequest" | "UnregisterControllerResponse" => {}
+                            streams if streams.starts_with("StreamsGroup") => {}
                             missing => panic!("{missing} is missing here"),
                         }
                     }
