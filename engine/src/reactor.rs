@@ -601,7 +601,6 @@ impl<D: StateMachine> Reactor<D> {
                 }
                 ConnectionEvent::TlsChecked(check, result) => self.deliver(Event::TlsChecked { check, result }),
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
-                ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),
                 ConnectionEvent::Closed(connection) => self.deliver(Event::ConnectionClosed { connection }),
                 ConnectionEvent::Frames(connection) => {
                     while let Some(frame) = self.connections.take_frame(connection) {
@@ -669,8 +668,7 @@ impl<D: StateMachine> Reactor<D> {
             match action {
                 Action::Io { op, steps } => self.files.start(&mut self.ring, op, steps),
                 Action::Reply { connection, pieces } => {
-                    let segments = self.files.take(pieces);
-                    self.connections.reply(&mut self.ring, connection, segments, now_us);
+                    self.connections.reply(&mut self.ring, connection, pieces, now_us);
                 }
                 Action::Send { to } => match &mut self.mode {
                     Mode::MultiShard { mesh, .. } => mesh.send(to, self.machine.take_message()),

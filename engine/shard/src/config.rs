@@ -22,8 +22,8 @@ mod undocumented;
 
 pub use broker::{
     AuthorizerConfig, BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint,
-    JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig,
-    TlsRole, TlsSettings, TransactionsConfig,
+    JournalConfig, Listeners, NamedEndpoint, ReplicationConfig, ScrubConfig, Secret, SecurityProtocol, SegmentReads,
+    ShareConfig, TlsRole, TlsSettings, TransactionsConfig,
 };
 pub use broker::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};

@@ -317,8 +317,7 @@ impl Node {
                 | Event::LogDirSpace(_)
                 | Event::Frame { .. }
                 | Event::Verified { .. }
-                | Event::ConnectionClosed { .. }
-                | Event::ReplyFailed { .. },
+                | Event::ConnectionClosed { .. },
             ) => {}
         }
     }

@@ -7,9 +7,11 @@ use crate::config::{ConnectionBounds, Endpoint, TlsSettings};
 use crate::types::{ConnectionId, ListenerId, Principal, RequestId, ShardId};
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::net::SocketAddr;
+use core::sync::atomic::{AtomicBool, Ordering};
 use corelog_replication::ids::BrokerId;
 use corelog_wire::encoder::Segments;
 use corelog_wire::sasl::SecretBytes;
@@ -65,12 +67,13 @@ pub(crate) enum StorageTask {
     IndexRepair,
     Removal,
     Truncation,
+    Scrub,
     /// Closing files; the result is ignored.
     Close,
 }
 
 impl OpOwner {
-    pub(crate) const BY_TAG: [Self; 10] = [
+    pub(crate) const BY_TAG: [Self; 11] = [
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::WriteBack),
         Self::Storage(StorageTask::Read),
@@ -78,6 +81,7 @@ impl OpOwner {
         Self::Storage(StorageTask::IndexRepair),
         Self::Storage(StorageTask::Removal),
         Self::Storage(StorageTask::Truncation),
+        Self::Storage(StorageTask::Scrub),
         Self::Storage(StorageTask::Close),
         Self::Metadata,
         Self::Superblock,
@@ -85,8 +89,8 @@ impl OpOwner {
 
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 8,
-            Self::Superblock => 9,
+            Self::Metadata => 9,
+            Self::Superblock => 10,
             Self::Storage(task) => task as u64,
         }
     }
@@ -197,13 +201,6 @@ pub enum Event<M> {
     ConnectionClosed {
         /// The connection that ended.
         connection: ConnectionId,
-    },
-    /// A file range of a response was truncated or unreadable. The reactor logs this and closes the connection.
-    ReplyFailed {
-        /// The recipient of the response.
-        connection: ConnectionId,
-        /// The file.
-        file: FileId,
     },
     /// All queued responses of the connection have been sent and their memory released.
     Drained {
@@ -365,8 +362,9 @@ pub type Pieces = Segments<Piece>;
 pub enum Piece {
     /// Bytes in memory.
     Memory(Bytes),
-    /// Bytes sent zero-copy from a file opened with [`OpenMode::READ_BUFFERED`]. The reactor takes ownership of the
-    /// file and closes it afterwards. Removing or renaming the file does not affect the send.
+    /// Bytes sent zero-copy from a file opened with [`OpenMode::READ_BUFFERED`], on a connection without TLS. They are
+    /// read at any time until the receiver has them. Removing or renaming the file does not affect the send. If the
+    /// file is too short or unreadable, the reactor calls [`SharedFile::set_failed`] and closes the connection.
     File(FileRange),
 }
 
@@ -386,11 +384,64 @@ impl Piece {
     }
 }
 
+/// A reference-counted open file that any shard of the node may send from. See [`Step::Share`].
+#[derive(Clone, Debug)]
+pub struct SharedFile(Arc<SharedFileState>);
+
+#[derive(Debug)]
+struct SharedFileState {
+    id: FileId,
+    path: String,
+    lease: Bytes,
+    has_failed: AtomicBool,
+    _counter: Arc<()>,
+}
+
+impl SharedFile {
+    /// Wraps the `lease` of a [`Step::Share`]. `counter` is held as long as the lease, so that open files can be counted.
+    pub fn new(id: FileId, path: String, lease: Bytes, counter: Arc<()>) -> Self {
+        Self(Arc::new(SharedFileState { id, path, lease, has_failed: AtomicBool::new(false), _counter: counter }))
+    }
+
+    /// Returns the id with which its shard reads it.
+    pub fn id(&self) -> FileId {
+        self.0.id
+    }
+
+    /// Returns the path at which it was opened.
+    pub fn path(&self) -> &str {
+        &self.0.path
+    }
+
+    /// Returns the result of the [`Step::Share`].
+    pub fn lease(&self) -> &[u8] {
+        &self.0.lease
+    }
+
+    /// Records that a range could not be sent, so that the next fetch reads and diagnoses the file.
+    pub fn set_failed(&self) {
+        self.0.has_failed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`Self::set_failed`] was called.
+    pub fn has_failed(&self) -> bool {
+        self.0.has_failed.load(Ordering::Relaxed)
+    }
+}
+
+impl PartialEq for SharedFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.id() == other.id()
+    }
+}
+
+impl Eq for SharedFile {}
+
 /// A byte range of an open file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileRange {
-    /// An open file.
-    pub file: FileId,
+    /// The file, which may belong to another shard.
+    pub file: SharedFile,
     /// Start position in bytes.
     pub position: u64,
     /// Length in bytes, not zero.
@@ -435,6 +486,12 @@ pub enum Step {
     },
     /// Closes a file without syncing it. Succeeds if the file is not open.
     Close {
+        /// An open file.
+        file: FileId,
+    },
+    /// Ties a read-only file to a *lease*, which the step returns like the data of a read. The file is closed once the
+    /// lease is dropped, on any thread, and supports only [`Step::Read`] until then. The lease's bytes are opaque.
+    Share {
         /// An open file.
         file: FileId,
     },
@@ -598,7 +655,7 @@ pub struct DirEntry {
 
 /// Blocking execution of [`Step`]s, for recovery and offline tools.
 pub trait Disk {
-    /// Runs one step. `Read` returns the bytes, every other step returns an empty value.
+    /// Runs one step. `Read` returns the bytes and `Share` the lease; every other step returns an empty value.
     fn run(&mut self, step: Step) -> Result<Bytes, IoError>;
 
     /// The entries of a directory in no particular order; an empty list when it does not exist.

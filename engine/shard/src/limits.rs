@@ -132,12 +132,6 @@ pub const SUBREQUEST_TIMEOUT: Micros = Micros::from_secs(5);
 /// Read size granted to a fetch while slow clients hold the read budget.
 pub const SMALL_READ_BYTES: usize = 64 << 10;
 
-/// Connections with concurrent zero-copy sends, each of which needs a pipe. Others read into memory.
-pub const SPLICING_CONNECTIONS_MAX: usize = 32;
-
-/// Files per zero-copy response. Further partitions are read into memory.
-pub const SPLICED_FILES_PER_RESPONSE_MAX: usize = 8;
-
 /// Unsuccessful retries of blocked fetches each time read memory is released.
 pub const BLOCKED_READ_RETRIES_MAX: usize = 16;
 

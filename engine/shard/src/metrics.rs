@@ -13,8 +13,8 @@ pub use histogram::{BUCKETS, Histogram};
 pub(crate) use requests::Received;
 pub use requests::{ApiStats, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
-    CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReplicationStats,
-    ServerStats, ShareCounts, SharePartitionStats, TopicStats,
+    CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReadCounts,
+    ReplicationStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats, TopicStats,
 };
 
 /// Traffic counters of one partition. Kafka has them per topic, in `kafka.server:type=BrokerTopicMetrics`.

@@ -39,7 +39,7 @@ use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
-use crate::io::{Action, FileId, LogLevel, Pieces, Verified};
+use crate::io::{Action, LogLevel, Pieces, Verified};
 use crate::limits;
 use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
@@ -104,7 +104,6 @@ impl KafkaServer {
         self.cancel_requests(env, id);
         let Some(mut connection) = self.connections.remove(id) else { return };
         self.memory.release_sent(id, &mut connection);
-        self.memory.splicing -= usize::from(connection.is_splicing());
         if connection.is_queued() {
             self.scheduler.remove(id);
         }
@@ -126,15 +125,8 @@ impl KafkaServer {
     pub(crate) fn handle_drained(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let Some(connection) = self.connections.get(id) else { return };
         self.memory.release_sent(id, connection);
-        self.memory.splicing -= usize::from(connection.end_splice());
         self.flush(env, id);
         self.retry_reads(env);
-    }
-
-    /// Disables zero-copy for a segment whose file could not be sent.
-    pub(crate) fn handle_reply_failed(&mut self, env: &mut Env<'_>, id: ConnectionId, file: FileId) {
-        let Some(range) = self.connections.get(id).and_then(|connection| connection.spliced(file)) else { return };
-        env.cx.logs.disable_zero_copy(range.partition, range.segment);
     }
 
     pub(crate) fn handle_tls_checked(&mut self, env: &mut Env<'_>, id: RequestId, result: Result<(), String>) {
@@ -175,16 +167,11 @@ impl KafkaServer {
             // From here on the bytes are charged through the operation, unless it was cancelled.
             self.memory.used_bytes -= bytes;
             if self.purgatory.get_mut(id).is_some() {
-                let found = result.as_ref().map_or(0, |found| found.slices().iter().map(Bytes::len).sum());
                 // A first batch may exceed the memory that was granted. Without room for it, the client fetches again.
-                let (bytes, result) = match found > bytes.max(limits::OVERSIZED_BYTES) {
-                    true if self.memory.is_over_hard_limit(&env.cx) => (0, Ok(Fetched::empty())),
-                    true => (found, result.clone()),
-                    false => (bytes, result.clone()),
-                };
-                self.trigger(env, id, Trigger::ReadDone(ReadDone { index, bytes, result }));
-            } else if let Ok(Some(found)) = result.as_ref().map(Fetched::file_range) {
-                env.cx.logs.close_file(found.range.file, env.cx.actions);
+                let is_oversized = result.as_ref().map_or(0, Fetched::memory) > bytes.max(limits::OVERSIZED_BYTES);
+                let is_dropped = is_oversized && self.memory.is_over_hard_limit(&env.cx);
+                let result = if is_dropped { Ok(Fetched::empty()) } else { result.clone() };
+                self.trigger(env, id, Trigger::ReadDone(ReadDone { index, result }));
             }
         }
         for (read, result) in &events.lookups {
@@ -484,9 +471,6 @@ impl KafkaServer {
                 };
                 response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
                 let throttle_ms = response.throttle_ms();
-                if connection.is_preparing_splice() && !connection.set_spliced(response.spliced) {
-                    self.memory.splicing -= 1;
-                }
                 connection.complete(id.number, response.pieces);
                 self.connections.throttle(id.connection, now, throttle_ms);
             }
@@ -613,10 +597,6 @@ impl KafkaServer {
             ReadStatus::Started { reads, deadline } => {
                 if let Some(deadline) = deadline {
                     self.purgatory.set_deadline(id, deadline);
-                }
-                if budget.may_splice {
-                    self.connections.get(id.connection).expect("only local requests splice").begin_splice();
-                    self.memory.splicing += 1;
                 }
                 for (read, index, bytes) in reads {
                     self.memory.used_bytes += bytes;

@@ -171,7 +171,6 @@ impl Shard {
             Event::Frame { connection, frame } => server.handle_frame(&mut env, connection, frame),
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
             Event::TlsChecked { check, result } => server.handle_tls_checked(&mut env, check.0, result),
-            Event::ReplyFailed { connection, file } => server.handle_reply_failed(&mut env, connection, file),
             Event::ConnectionOpened { connection, client_addr, listener, principal } => {
                 server.handle_connection_opened(
                     &mut env,

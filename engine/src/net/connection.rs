@@ -14,9 +14,8 @@ use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
-use corelog_shard::io::FileId;
+use corelog_shard::io::Pieces;
 use corelog_shard::types::{ConnectionId, ListenerId};
-use corelog_wire::encoder::Segments;
 use corelog_wire::frame::FrameError;
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;
@@ -27,7 +26,7 @@ use super::frame_decoder::{FrameDecoder, FrameLimit, SMALL_BYTES};
 use super::limiter::ConnectionPermit;
 use crate::runtime::frame_memory::{FrameBuffer, ORDINARY_BYTES};
 use crate::runtime::ring::{Completion, Quiesced, Ring};
-use crate::runtime::socket::{Outgoing, Received, SendBatches, SendError, Socket};
+use crate::runtime::socket::{Received, SendBatches, SendError, Socket};
 use crate::runtime::splice::Pipes;
 
 /// Minimum transfer per stall timeout.
@@ -70,8 +69,8 @@ pub(crate) enum CloseReason {
     MemoryPressure,
     #[error("cannot create a pipe for splice: {}", .0.desc())]
     NoPipe(Errno),
-    #[error("response aborted: {message}")]
-    BadFile { file: FileId, message: String },
+    #[error("response aborted: {0}")]
+    BadFile(String),
     #[error("{}", .0.desc())]
     Failed(Errno),
 }
@@ -80,7 +79,8 @@ impl From<SendError> for CloseReason {
     fn from(error: SendError) -> Self {
         match error {
             SendError::Socket(errno) => Self::Failed(errno),
-            SendError::File { file, message } => Self::BadFile { file, message },
+            SendError::File(message) => Self::BadFile(message),
+            SendError::NoPipe(errno) => Self::NoPipe(errno),
         }
     }
 }
@@ -271,7 +271,11 @@ impl Connection {
 
     /// Whether a stall or linger timeout applies.
     pub(crate) fn has_timeout(&self) -> bool {
-        self.phase != Phase::Ended && (self.phase != Phase::Open || self.is_mid_frame() || self.socket.is_sending())
+        self.phase != Phase::Ended
+            && (self.phase != Phase::Open
+                || self.is_mid_frame()
+                || self.socket.is_sending()
+                || self.socket.awaits_pipe())
     }
 
     /// Time of the last progress, if the broker is waiting for the rest of a frame.
@@ -508,18 +512,13 @@ impl Connection {
     }
 
     /// Queues a response for the next [`Connection::send`].
-    pub(crate) fn queue(
-        &mut self,
-        segments: Segments<Outgoing>,
-        unsent_max: usize,
-        io: &mut Io<'_>,
-    ) -> Result<(), CloseReason> {
+    pub(crate) fn queue(&mut self, pieces: Pieces, unsent_max: usize) -> Result<(), CloseReason> {
         if self.phase != Phase::Open {
             return Ok(());
         }
         match &mut self.tls {
-            Some(tls) => tls.queue(segments),
-            None => self.socket.queue(segments, io.pipes).map_err(CloseReason::NoPipe)?,
+            Some(tls) => tls.queue(pieces),
+            None => self.socket.queue(pieces),
         }
         let unsent = self.unsent_memory();
         if unsent > unsent_max { Err(CloseReason::TooMuchUnsent(unsent)) } else { Ok(()) }
@@ -540,7 +539,7 @@ impl Connection {
         }
         if !self.socket.is_sending() && self.socket.unsent() > 0 {
             self.output_us = io.now_us;
-            self.socket.send(io.ring, io.batches);
+            self.socket.send(io.ring, io.batches, io.pipes);
         }
         if self.phase == Phase::Flushing && self.socket.unsent() == 0 && !self.socket.is_sending() {
             self.tls.iter_mut().for_each(|tls| tls.notify_close(&self.socket));
@@ -555,18 +554,30 @@ impl Connection {
     pub(crate) fn sent(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let probed = std::mem::take(&mut self.probing_output);
         if self.phase == Phase::Ended {
-            self.socket.sent_after_close(io.ring, io.batches);
+            self.socket.sent_after_close(io.batches);
             return Ok(());
         }
+        let is_without_pipe = self.socket.waits_without_pipe();
         let sent = self.socket.sent(completion, io.ring, io.batches, io.pipes)?;
-        if probed && sent < PROGRESS_BYTES && self.socket.unsent() > 0 {
+        // Without a pipe, the end of a wait says nothing about progress. The next splice does.
+        self.probing_output = probed && is_without_pipe;
+        if probed && !is_without_pipe && sent < PROGRESS_BYTES && self.socket.unsent() > 0 {
             return Err(CloseReason::StalledOutput);
         }
         if sent > 0 {
             self.output_us = io.now_us;
         }
-        self.send(io);
+        if is_without_pipe {
+            self.socket.send(io.ring, io.batches, io.pipes);
+        } else {
+            self.send(io);
+        }
         Ok(())
+    }
+
+    /// Continues a send that has queued for a pipe.
+    pub(crate) fn handle_pipe_available(&mut self, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        Ok(self.socket.handle_pipe_available(io.ring, io.pipes)?)
     }
 
     /// Closes gracefully: stops input and flushes the queued responses.
@@ -593,7 +604,7 @@ impl Connection {
         self.phase = Phase::Ended;
         self.socket.shut_down();
         if !self.socket.is_sending() {
-            self.socket.discard_unsent(io.ring);
+            self.socket.discard_unsent();
         }
     }
 

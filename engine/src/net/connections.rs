@@ -13,10 +13,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
-use corelog_shard::io::{ConnectId, FileId, PeerIdentity, TlsCheckId};
+use corelog_shard::io::{ConnectId, PeerIdentity, Pieces, TlsCheckId};
 use corelog_shard::limits::OVERSIZED_BYTES;
 use corelog_shard::types::{ConnectionId, ListenerId, Principal, ShardId};
-use corelog_wire::encoder::Segments;
 use slab::Slab;
 
 use super::admission::Admission;
@@ -26,7 +25,7 @@ use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
 use crate::peer::PeerConnection;
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiesced, Ring};
-use crate::runtime::socket::{Outgoing, SendBatches};
+use crate::runtime::socket::SendBatches;
 use crate::runtime::splice::Pipes;
 use crate::sasl::Sasl;
 use crate::stats::ConnectionStats;
@@ -128,8 +127,6 @@ pub(crate) enum ConnectionEvent {
     Frames(ConnectionId),
     /// All queued responses were sent.
     Drained(ConnectionId),
-    /// A file range in a response could not be read. The connection is closed.
-    ReplyFailed(ConnectionId, FileId),
     Closed(ConnectionId),
     PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
     PeerFrames(ConnectionId),
@@ -460,9 +457,9 @@ impl Connections {
     }
 
     /// Queues a response, to be sent at the end of the iteration.
-    pub(crate) fn reply(&mut self, ring: &mut Ring, id: ConnectionId, segments: Segments<Outgoing>, now_us: u64) {
+    pub(crate) fn reply(&mut self, ring: &mut Ring, id: ConnectionId, pieces: Pieces, now_us: u64) {
         let max = self.limits.unsent_bytes_max;
-        self.with_id(ring, id, now_us, |connection, io| connection.queue(segments, max, io));
+        self.with_id(ring, id, now_us, |connection, _| connection.queue(pieces, max));
         if let Some(connection) = self.find(id)
             && !std::mem::replace(&mut connection.flush_scheduled, true)
         {
@@ -507,6 +504,9 @@ impl Connections {
             self.schedule_check(now_us);
         }
         self.to_send = to_send;
+        while let Some(key) = self.pipes.poll_waiting() {
+            self.with(ring, key, now_us, |connection, io| connection.handle_pipe_available(io));
+        }
         for index in 0..self.admissions.len() {
             if self.admissions[index].may_serve() {
                 self.serve_waiting(ring, index, now_us);
@@ -653,9 +653,6 @@ impl Connections {
                 let client_addr = connection.client_addr;
                 let kind = if is_peer { "peer connection with" } else { "connection from" };
                 self.log.warn(now_us, || format!("{kind} {client_addr} closed: {end}"));
-            }
-            if let CloseReason::BadFile { file, .. } = end {
-                self.events.push_back(ConnectionEvent::ReplyFailed(connection.id, file));
             }
             if matches!(end, CloseReason::ByClient) && connection.unsent() > 0 && !is_peer {
                 // A half-closed client may still read. Delay the close event, so that the shard keeps accounting for

@@ -98,7 +98,7 @@ fn name(phase: Phase, step: &Step, files: &DiskFiles) -> Option<String> {
     let kind_of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
     let operation = match step {
         Step::Open { path, mode, .. } if mode.create => format!("open {}", file_kind(path)),
-        Step::Open { .. } | Step::Close { .. } | Step::Read { .. } => return None,
+        Step::Open { .. } | Step::Close { .. } | Step::Share { .. } | Step::Read { .. } => return None,
         Step::Write { file, durable: true, .. } => format!("dsync-write {}", kind_of(*file)?),
         Step::Write { file, durable: false, .. } => format!("write {}", kind_of(*file)?),
         Step::Sync { file } => format!("sync {}", kind_of(*file)?),

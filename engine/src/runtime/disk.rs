@@ -7,7 +7,6 @@ use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, IoError, Step};
@@ -51,8 +50,10 @@ impl DirectDisk {
         let directory = nix::fcntl::open(path, flags, Mode::empty())?;
         let direct = direct_io(&directory)?;
         let block = direct.offset.max(direct.memory).max(BLOCK_BYTES_MIN).next_power_of_two();
-        let (other_log_dirs, open) = (Arc::default(), HashMap::new());
-        Ok(Self { files: DiskFiles { directory, other_log_dirs, open, block, direct_io: direct.offset > 0 } })
+        let (other_log_dirs, open, leased, buffers) = Default::default();
+        Ok(Self {
+            files: DiskFiles { directory, other_log_dirs, open, leased, buffers, block, direct_io: direct.offset > 0 },
+        })
     }
 
     /// Opens the linked log directories, `count` with the data directory, and adopts the strictest alignment of all.
@@ -100,12 +101,14 @@ impl DirectDisk {
                 self.files.opened(*file, path, *mode, descriptor)?;
             }
             Step::Close { file } => drop(self.files.open.remove(file)),
+            Step::Share { file } => return self.files.share(*file),
             Step::Write { file, offset, data, durable } => {
                 let open = self.files.get(*file)?;
                 write(&open.descriptor, *offset, data, *durable, open.direct, self.files.block)?;
             }
             Step::Read { file, offset, len } => {
-                let open = self.files.get(*file)?;
+                let leased = self.files.leased(*file);
+                let open = self.files.readable(*file, leased.as_deref())?;
                 return read(&open.descriptor, *offset, *len, open.direct, self.files.block).map(AlignedBuf::freeze);
             }
             Step::Sync { file } => nix::unistd::fdatasync(&self.files.get(*file)?.descriptor)?,

@@ -10,13 +10,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread;
 
 use bytes::Bytes;
-use corelog_shard::io::{FileId, FileRange, IoError, OpId, OpenMode, Piece, Pieces, Step, Steps, WRITE_PIECE_BYTES};
+use corelog_shard::io::{FileId, IoError, OpId, OpenMode, Step, Steps, WRITE_PIECE_BYTES};
 use corelog_wire::buffer::AlignedBuf;
-use corelog_wire::encoder::Segments;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
 use nix::libc;
@@ -28,8 +27,7 @@ use slab::Slab;
 use super::crash_points::{self, Phase};
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{FileOp, Op, Quiesced, Ring, Token};
-use super::socket::Outgoing;
-use super::splice::FileSegment;
+use super::shared_file::{LeasedFile, ReadBuffers};
 
 /// Vectors per write (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
@@ -53,6 +51,9 @@ pub struct DiskFiles {
     /// The log directories from number 1 on. Paths reach them through links in the data directory.
     pub(crate) other_log_dirs: Arc<[OwnedFd]>,
     pub(crate) open: HashMap<FileId, OpenFile>,
+    /// The files that were moved out of `open` by [`Step::Share`].
+    pub(crate) leased: HashMap<FileId, Weak<LeasedFile>>,
+    pub(crate) buffers: ReadBuffers,
     pub(crate) block: usize,
     /// Whether the file system supports `O_DIRECT`. If not, direct files use the page cache, and `RWF_DSYNC` syncs the
     /// written range.
@@ -93,7 +94,8 @@ enum Call {
         done: usize,
         pieces: Vec<libc::iovec>,
     },
-    Read(AlignedBuf),
+    /// A leased file is kept open for the read.
+    Read(AlignedBuf, Option<Arc<LeasedFile>>),
     OpenDirectory(CString),
     SyncDirectory(OwnedFd),
     /// A helper thread writes `1 + errno` to the eventfd.
@@ -130,23 +132,6 @@ impl FileOps {
     /// Returns the next finished chain, in completion order.
     pub(crate) fn take_finished(&mut self) -> Option<Finished> {
         self.finished.pop_front()
-    }
-
-    /// Converts a response for sending, moving the files it refers to out of the table.
-    ///
-    /// # Panics
-    /// If such a file is not open.
-    pub(crate) fn take(&mut self, pieces: Pieces) -> Segments<Outgoing> {
-        let outgoing = |piece| match piece {
-            Piece::Memory(bytes) => Outgoing::Memory(bytes),
-            Piece::File(FileRange { file, position, len }) => {
-                let open = self.files.open.remove(&file).expect("a response refers only to open files");
-                assert!(!open.direct && len > 0, "a file range must be buffered and non-empty");
-                let OpenFile { descriptor, path, .. } = open;
-                Outgoing::File(Box::new(FileSegment { descriptor, file, path, position, remaining: len }))
-            }
-        };
-        pieces.into_iter().map(outgoing).collect()
     }
 
     /// Returns the available and the total bytes of each log directory's file system, or `ENOTSUP` if one reports no size
@@ -207,7 +192,11 @@ impl FileOps {
             let chain = self.chains.get_mut(key as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
             crash_points::hit(Phase::Before, &chain.step, &self.files);
-            match begin(&self.files, &chain.step, self.truncate_on_ring) {
+            let call = match chain.step {
+                Step::Share { file } => self.files.share(file).map(|lease| chain.reads.push(lease)).map(|()| None),
+                _ => begin(&self.files, &chain.step, self.truncate_on_ring),
+            };
+            match call {
                 Err(errno) => return self.end(key, Err(errno)),
                 Ok(Some(call)) => {
                     chain.call = call;
@@ -275,8 +264,15 @@ impl DiskFiles {
         assert!(shards > 0, "at least one shard is required");
         let (block, direct_io) = (self.block, self.direct_io);
         let others = self.other_log_dirs;
-        let part =
-            |directory| Self { directory, other_log_dirs: Arc::clone(&others), open: HashMap::new(), block, direct_io };
+        let part = |directory| Self {
+            directory,
+            other_log_dirs: Arc::clone(&others),
+            open: HashMap::new(),
+            leased: HashMap::new(),
+            buffers: ReadBuffers::default(),
+            block,
+            direct_io,
+        };
         // Reopened, not duplicated: `syncfs` reports an error once per open file description, and every shard must see
         // it.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
@@ -300,6 +296,23 @@ impl DiskFiles {
 
     pub(crate) fn get(&self, file: FileId) -> Result<&OpenFile, Errno> {
         self.open.get(&file).ok_or(Errno::EBADF)
+    }
+
+    /// Executes [`Step::Share`].
+    pub(crate) fn share(&mut self, file: FileId) -> Result<Bytes, Errno> {
+        let (lease, weak) = LeasedFile::lease(self.open.remove(&file).ok_or(Errno::EBADF)?);
+        self.leased.retain(|_, leased| leased.strong_count() > 0);
+        self.leased.insert(file, weak);
+        Ok(lease)
+    }
+
+    pub(crate) fn leased(&self, file: FileId) -> Option<Arc<LeasedFile>> {
+        self.leased.get(&file)?.upgrade()
+    }
+
+    /// Like [`Self::get`], but prefers the result of [`Self::leased`].
+    pub(crate) fn readable<'a>(&'a self, file: FileId, leased: Option<&'a LeasedFile>) -> Result<&'a OpenFile, Errno> {
+        leased.map_or_else(|| self.get(file), |leased| Ok(leased.open()))
     }
 
     /// A file that is open for direct I/O, if there is one.
@@ -353,7 +366,8 @@ fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Optio
         Step::Close { .. } | Step::Sync { .. } | Step::Allocate { .. } => Call::Plain,
         Step::Write { data, .. } if data.iter().all(Bytes::is_empty) => return Ok(None),
         Step::Write { .. } => Call::Write { done: 0, pieces: Vec::new() },
-        Step::Read { len, .. } => Call::Read(AlignedBuf::with_capacity_and_align(*len, files.block)),
+        Step::Read { file, len, .. } => Call::Read(files.buffers.take(*len, files.block), files.leased(*file)),
+        Step::Share { .. } => unreachable!("the caller changes the file table"),
         Step::SyncAll => Call::SyncAll { event: spawn_sync_all(files)?, outcome: Box::default() },
         Step::SyncDir { path } => Call::OpenDirectory(checked_dir_path(path)?),
         Step::SetLen { file, len } if !truncate_on_ring => {
@@ -385,7 +399,7 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
         }
         (Step::Close { file }, _) => {
             let open = files.open.remove(file).ok_or(Errno::EBADF)?;
-            FileOp::Close { fd: open.descriptor.into_raw_fd(), slow: false }
+            FileOp::Close { fd: open.descriptor.into_raw_fd() }
         }
         (Step::Write { file, offset, data, durable }, Call::Write { done, pieces }) => {
             let max = if *durable { DURABLE_BYTES_MAX } else { WRITE_PIECE_BYTES as usize };
@@ -397,10 +411,11 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
                 _ => FileOp::Writev { fd, vectors: pieces.as_ptr(), count: pieces.len() as u32, offset, flags },
             }
         }
-        (Step::Read { file, offset, len }, Call::Read(buffer)) => {
+        (Step::Read { file, offset, len }, Call::Read(buffer, leased)) => {
+            let fd = files.readable(*file, leased.as_deref())?.descriptor.as_raw_fd();
             let offset = offset + buffer.len() as u64;
             let len = u32::try_from(len - buffer.len()).map_err(|_| Errno::EINVAL)?;
-            FileOp::Read { fd: descriptor(file)?, buf: buffer.spare_mut().as_mut_ptr().cast(), len, offset }
+            FileOp::Read { fd, buf: buffer.spare_mut().as_mut_ptr().cast(), len, offset }
         }
         (Step::Sync { file }, _) => FileOp::Fdatasync { fd: descriptor(file)? },
         (Step::SyncAll, Call::SyncAll { event, outcome }) => {
@@ -449,18 +464,19 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
             assert_eq!(reached, total, "more was written than given");
         }
-        (Step::Read { file, len, .. }, Call::Read(mut buffer)) => {
+        (Step::Read { file, len, .. }, Call::Read(mut buffer, leased)) => {
             let read = outcome? as usize;
             let reached = buffer.len() + read;
             assert!(reached <= *len, "more was read than asked for");
             // SAFETY: The kernel initialized `read` more bytes.
             unsafe { buffer.set_len(reached) };
             // With direct I/O, a partial block means end of file.
-            let at_end = read == 0 || (files.get(*file)?.direct && !reached.is_multiple_of(files.block));
+            let at_end =
+                read == 0 || (files.readable(*file, leased.as_deref())?.direct && !reached.is_multiple_of(files.block));
             if reached < *len && !at_end {
-                return Ok(Progress::Again(Call::Read(buffer)));
+                return Ok(Progress::Again(Call::Read(buffer, leased)));
             }
-            return Ok(Progress::Done(Some(buffer.freeze())));
+            return Ok(Progress::Done(Some(files.buffers.freeze(buffer))));
         }
         (Step::SyncAll, Call::SyncAll { outcome: status, .. }) => {
             outcome?;
@@ -547,13 +563,17 @@ pub(crate) fn to_file_offset(len: u64) -> Result<i64, Errno> {
 
 /// Builds an error that describes the failed step.
 pub(crate) fn io_error(step: usize, errno: Errno, what: &Step, files: &DiskFiles) -> IoError {
-    let name = |file: &FileId| files.get(*file).map_or_else(|_| format!("{file:?}"), |open| open.path.clone());
+    let name = |file: &FileId| {
+        let leased = files.leased(*file);
+        files.readable(*file, leased.as_deref()).map_or_else(|_| format!("{file:?}"), |open| open.path.clone())
+    };
     let what = match what {
         Step::Open { path, mode, .. } => {
             let direct = if mode.direct { " for direct I/O" } else { "" };
             format!("open {path}{direct}")
         }
         Step::Close { file } => format!("close {}", name(file)),
+        Step::Share { file } => format!("share {}", name(file)),
         Step::Write { file, offset, data, durable } => {
             let bytes: usize = data.iter().map(Bytes::len).sum();
             let durable = if *durable { " durably" } else { "" };

@@ -120,6 +120,7 @@ impl Model {
                 };
                 self.open.insert(file, index);
             }
+            Step::Share { .. } => unreachable!("a lease is opaque, so it is not compared"),
             Step::Close { file } => drop(self.open.remove(&file)),
             Step::Write { file, offset, data, .. } => {
                 let data = data.concat();

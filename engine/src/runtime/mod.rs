@@ -23,6 +23,7 @@ pub(crate) mod path;
 pub mod preflight;
 pub(crate) mod provided;
 pub mod ring;
+mod shared_file;
 pub(crate) mod slot;
 pub(crate) mod socket;
 pub(crate) mod splice;

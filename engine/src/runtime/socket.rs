@@ -9,15 +9,14 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use bytes::Bytes;
-use corelog_shard::io::FileId;
-use corelog_wire::encoder::Segments;
+use corelog_shard::io::{FileRange, Piece, Pieces};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{MsgFlags, recv, send};
 
 use super::frame_memory::FrameBuffer;
 use super::ring::{Completion, Op, Quiesced, Ring, Token};
-use super::splice::{FileSegment, Pipe, Pipes};
+use super::splice::{FILL_BYTES_MIN, Pipe, Pipes};
 
 /// Vectors per send (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
@@ -48,30 +47,19 @@ pub(crate) struct Socket {
     key: u32,
     receiving: Receiving,
     length: Box<[u8; 4]>,
-    outbox: VecDeque<Outgoing>,
+    /// The unsent pieces. A file range includes its part in the pipe.
+    outbox: VecDeque<Piece>,
     outbox_bytes: usize,
     /// The part of `outbox_bytes` that is in memory.
     outbox_memory: usize,
-    /// Number of queued file ranges.
-    outbox_files: usize,
     sending: Sending,
     pipe: Option<Pipe>,
-}
-
-/// One segment of a queued response.
-pub(crate) enum Outgoing {
-    Memory(Bytes),
-    File(Box<FileSegment>),
-}
-
-impl Outgoing {
-    /// Remaining bytes, excluding any already in the pipe.
-    fn len(&self) -> usize {
-        match self {
-            Self::Memory(bytes) => bytes.len(),
-            Self::File(segment) => segment.remaining,
-        }
-    }
+    /// Whether the socket is queued for a pipe.
+    awaits_pipe: bool,
+    /// The most to splice into the next pipe. It shrinks when a pipe's contents are discarded.
+    fill_bytes: usize,
+    /// Whether the last wait for socket space was a poll.
+    has_polled: bool,
 }
 
 /// The send in flight.
@@ -81,7 +69,7 @@ enum Sending {
     Message(Box<SendBatch>),
     /// A splice from a file into the pipe.
     Filling,
-    /// A poll for socket space while the pipe holds data.
+    /// A poll for socket space during a file range.
     Waiting,
 }
 
@@ -90,12 +78,10 @@ enum Sending {
 pub(crate) enum SendError {
     /// The connection failed.
     Socket(Errno),
-    /// A file failed in the middle of a frame.
-    File {
-        file: FileId,
-        /// Description for the log.
-        message: String,
-    },
+    /// A file failed in the middle of a frame, as described.
+    File(String),
+    /// A pipe could not be created.
+    NoPipe(Errno),
 }
 
 /// The receive in flight.
@@ -165,9 +151,11 @@ impl Socket {
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             outbox_memory: 0,
-            outbox_files: 0,
             sending: Sending::Idle,
             pipe: None,
+            awaits_pipe: false,
+            fill_bytes: usize::MAX,
+            has_polled: false,
         }
     }
 
@@ -182,6 +170,16 @@ impl Socket {
     /// Whether the in-flight send is waiting for the client and not for the disk.
     pub(crate) fn waits_for_client(&self) -> bool {
         matches!(self.sending, Sending::Message(_) | Sending::Waiting)
+    }
+
+    /// Whether the next send waits for a pipe.
+    pub(crate) fn awaits_pipe(&self) -> bool {
+        self.awaits_pipe
+    }
+
+    /// Whether the send in flight waits for the client, after discarding its pipe.
+    pub(crate) fn waits_without_pipe(&self) -> bool {
+        matches!(self.sending, Sending::Waiting) && self.pipe.is_none()
     }
 
     /// Whether any operation is in flight.
@@ -308,47 +306,52 @@ impl Socket {
         ring.cancel(self.descriptor(), Token::Send(self.key));
     }
 
-    /// Appends segments to the outbox. Fails if a file range needs a pipe and none can be created.
-    pub(crate) fn queue(&mut self, segments: Segments<Outgoing>, pipes: &mut Pipes) -> Result<(), Errno> {
-        for segment in segments {
-            let len = segment.len();
-            if len == 0 {
-                continue;
+    /// Appends a response to the outbox.
+    pub(crate) fn queue(&mut self, pieces: Pieces) {
+        for piece in pieces {
+            match piece {
+                Piece::Memory(bytes) if bytes.is_empty() => {}
+                Piece::Memory(bytes) => self.queue_memory(bytes),
+                Piece::File(range) => {
+                    self.outbox_bytes += range.len;
+                    self.outbox.push_back(Piece::File(range));
+                }
             }
-            match &segment {
-                Outgoing::Memory(_) => self.outbox_memory += len,
-                Outgoing::File(_) => self.outbox_files += 1,
-            }
-            self.outbox_bytes += len;
-            self.outbox.push_back(segment);
         }
-        if self.outbox_files > 0 && self.pipe.is_none() {
-            self.pipe = Some(pipes.take()?);
-        }
-        Ok(())
     }
 
     /// Appends one segment, which is not empty, to the outbox.
     pub(crate) fn queue_memory(&mut self, bytes: Bytes) {
         self.outbox_memory += bytes.len();
         self.outbox_bytes += bytes.len();
-        self.outbox.push_back(Outgoing::Memory(bytes));
+        self.outbox.push_back(Piece::Memory(bytes));
     }
 
-    /// Starts sending the outbox, unless a send is in flight.
-    pub(crate) fn send(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
-        if self.is_sending() {
+    /// Starts sending the outbox, unless a send is in flight or waits for a pipe.
+    pub(crate) fn send(&mut self, ring: &mut Ring, batches: &mut SendBatches, pipes: &mut Pipes) {
+        if self.is_sending() || self.awaits_pipe {
             return;
         }
         match self.outbox.front() {
-            Some(Outgoing::Memory(_)) => self.send_message(ring, batches),
-            Some(Outgoing::File(segment)) => {
-                let pipe = self.pipe.as_ref().expect("a queued file range has a pipe");
-                pipe.fill(ring, segment, Token::Send(self.key));
-                self.sending = Sending::Filling;
+            Some(Piece::Memory(_)) => self.send_message(ring, batches),
+            Some(Piece::File(_)) => {
+                self.awaits_pipe = true;
+                pipes.enqueue(self.key);
             }
             None => {}
         }
+    }
+
+    /// Starts filling a pipe, if this socket has queued for one.
+    pub(crate) fn handle_pipe_available(&mut self, ring: &mut Ring, pipes: &mut Pipes) -> Result<(), SendError> {
+        if std::mem::take(&mut self.awaits_pipe)
+            && let Some(Piece::File(range)) = self.outbox.front()
+        {
+            let pipe = self.pipe.insert(pipes.take().map_err(SendError::NoPipe)?);
+            pipe.fill(ring, range, self.fill_bytes, Token::Send(self.key));
+            self.sending = Sending::Filling;
+        }
+        Ok(())
     }
 
     /// Sends the in-memory segments before the next file range.
@@ -358,7 +361,7 @@ impl Socket {
         let mut bytes = 0;
         let mut flags = libc::MSG_NOSIGNAL;
         for segment in self.outbox.iter().take(IOVECS_MAX) {
-            let Outgoing::Memory(segment) = segment else {
+            let Piece::Memory(segment) = segment else {
                 // Send the header in the same packet as the file data.
                 flags |= libc::MSG_MORE;
                 break;
@@ -403,30 +406,28 @@ impl Socket {
                 }
                 Ok(count.unwrap_or(0))
             }
-            (Sending::Filling, Err(None)) => Ok(0),
+            (Sending::Filling, Err(None)) => {
+                self.pipe = None;
+                Ok(0)
+            }
+            (Sending::Filling, Ok(count @ 1..)) => {
+                self.pipe.as_mut().expect("a splice in flight has a pipe").filled(count);
+                self.drain_pipe(ring, pipes)
+            }
             (Sending::Filling, count) => {
-                let Some(Outgoing::File(segment)) = self.outbox.front_mut() else {
+                let Some(Piece::File(FileRange { file, position, len })) = self.outbox.front() else {
                     unreachable!("a file range is at the head of the outbox")
                 };
-                let failed = |message| SendError::File { file: segment.file, message };
-                match count {
-                    Ok(0) => {
-                        let FileSegment { path, position, remaining: left, .. } = &**segment;
-                        Err(failed(format!("{path} ends at byte {position}, {left} bytes too early")))
-                    }
-                    Ok(count) => {
-                        self.pipe.as_mut().expect("a splice in flight has a pipe").filled(segment, count);
-                        self.drain_pipe(ring, pipes, false)
-                    }
-                    Err(errno) => {
-                        let (path, position) = (&segment.path, segment.position);
-                        let reason = errno.unwrap_or(Errno::UnknownErrno).desc();
-                        Err(failed(format!("{path} cannot be read at byte {position}: {reason}")))
-                    }
-                }
+                file.set_failed();
+                let path = file.path();
+                Err(SendError::File(match count.err().flatten() {
+                    None => format!("{path} ends at byte {position}, {len} bytes too early"),
+                    Some(errno) => format!("{path} cannot be read at byte {position}: {}", errno.desc()),
+                }))
             }
             // Includes a poll that was cancelled to measure progress.
-            (Sending::Waiting, _) => self.drain_pipe(ring, pipes, true),
+            (Sending::Waiting, _) if self.pipe.is_some() => self.drain_pipe(ring, pipes),
+            (Sending::Waiting, _) => Ok(0),
         }
     }
 
@@ -434,7 +435,7 @@ impl Socket {
     fn message_sent(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
-            let Some(Outgoing::Memory(first)) = self.outbox.front_mut() else {
+            let Some(Piece::Memory(first)) = self.outbox.front_mut() else {
                 unreachable!("no more is sent than was queued")
             };
             if first.len() > left {
@@ -449,30 +450,34 @@ impl Socket {
         self.shrink_outbox();
     }
 
-    /// Splices the pipe to the socket and polls if the socket is full. `has_waited` is set after such a poll.
-    fn drain_pipe(&mut self, ring: &mut Ring, pipes: &mut Pipes, has_waited: bool) -> Result<usize, SendError> {
-        let more = self.outbox.len() > 1 || self.outbox.front().is_some_and(|segment| segment.len() > 0);
-        let pipe = self.pipe.as_mut().expect("a queued file range has a pipe");
-        let moved = pipe.drain(&self.stream, more).map_err(SendError::Socket)?;
+    /// Splices the pipe to the socket and polls if the socket is full.
+    fn drain_pipe(&mut self, ring: &mut Ring, pipes: &mut Pipes) -> Result<usize, SendError> {
+        let mut pipe = self.pipe.take().expect("the pipe was filled");
+        let moved = pipe.drain(&self.stream, self.outbox_bytes > pipe.buffered()).map_err(SendError::Socket)?;
+        let Some(Piece::File(range)) = self.outbox.front_mut() else { unreachable!("the pipe holds a file range") };
+        (range.position, range.len) = (range.position + moved as u64, range.len - moved);
         self.outbox_bytes -= moved;
-        if pipe.buffered() > 0 {
-            // An io_uring poll may complete immediately on a half-closed socket: back off instead of spinning.
-            let op = if has_waited && moved == 0 { Op::Backoff } else { Op::PollWritable { fd: self.descriptor() } };
-            // SAFETY: The operation holds no pointer.
-            unsafe { ring.push(op, Token::Send(self.key)) };
-            self.sending = Sending::Waiting;
+        if pipe.buffered() == 0 {
+            (self.fill_bytes, self.has_polled) = (self.fill_bytes.saturating_mul(2), false);
+            pipes.recycle(pipe);
+            if range.len == 0 {
+                self.outbox.pop_front();
+                self.shrink_outbox();
+            }
             return Ok(moved);
         }
-        if self.outbox.front().is_some_and(|segment| segment.len() == 0) {
-            if let Some(Outgoing::File(segment)) = self.outbox.pop_front() {
-                segment.close(ring);
-            }
-            self.outbox_files -= 1;
-            self.shrink_outbox();
+        if pipes.may_keep() {
+            self.pipe = Some(pipe);
+        } else {
+            self.fill_bytes = moved.max(FILL_BYTES_MIN);
         }
-        if self.outbox_files == 0 {
-            self.pipe.take().into_iter().for_each(|pipe| pipes.recycle(pipe));
-        }
+        // An io_uring poll may complete immediately on a half-closed socket: back off instead of spinning.
+        let is_spinning = self.has_polled && moved == 0;
+        self.has_polled = !is_spinning;
+        let op = if is_spinning { Op::Backoff } else { Op::PollWritable { fd: self.descriptor() } };
+        // SAFETY: The operation holds no pointer.
+        unsafe { ring.push(op, Token::Send(self.key)) };
+        self.sending = Sending::Waiting;
         Ok(moved)
     }
 
@@ -483,23 +488,18 @@ impl Socket {
     }
 
     /// Handles a send completion on a closed connection and discards the outbox.
-    pub(crate) fn sent_after_close(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
+    pub(crate) fn sent_after_close(&mut self, batches: &mut SendBatches) {
         if let Sending::Message(batch) = std::mem::replace(&mut self.sending, Sending::Idle) {
             batches.recycle(batch);
         }
-        self.discard_unsent(ring);
+        self.discard_unsent();
     }
 
     /// Discards the outbox. No send may be in flight.
-    pub(crate) fn discard_unsent(&mut self, ring: &mut Ring) {
+    pub(crate) fn discard_unsent(&mut self) {
         assert!(!self.is_sending(), "a send still references the outbox");
-        for segment in std::mem::take(&mut self.outbox) {
-            if let Outgoing::File(segment) = segment {
-                segment.close(ring);
-            }
-        }
-        self.pipe = None;
-        (self.outbox_bytes, self.outbox_memory, self.outbox_files) = (0, 0, 0);
+        (self.outbox, self.pipe) = (VecDeque::new(), None);
+        (self.outbox_bytes, self.outbox_memory) = (0, 0);
     }
 
     /// Frees the buffers of operations whose completions were discarded.

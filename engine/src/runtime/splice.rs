@@ -5,59 +5,48 @@
 //!
 //! Invariants:
 //! - A pipe belongs to one socket at a time and is reused only when empty.
+//! - A reactor has at most [`PIPES_MAX`] pipes, for which sockets queue in FIFO order. At most half of them wait for a
+//!   client; other sockets discard the pipe's contents and splice them again later. So stalled clients delay nobody.
 //! - A file or pipe stays open while an operation on it is in flight: workers resolve descriptors when they start.
 //! - The socket is non-blocking only during the call. Otherwise io_uring receives could fail instead of waiting.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 
-use corelog_shard::io::FileId;
+use corelog_shard::io::FileRange;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag};
 use nix::libc;
 
 use super::ring::{FileOp, Op, Ring, Token};
+use super::shared_file;
 
 /// Requested pipe capacity: the default maximum for unprivileged processes.
 const PIPE_BYTES: i32 = 1 << 20;
-/// Idle pipes kept for reuse.
-const IDLE_PIPES_MAX: usize = 8;
-
-/// A file range queued on a socket. Owns its descriptor.
-pub(crate) struct FileSegment {
-    pub(crate) descriptor: OwnedFd,
-    pub(crate) file: FileId,
-    /// For error messages.
-    pub(crate) path: String,
-    pub(crate) position: u64,
-    /// Bytes not yet spliced.
-    pub(crate) remaining: usize,
-}
-
-impl FileSegment {
-    /// Closes the file on a worker thread, because closing a deleted file frees its blocks.
-    pub(crate) fn close(self, ring: &mut Ring) {
-        let close = FileOp::Close { fd: self.descriptor.into_raw_fd(), slow: true };
-        // SAFETY: The operation holds no pointer.
-        unsafe { ring.push(Op::File(close), Token::Ignored) };
-    }
-}
+/// Pipes per reactor. An unprivileged user gets only 64 of full capacity by default (`fs.pipe-user-pages-soft`).
+const PIPES_MAX: usize = 8;
+/// The least that is spliced into a pipe after its contents had to be discarded.
+pub(crate) const FILL_BYTES_MIN: usize = 64 << 10;
 
 pub(crate) struct Pipe {
     read: OwnedFd,
     write: OwnedFd,
     capacity: usize,
     buffered: usize,
+    /// Counts the reactor's pipes.
+    _counter: Arc<()>,
 }
 
 impl Pipe {
-    fn new() -> Result<Self, Errno> {
+    fn new(counter: Arc<()>) -> Result<Self, Errno> {
         let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
         // Keep the default size if the per-user pipe limit is reached.
         let capacity = nix::fcntl::fcntl(&write, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES))
             .or_else(|_| nix::fcntl::fcntl(&write, FcntlArg::F_GETPIPE_SZ))?;
-        Ok(Self { read, write, capacity: capacity as usize, buffered: 0 })
+        Ok(Self { read, write, capacity: capacity as usize, buffered: 0, _counter: counter })
     }
 
     /// Bytes in the pipe.
@@ -65,22 +54,21 @@ impl Pipe {
         self.buffered
     }
 
-    /// Starts splicing the next part of `segment` into the empty pipe. Pass the result to [`Pipe::filled`].
-    pub(crate) fn fill(&self, ring: &mut Ring, segment: &FileSegment, token: Token) {
-        assert!(self.buffered == 0 && segment.remaining > 0, "the pipe must be empty and the range non-empty");
-        let len = segment.remaining.min(self.capacity) as u32;
-        let offset = i64::try_from(segment.position).expect("file offsets fit in i64");
-        let splice = FileOp::Splice { fd: segment.descriptor.as_raw_fd(), offset, pipe: self.write.as_raw_fd(), len };
+    /// Starts splicing at most `bytes_max` of `range` into the empty pipe. Pass the result to [`Pipe::filled`].
+    pub(crate) fn fill(&self, ring: &mut Ring, range: &FileRange, bytes_max: usize, token: Token) {
+        assert!(self.buffered == 0 && range.len > 0, "the pipe must be empty and the range non-empty");
+        let len = range.len.min(self.capacity).min(bytes_max) as u32;
+        let offset = i64::try_from(range.position).expect("file offsets fit in i64");
+        let (fd, pipe) = (shared_file::descriptor(&range.file), self.write.as_raw_fd());
+        let splice = FileOp::Splice { fd, offset, pipe, len };
         // SAFETY: The operation holds no pointer.
         unsafe { ring.push(Op::File(splice), token) };
     }
 
     /// Records that `count` bytes entered the pipe.
-    pub(crate) fn filled(&mut self, segment: &mut FileSegment, count: usize) {
-        assert!(self.buffered == 0 && count <= segment.remaining, "spliced more than requested");
+    pub(crate) fn filled(&mut self, count: usize) {
+        assert!(self.buffered == 0, "the pipe was empty");
         self.buffered = count;
-        segment.remaining -= count;
-        segment.position += count as u64;
     }
 
     /// Splices to the socket until it would block. `more` sets `SPLICE_F_MORE`.
@@ -111,19 +99,43 @@ impl Pipe {
     }
 }
 
-/// Free list of pipes.
+/// The pipes of a reactor.
 #[derive(Default)]
-pub(crate) struct Pipes(Vec<Pipe>);
+pub(crate) struct Pipes {
+    idle: Vec<Pipe>,
+    counter: Arc<()>,
+    /// Keys of the sockets that wait for a pipe.
+    waiting: VecDeque<u32>,
+}
 
 impl Pipes {
-    pub(crate) fn take(&mut self) -> Result<Pipe, Errno> {
-        self.0.pop().map_or_else(Pipe::new, Ok)
+    fn in_use(&self) -> usize {
+        Arc::strong_count(&self.counter) - 1 - self.idle.len()
     }
 
-    /// Keeps an empty pipe for reuse, or closes it.
+    /// Queues the socket `key` for [`Self::poll_waiting`].
+    pub(crate) fn enqueue(&mut self, key: u32) {
+        self.waiting.push_back(key);
+    }
+
+    /// Returns the next queued socket, if a pipe is available for it. The socket may have closed since.
+    pub(crate) fn poll_waiting(&mut self) -> Option<u32> {
+        if self.waiting.is_empty() || self.in_use() >= PIPES_MAX { None } else { self.waiting.pop_front() }
+    }
+
+    pub(crate) fn take(&mut self) -> Result<Pipe, Errno> {
+        self.idle.pop().map_or_else(|| Pipe::new(Arc::clone(&self.counter)), Ok)
+    }
+
+    /// Whether a socket may keep its pipe while it waits for the client.
+    pub(crate) fn may_keep(&self) -> bool {
+        self.in_use() <= PIPES_MAX / 2
+    }
+
+    /// Keeps an empty pipe of full capacity for reuse, or closes it.
     pub(crate) fn recycle(&mut self, pipe: Pipe) {
-        if pipe.buffered == 0 && self.0.len() < IDLE_PIPES_MAX {
-            self.0.push(pipe);
+        if pipe.buffered == 0 && pipe.capacity >= PIPE_BYTES as usize {
+            self.idle.push(pipe);
         }
     }
 }

@@ -14,7 +14,7 @@ use corelog_engine::net::listener::Listener;
 use corelog_engine::reactor::{self, Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, Step};
+use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, SharedFile, Step};
 use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 
@@ -35,7 +35,9 @@ pub(crate) struct Echo {
     held: Vec<(ConnectionId, Bytes)>,
     writes: BTreeMap<OpId, (ConnectionId, Bytes)>,
     /// Responses waiting for their files to open.
-    splicing: BTreeMap<OpId, (ConnectionId, Vec<FileRange>)>,
+    splicing: BTreeMap<OpId, (ConnectionId, Vec<(FileId, u64, usize)>)>,
+    /// The files that each connection is sending from.
+    spliced: BTreeMap<ConnectionId, Vec<SharedFile>>,
     /// Files that could not be sent.
     failed: u64,
     ops: u64,
@@ -116,8 +118,9 @@ impl Echo {
                     let file = FileId(1_000 + self.ops);
                     let position = u64::from_be_bytes(part[..8].try_into().unwrap());
                     let len = u32::from_be_bytes(part[8..].try_into().unwrap()) as usize;
-                    ranges.push(FileRange { file, position, len });
+                    ranges.push((file, position, len));
                     steps.push(Step::Open { file, path: SEGMENT.into(), mode: OpenMode::READ_BUFFERED });
+                    steps.push(Step::Share { file });
                 }
                 self.splicing.insert(OpId(self.ops), (connection, ranges));
                 actions.push(Action::Io { op: OpId(self.ops), steps: steps.into() });
@@ -134,24 +137,26 @@ impl StateMachine for Echo {
     fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action>) {
         match event {
             Event::ConnectionOpened { connection, .. } => assert!(self.open.insert(connection)),
-            Event::Drained { .. } => {}
+            Event::Drained { connection } => drop(self.spliced.remove(&connection)),
             Event::ConnectionClosed { connection } => {
                 assert!(self.open.remove(&connection), "closed twice");
                 self.paused.remove(&connection);
                 self.closed += 1;
+                self.failed += u64::from(self.spliced.remove(&connection).iter().flatten().any(SharedFile::has_failed));
             }
             Event::Frame { connection, frame } => self.frame(now, connection, frame, actions),
-            Event::ReplyFailed { connection, .. } => {
-                assert!(self.open.contains(&connection), "ReplyFailed must precede ConnectionClosed");
-                self.failed += 1;
-            }
             Event::Completed { op, result } if self.splicing.contains_key(&op) => {
-                result.expect("open the segment");
+                let leases = result.expect("open the segment");
                 let (connection, ranges) = self.splicing.remove(&op).unwrap();
-                let len: usize = ranges.iter().map(|range| range.len + SEPARATOR.len()).sum();
+                let len: usize = ranges.iter().map(|(.., len)| len + SEPARATOR.len()).sum();
                 let mut pieces =
                     Pieces::from_iter([Piece::Memory(Bytes::copy_from_slice(&(len as u32).to_be_bytes()))]);
-                for range in ranges {
+                for ((id, position, len), lease) in ranges.into_iter().zip(leases) {
+                    let file = SharedFile::new(id, SEGMENT.into(), lease, Default::default());
+                    if self.open.contains(&connection) {
+                        self.spliced.entry(connection).or_default().push(file.clone());
+                    }
+                    let range = FileRange { file, position, len };
                     pieces.extend([Piece::File(range), Piece::Memory(Bytes::from_static(SEPARATOR))]);
                 }
                 actions.push(Action::Reply { connection, pieces });

@@ -200,7 +200,7 @@ impl StateMachine for Relay {
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::LogDirSpace(_) => {}
             Event::Stop => self.stopping = true,
-            Event::Drained { .. } | Event::ReplyFailed { .. } | Event::Tick => {}
+            Event::Drained { .. } | Event::Tick => {}
         }
     }
 

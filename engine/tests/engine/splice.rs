@@ -148,9 +148,29 @@ fn stalled_readers_release_files_and_pipes() {
         }
         other.await_counts(|[open, closed, _]| (open, closed) == (1, 12));
         await_closed(&server);
-        assert_eq!(open("pipe:"), pipes, "a pipe with bytes in it is closed");
+        assert!(open("pipe:") <= pipes + 2 * 8, "a pipe with bytes in it is closed");
         assert_eq!(other.failed(), 0);
         assert_eq!(server.stop().connections.faulty, 12);
+    });
+}
+
+#[test]
+fn stalled_readers_do_not_exhaust_the_pipes() {
+    on_each_backend(|| {
+        let pipes = open("pipe:");
+        let (server, segment) = start(long_timeouts());
+        let mut stalled: Vec<_> = (0..20).map(|_| server.connect()).collect();
+        for (index, client) in stalled.iter_mut().enumerate() {
+            client.send(&splice_request(&[(index, 12 * MIB)]));
+            client.0.peek(&mut [0]).unwrap();
+        }
+        assert!(server.connect().call(&splice_request(&[(1, 20 * MIB)])) == expected(&segment, &[(1, 20 * MIB)]));
+        assert!(open("pipe:") <= pipes + 2 * 8);
+        // The contents of their discarded pipes are sent again.
+        for (index, client) in stalled.iter_mut().enumerate() {
+            assert!(client.receive() == expected(&segment, &[(index, 12 * MIB)]), "connection {index}");
+        }
+        assert_eq!(server.stop().connections.faulty, 0);
     });
 }
 

@@ -43,6 +43,8 @@ pub struct ConsumerConfig {
     pub partition_bytes_max: i32,
     /// `fetch.max.wait.ms`.
     pub wait_ms: i32,
+    /// Whether record bodies are copied out of the socket instead of being discarded in the kernel.
+    pub reads_bytes: bool,
 }
 
 /// Read pattern of a consumer.
@@ -95,13 +97,16 @@ pub struct Consumer {
 impl Consumer {
     /// Creates a consumer. `socket` must be connected to the leader of all its partitions.
     pub fn new(
-        socket: Socket,
+        mut socket: Socket,
         consumer_config: Arc<ConsumerConfig>,
         mode: ReadMode,
         mut cursors: Vec<FetchCursor>,
     ) -> Self {
         assert!(!cursors.is_empty(), "consumer has no partitions");
         cursors.sort_by_key(|cursor| cursor.partition);
+        if consumer_config.reads_bytes {
+            socket.copy_skipped();
+        }
         Self {
             socket,
             consumer_config,

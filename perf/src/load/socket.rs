@@ -1,7 +1,7 @@
 //! Non-blocking TCP connection that reads through a per-thread buffer, keeping idle connections small.
 //!
 //! Unparsed bytes are carried over to the next read. Skipped bytes are discarded in the kernel without a copy
-//! (`MSG_TRUNC`, see tcp(7)), unless they must be decrypted.
+//! (`MSG_TRUNC`, see tcp(7)), unless they must be decrypted or [`Socket::copy_skipped`] was called.
 
 use std::io::{ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
@@ -43,6 +43,8 @@ pub struct Socket {
     /// Unparsed bytes from the previous read.
     rest: Vec<u8>,
     skip: usize,
+    /// The flags with which skipped bytes are received.
+    skip_flags: MsgFlags,
     needed: usize,
 }
 
@@ -57,7 +59,20 @@ impl Socket {
     pub fn new(stream: Stream, address: SocketAddr) -> Result<Self> {
         let ready = stream.socket().set_nodelay(true).and_then(|()| stream.socket().set_nonblocking(true));
         ready.map_err(|source| Error::Connection { address, source })?;
-        Ok(Self { stream, session: Session::default(), address, rest: Vec::new(), skip: 0, needed: 1 })
+        Ok(Self {
+            stream,
+            session: Session::default(),
+            address,
+            rest: Vec::new(),
+            skip: 0,
+            skip_flags: MsgFlags::MSG_TRUNC,
+            needed: 1,
+        })
+    }
+
+    /// Copies skipped bytes out of the kernel, as a real consumer does.
+    pub fn copy_skipped(&mut self) {
+        self.skip_flags = MsgFlags::empty();
     }
 
     /// Returns whether a new request may be sent. An expiring SASL session is renewed once the connection `is_idle`,
@@ -100,7 +115,7 @@ impl Socket {
             }
             if self.skip > 0 {
                 let most = self.skip.min(scratch.len());
-                let dropped = self.receive(&mut scratch[..most], MsgFlags::MSG_TRUNC)?;
+                let dropped = self.receive(&mut scratch[..most], self.skip_flags)?;
                 self.skip -= dropped;
                 if dropped < most {
                     return Ok(());
@@ -164,6 +179,23 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn skipped_bytes_are_copied_only_on_request() {
+        for is_copied in [false, true] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let mut socket = Socket::connect(&Endpoint::plaintext(listener.local_addr().unwrap())).unwrap();
+            listener.accept().unwrap().0.write_all(&[9; 100]).unwrap();
+            if is_copied {
+                socket.copy_skipped();
+            }
+            let mut scratch = vec![0; 100];
+            socket.skip = 101;
+            // Ends with the connection.
+            while socket.read(&mut scratch, |_| unreachable!("everything is skipped")).is_ok() {}
+            assert_eq!((socket.skip, scratch.contains(&9)), (1, is_copied));
+        }
+    }
 
     #[test]
     fn discards_skipped_bytes_and_keeps_unparsed_ones() {

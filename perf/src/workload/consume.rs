@@ -60,6 +60,7 @@ impl Consume {
             let recorded = RecordedOptions::default()
                 .with("consumers", self.consumers)
                 .with("tail", self.tail.map_or("all".to_owned(), |tail| tail.to_string()))
+                .with("read-bytes", self.fetch.read_bytes)
                 .with("fetch-bytes", self.fetch.fetch_bytes)
                 .with("partition-bytes", self.fetch.partition_bytes)
                 .with("partitions", topic.leaders.len());

@@ -188,12 +188,15 @@ pub struct FetchOptions {
     /// Maximum bytes per partition in a Fetch response
     #[arg(long, value_name = "BYTES", default_value = "1048576", value_parser = clap::value_parser!(i32).range(1..))]
     pub partition_bytes: i32,
+    /// Copy all fetched bytes out of the socket instead of discarding record bodies in the kernel
+    #[arg(long)]
+    pub read_bytes: bool,
 }
 
 /// Matches the Java consumer's defaults.
 impl Default for FetchOptions {
     fn default() -> Self {
-        Self { fetch_bytes: 50 << 20, partition_bytes: 1 << 20 }
+        Self { fetch_bytes: 50 << 20, partition_bytes: 1 << 20, read_bytes: false }
     }
 }
 
@@ -208,6 +211,7 @@ impl FetchOptions {
             bytes_max: self.fetch_bytes,
             partition_bytes_max: self.partition_bytes,
             wait_ms: Self::WAIT_MS,
+            reads_bytes: self.read_bytes,
         }
     }
 }

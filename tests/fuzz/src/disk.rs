@@ -79,6 +79,8 @@ impl FuzzDisk {
             Step::Close { file } => {
                 self.open.remove(&file);
             }
+            // The file stays open until the target ends.
+            Step::Share { .. } => {}
             Step::Write { file, offset, data, .. } => {
                 let (inode, data) = (self.file(file), data.concat());
                 let end = offset.checked_add(data.len() as u64).ok_or(ENOSPC)?;
@@ -179,9 +181,9 @@ impl NodeDisk for FuzzDisk {
     fn is_off(&self) -> bool {
         false
     }
-    fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
+    fn send(&mut self, range: &FileRange) -> Option<Vec<u8>> {
         // The targets never look at responses.
-        self.open.remove(&range.file).map(|_| vec![0; range.len])
+        Some(vec![0; range.len])
     }
 }
 

@@ -194,7 +194,6 @@ pub fn segment_index(input: &[u8]) {
     let index = SegmentIndex::decode(offsets, times, len);
     for entry in index.offsets_from(0) {
         assert!(u64::from(entry.position) < len);
-        assert_eq!(index.last_position_until(entry.position.into()), Some(entry.position));
         assert!(
             index.entry_before_offset(entry.relative_offset).is_some_and(|before| before.position <= entry.position)
         );

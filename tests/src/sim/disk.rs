@@ -11,7 +11,8 @@
 //!
 //! # Fault model
 //!
-//! The `content` and `namespace` modules define the effects of a power cut. [`FaultDisk::inject`] fails specific steps,
+//! The `content` and `namespace` modules define the effects of a power cut, and `page_cache` those of buffered
+//! reads. [`FaultDisk::inject`] fails specific steps,
 //! [`FaultDisk::set_capacity`] limits space, and [`FaultDisk::add_fault_rate`] enables a random [`FaultKind`].
 //!
 //! | Fault | A single broker must |
@@ -28,6 +29,7 @@
 
 mod faults;
 mod latency;
+mod page_cache;
 mod space;
 mod steps;
 #[cfg(test)]
@@ -37,11 +39,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_shard::io::{DirEntry, Disk, ENOENT, FileId, FileRange, IoError, OpId, OpenMode, Step};
+use corelog_shard::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
 
 use self::faults::FaultInjector;
 pub use self::faults::{Fault, FaultKind, FaultRate};
 use self::latency::LatencyModel;
+use self::page_cache::PageCache;
+pub use self::page_cache::SEND_OVERWRITTEN;
 use self::space::Space;
 use super::content::{File, Files, PowerCutStats};
 use super::namespace::{Names, Namespace, Node, parent};
@@ -60,7 +64,7 @@ const UNUSED_MAX: usize = 64;
 pub enum StepKind {
     /// [`Step::Open`]
     Open,
-    /// [`Step::Close`]
+    /// [`Step::Close`] and [`Step::Share`]
     Close,
     /// [`Step::Write`]
     Write,
@@ -137,6 +141,7 @@ pub struct FaultDisk {
     chains: Vec<Chain>,
     /// Steps run through [`Disk`] that the power cut interrupted.
     interrupted: Vec<Step>,
+    cache: PageCache,
     faults: FaultInjector,
     space: Space,
     latency: LatencyModel,
@@ -165,6 +170,7 @@ impl FaultDisk {
             locks: BTreeSet::new(),
             chains: Vec::new(),
             interrupted: Vec::new(),
+            cache: PageCache::default(),
             faults: FaultInjector::new(seed),
             space: Space::default(),
             latency: LatencyModel::new(seed),
@@ -224,6 +230,7 @@ impl FaultDisk {
 
     /// Completes the steps due by `now_us`, stopping when a chain ends. Call it until it returns [`Advance::Idle`].
     pub fn advance_to(&mut self, now_us: u64) -> Advance {
+        self.close_released();
         loop {
             let due = self.chains.iter().enumerate().map(|(index, chain)| (chain.due_us, index));
             let Some((due_us, index)) = due.min().filter(|(due_us, _)| *due_us <= now_us) else {
@@ -248,6 +255,7 @@ impl FaultDisk {
 
     /// Completes the current step of a chain drawn at random.
     pub fn advance(&mut self) -> Advance {
+        self.close_released();
         if self.chains.is_empty() {
             return Advance::Idle;
         }
@@ -265,7 +273,7 @@ impl FaultDisk {
         let outcome = self.complete(&step, began);
         let chain = &mut self.chains[index];
         match outcome {
-            Ok(bytes) if matches!(step, Step::Read { .. }) => chain.read.push(bytes),
+            Ok(bytes) if matches!(step, Step::Read { .. } | Step::Share { .. }) => chain.read.push(bytes),
             Ok(_) => {}
             Err(mut error) => {
                 error.step = chain.done;
@@ -304,6 +312,7 @@ impl FaultDisk {
         disk.files.power_cut(&mut disk.random, &mut cut);
         cut.names = disk.names.power_cut(&mut disk.random);
         disk.faults.record_power_cut(&cut);
+        disk.cache.reset(true);
         disk.reset_process_state();
         disk
     }
@@ -325,6 +334,7 @@ impl FaultDisk {
 
     fn reset_process_state(&mut self) {
         self.open.clear();
+        self.cache.reset(false);
         self.used_ids.clear();
         self.locks.clear();
         self.chains.clear();
@@ -346,20 +356,12 @@ impl FaultDisk {
         Some(file.read(0, file.len() as usize))
     }
 
-    /// Reads a range for a zero-copy response and closes its file. Returns `None` if the file is too short.
-    pub fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
-        let opened = self.open.remove(&range.file).unwrap_or_else(|| panic!("{:?} is not open", range.file));
-        assert!(!opened.mode.direct && !opened.mode.write, "{} is not open for buffered reading", opened.path);
-        let bytes = self.files[opened.inode].read(range.position, range.len);
-        (bytes.len() == range.len).then_some(bytes)
-    }
-
     /// Durably creates or replaces a file, bypassing the fault model.
     pub fn replace(&mut self, path: &str, bytes: &[u8]) {
         let file = File::with_contents(self.block, bytes);
         if let Some(inode) = self.inode(path) {
             self.files[inode] = file;
-            return;
+            return self.cache.remove(inode);
         }
         let inode = self.add(file);
         let mut names: Names = (*self.names.visible).clone();
@@ -438,6 +440,7 @@ fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, OpenFile>) -> Cow<'a, str
         | Step::Rename { from: path, .. } => Cow::Borrowed(path),
         Step::SyncAll => Cow::Borrowed("everything"),
         Step::Close { file }
+        | Step::Share { file }
         | Step::Write { file, .. }
         | Step::Read { file, .. }
         | Step::Sync { file }
@@ -452,7 +455,7 @@ fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, OpenFile>) -> Cow<'a, str
 fn kind(step: &Step) -> StepKind {
     match step {
         Step::Open { .. } => StepKind::Open,
-        Step::Close { .. } => StepKind::Close,
+        Step::Close { .. } | Step::Share { .. } => StepKind::Close,
         Step::Write { .. } => StepKind::Write,
         Step::Read { .. } => StepKind::Read,
         Step::Sync { .. } | Step::SyncAll => StepKind::Sync,

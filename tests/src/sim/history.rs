@@ -164,7 +164,8 @@ pub struct History {
     pub corrupt_replica: Option<(BrokerId, String)>,
     /// The disk corrupts data silently, so only integrity violations count.
     pub allows_data_loss: bool,
-    /// The broker sends segments without verifying them, so clients may see CRC errors.
+    has_been_lossy: bool,
+    /// The broker may send a range that was corrupted after its verification, so clients may see CRC errors.
     pub is_zero_copy: bool,
     /// The time at which each node last started, by node id.
     pub started_at: BTreeMap<i32, std::time::Duration>,

@@ -38,8 +38,8 @@ pub trait NodeDisk: Disk {
     fn in_flight(&self) -> usize;
     /// Returns true after a power loss.
     fn is_off(&self) -> bool;
-    /// Reads a range for a zero-copy response and closes its file. Returns `None` if the file is too short.
-    fn send(&mut self, range: FileRange) -> Option<Vec<u8>>;
+    /// Reads a range for a zero-copy response. Returns `None` if the file is too short.
+    fn send(&mut self, range: &FileRange) -> Option<Vec<u8>>;
 }
 
 impl NodeDisk for FaultDisk {
@@ -55,7 +55,7 @@ impl NodeDisk for FaultDisk {
     fn is_off(&self) -> bool {
         self.is_off()
     }
-    fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
+    fn send(&mut self, range: &FileRange) -> Option<Vec<u8>> {
         self.send(range)
     }
 }
@@ -178,7 +178,6 @@ impl<D: NodeDisk> Node<D> {
         let to = match &event {
             Event::ConnectionOpened { connection, .. }
             | Event::ConnectionClosed { connection }
-            | Event::ReplyFailed { connection, .. }
             | Event::Drained { connection }
             | Event::Frame { connection, .. } => connection.shard(),
             Event::Completed { op, .. } => ShardId((op.0 >> 48) as u16),
@@ -224,7 +223,7 @@ impl<D: NodeDisk> Node<D> {
                 Action::Reply { connection, pieces } => {
                     let bytes = |piece| match piece {
                         Piece::Memory(bytes) => bytes.to_vec(),
-                        Piece::File(range) => self.disk.send(range).expect("range is within the file"),
+                        Piece::File(range) => self.disk.send(&range).expect("range is within the file"),
                     };
                     let frame = pieces.into_iter().map(bytes).collect::<Vec<_>>().concat();
                     let length = i32::from_be_bytes(*frame.first_chunk().expect("a frame begins with its length"));

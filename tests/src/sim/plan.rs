@@ -392,6 +392,7 @@ impl Plan {
 fn config(random: &mut Random, journal_file: u64) -> BrokerConfig {
     let overrides = [
         ("corelog.segment.reads", *random.one_of(&["direct", "splice"])),
+        ("corelog.scrub.interval.ms", if journal_file == 96 << 10 { "3000" } else { "604800000" }),
         ("corelog.syncfs.partitions.min", *random.one_of(&["1", "3", "1000"])),
         ("corelog.journal.files.max", *random.one_of(&["3", "4", "4"])),
         ("connections.max.idle.ms", *random.one_of(&["600000", "600000", "600000", "2000"])),

@@ -59,8 +59,6 @@ fn populated_broker() -> Result<(Broker, Values)> {
 
 fn tiny_segments(reads: &str) -> Options {
     Options::new()
-        // Splicing requires the connection and the partition to be on the same shard.
-        .cores(1)
         .set("corelog.segment.bytes.min", "1")
         .set("log.segment.bytes", "250000")
         .set("corelog.segment.reads", reads)
@@ -137,10 +135,8 @@ fn retention_during_splice() -> Result<()> {
     const VALUE: usize = 1_000_000;
     const SEALED: u64 = 24;
     let options = Options::new()
-        // Splicing requires the connection and the partition to be on the same shard.
         .cores(1)
         .argument("--memory=1G")
-        .set("corelog.segment.reads", "splice")
         .set("log.segment.bytes", "24100000")
         .set("log.retention.bytes", "3000000")
         .set("log.retention.check.interval.ms", "50");
@@ -203,9 +199,11 @@ fn truncated_segment_is_reported() -> Result<()> {
     let name = "topics/t-0/00000000000000000000.log";
     let path = copy.path().join("data").join(name);
     let file = std::fs::File::options().write(true).open(&path)?;
-    file.set_len(file.metadata()?.len() - 5)?;
     let spliced = tiny_segments("splice").try_start(copy, ANY_PORT).expect("the broker starts on the copy");
     let mut client = Client::connect(spliced.address())?;
+    // The first fetch verifies the segment, so the second does not read it.
+    assert_eq!(client.fetch(TOPIC, 0, 0, 10_000_000)?.error, ErrorCode::NONE);
+    file.set_len(file.metadata()?.len() - 5)?;
     client.send_fetch(TOPIC, 0, 0, 10_000_000, 0)?;
     assert!(client.is_closed_by_broker(), "an incomplete response must close the connection");
     wait_until("the truncation is logged", || spliced.stderr().contains(&format!("{name} ends at byte")));

@@ -142,12 +142,21 @@ pub struct CleanerConfig {
     pub bytes_per_second: u64,
 }
 
+/// Scrubber settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubConfig {
+    /// `corelog.scrub.bytes.per.second`, per shard; 0 disables the scrubber.
+    pub bytes_per_second: u64,
+    /// `corelog.scrub.interval.ms`: the least time between the starts of two passes.
+    pub interval_ms: u64,
+}
+
 /// Read path for data outside the tail cache (`corelog.segment.reads`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentReads {
     /// Bypass the page cache and verify each batch before sending it.
     Direct,
-    /// Splice sealed segments from the page cache to the socket, without verification.
+    /// Read through the page cache, and splice verified ranges from it to connections without TLS.
     Splice,
 }
 
@@ -203,6 +212,8 @@ pub struct BrokerConfig {
     pub cleaner: CleanerConfig,
     /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
+    /// Scrubber settings.
+    pub scrub: ScrubConfig,
     /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
     pub syncfs_partitions_min: usize,
     /// `max.incremental.fetch.session.cache.slots`.
@@ -274,7 +285,8 @@ impl Default for BrokerConfig {
                 buffer_bytes: 0,
                 bytes_per_second: 0,
             },
-            segment_reads: SegmentReads::Direct,
+            segment_reads: SegmentReads::Splice,
+            scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
             syncfs_partitions_min: 0,
             fetch_sessions_max: 0,
             retention_check_interval_ms: 0,

@@ -42,9 +42,9 @@ fn names_are_unique_and_defaults_valid() {
 }
 
 #[test]
-fn segment_reads_default_to_direct() {
+fn segment_reads_default_to_splice() {
     let reads = |value: &str| configured(&[("corelog.segment.reads", value)]).unwrap().segment_reads;
-    assert_eq!(configured(&[]).unwrap().segment_reads, SegmentReads::Direct);
+    assert_eq!(configured(&[]).unwrap().segment_reads, SegmentReads::Splice);
     assert_eq!((reads("direct"), reads(" splice ")), (SegmentReads::Direct, SegmentReads::Splice));
     let rejected = rejection(&[("corelog.segment.reads", "mmap")]);
     assert_eq!(rejected, "corelog.segment.reads: string must be one of: direct, splice; got \"mmap\"");

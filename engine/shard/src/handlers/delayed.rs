@@ -85,8 +85,6 @@ pub(crate) struct ReadBudget {
     pub(crate) is_sending: bool,
     /// The connection has an unsent zero-copy response.
     pub(crate) is_splicing: bool,
-    /// The response may use zero-copy.
-    pub(crate) may_splice: bool,
 }
 
 impl ReadBudget {
@@ -165,10 +163,9 @@ pub(crate) struct RemoteBytes {
     pub(crate) bytes: u64,
 }
 
-/// The disk read of at most `bytes` for entry `index` finished.
+/// The disk read for entry `index` finished.
 pub(crate) struct ReadDone {
     pub(crate) index: usize,
-    pub(crate) bytes: usize,
     pub(crate) result: Result<Fetched, ErrorCode>,
 }
 

@@ -1,6 +1,5 @@
 //! Encoded response frames, with late patching of `throttle_time_ms`.
 
-use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
@@ -11,7 +10,6 @@ use crate::config::BrokerConfig;
 use crate::handlers::{HandlerResult, RequestError};
 use crate::io::{FileRange, Piece, Pieces};
 use crate::quota::Client;
-use crate::storage::SegmentRange;
 use crate::types::ListenerId;
 
 /// Suffix of the field's qualified name in response schemas.
@@ -72,14 +70,14 @@ impl ReplyTo {
     }
 
     /// Encodes a zero-copy response whose gaps are filled with `ranges`, in order.
-    pub(crate) fn respond_from_files<'a>(&self, response: &impl Message<'a>, ranges: &[FileRange]) -> HandlerResult {
+    pub(crate) fn respond_from_files<'a>(&self, response: &impl Message<'a>, ranges: &[&FileRange]) -> HandlerResult {
         let mut ranges = ranges.iter();
         let piece = |segment| match segment {
             Segment::Bytes(bytes) => Piece::Memory(bytes),
             Segment::Gap(len) => {
                 let range = ranges.next().expect("a range for each gap");
                 assert_eq!(range.len, len, "ranges fill their gaps");
-                Piece::File(*range)
+                Piece::File((*range).clone())
             }
         };
         let segments = encode_response_with_gaps(self.correlation_id, self.api, self.version, response);
@@ -93,8 +91,6 @@ impl ReplyTo {
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) pieces: Pieces,
-    /// The segment ranges that the file pieces refer to.
-    pub(crate) spliced: Vec<SegmentRange>,
     /// Position of `throttle_time_ms` in the first piece, if it is the first field of the response.
     position: Option<usize>,
     throttle_ms: u32,
@@ -105,7 +101,7 @@ impl Frame {
     pub(crate) fn new<'a, M: Message<'a>>(to: &ReplyTo, _: &M, pieces: Pieces, throttle_ms: u32) -> Self {
         let header = usize::try_from(to.api.response_header_version(to.version)).expect("0 or 1");
         let position = starts_with_throttle_time::<M>(to.version).then_some(LENGTH_AND_CORRELATION_ID + header);
-        Self { pieces, spliced: Vec::new(), position, throttle_ms }
+        Self { pieces, position, throttle_ms }
     }
 
     pub(crate) fn throttle_ms(&self) -> u32 {

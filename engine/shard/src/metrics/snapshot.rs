@@ -123,6 +123,32 @@ pub struct ServerStats {
     pub splicing_connections: u64,
 }
 
+/// Counters of reads from segment files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadCounts {
+    /// Bytes returned as file ranges.
+    pub zero_copy_bytes: u64,
+    /// Bytes that were not read, because an earlier read had verified them.
+    pub unread_bytes: u64,
+    /// Fetches that found their data already read ahead.
+    pub read_ahead_hits: u64,
+    /// Times that a batch in the page cache failed verification and was read again with direct I/O.
+    pub page_cache_bypasses: u64,
+}
+
+/// Progress and findings of the scrubber.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScrubStats {
+    /// Bytes read.
+    pub bytes: u64,
+    /// Completed passes over all replicas.
+    pub passes: u64,
+    /// Corrupt files found, once per pass.
+    pub errors: u64,
+    /// Corrupt files found by the last pass, or by the current one if that is more.
+    pub corrupt_files: u64,
+}
+
 /// Storage gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
@@ -140,6 +166,12 @@ pub struct LogStats {
     pub read_bytes: u64,
     /// Memory held by indexes of sealed segments.
     pub index_bytes: u64,
+    /// Counters of segment reads.
+    pub reads: ReadCounts,
+    /// The scrubber.
+    pub scrub: ScrubStats,
+    /// Segment files that are open for reads and responses.
+    pub open_segments: u64,
     /// Journal files in use.
     pub journal_files_used: u64,
     /// Maximum number of journal files.

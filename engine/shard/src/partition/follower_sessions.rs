@@ -24,7 +24,7 @@ use super::replica::{ReplicaContext, ReplicaTable, high_watermark};
 use super::throttle::Throttle;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest, Slices};
+use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
 use crate::types::{ConnectionId, Instant, Micros, Offset};
 
 /// Bytes read from one partition before the next gets its turn.
@@ -50,6 +50,8 @@ pub(super) struct FollowerSessions {
 struct Session {
     connection: ConnectionId,
     follower: BrokerId,
+    /// Whether the connection can send file ranges.
+    may_splice: bool,
     credit: i64,
     /// The follower's throttle, and its rate in bytes per second.
     throttle: Throttle,
@@ -83,10 +85,11 @@ struct Transfer {
 }
 
 impl FollowerSessions {
-    pub(super) fn open(&mut self, now: Instant, connection: ConnectionId, follower: BrokerId) {
+    pub(super) fn open(&mut self, cx: &ReplicaContext<'_>, connection: ConnectionId, follower: BrokerId) {
         let session = Session {
             connection,
             follower,
+            may_splice: cx.config.peer_tls_listener().is_none(),
             credit: 0,
             throttle: Throttle::default(),
             throttle_rate: None,
@@ -96,7 +99,7 @@ impl FollowerSessions {
             response: Response::default(),
             is_pinged: false,
             is_disk_low: false,
-            expires_at: now + SESSION_TIMEOUT,
+            expires_at: cx.now.monotonic + SESSION_TIMEOUT,
         };
         self.sessions.insert(connection, session);
     }
@@ -170,7 +173,7 @@ impl FollowerSessions {
         result: &Result<Fetched, ErrorCode>,
     ) {
         let Some(transfer) = self.reads.remove(&read) else { return };
-        let records = if let Ok(Fetched::Memory(slices)) = result { Some(slices.clone()) } else { None };
+        let records = result.as_ref().ok().cloned();
         if let Some(session) = self.sessions.get_mut(&transfer.session) {
             self.bytes_out += session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
         }
@@ -186,7 +189,7 @@ impl FollowerSessions {
                     continue;
                 };
                 let records = match read {
-                    Read::Records { segments, .. } => Some(segments),
+                    Read::Records { segments, .. } => Some(Fetched::Memory(segments)),
                     Read::OutOfRange | Read::Failed(_) => None,
                     Read::Pending(read) => {
                         self.reads.insert(read, transfer);
@@ -233,7 +236,7 @@ impl Session {
         for subscription in &request.subscriptions {
             match self.subscribe(cx, table, BrokerEpoch(request.broker_epoch), subscription) {
                 Ok(stream) => self.handle_ack(cx, table, &Ack { stream, ..subscription.position })?,
-                Err(kind) => self.send(cx, Update { stream: subscription.position.stream, kind }, Slices::new()),
+                Err(kind) => self.send(cx, Update { stream: subscription.position.stream, kind }, Fetched::empty()),
             }
         }
         request.acks.iter().try_for_each(|ack| self.handle_ack(cx, table, ack))
@@ -271,6 +274,7 @@ impl Session {
             sent: (Offset::NONE, Offset::NONE),
             is_scheduled: false,
             is_deferred: false,
+            has_sent: false,
         }));
         Ok(id)
     }
@@ -336,6 +340,8 @@ impl Session {
         let follower = self.find(table, id)?;
         let (partition, now, from) =
             (PartitionId(id.leader_partition), cx.now.monotonic, follower.stream.as_ref()?.next);
+        // A follower subscribes again after rejecting a batch. That read must verify it, even if an earlier one has.
+        let zero_copy = self.may_splice && follower.stream.as_ref()?.has_sent;
         let log = cx.logs.partition(partition);
         let may_throttle = follower.state == SyncState::OutOfSync && from < log.log_end;
         let leader_rate = (cx.config.replication.leader_throttle.map(|rate| cx.per_shard(rate)))
@@ -359,7 +365,7 @@ impl Session {
         };
         self.charge(leader_throttle, transfer, max_bytes as i64);
         let request =
-            ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy: false, is_follower: true };
+            ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy, is_follower: true };
         Some((transfer, cx.logs.read(partition, request, cx.actions)))
     }
 
@@ -370,18 +376,18 @@ impl Session {
         table: &mut ReplicaTable,
         leader_throttle: &mut Throttle,
         transfer: Transfer,
-        records: Option<Slices>,
+        records: Option<Fetched>,
     ) -> u64 {
         let id = transfer.stream;
         self.charge(leader_throttle, transfer, -(transfer.charged as i64));
         let Some(stream) = self.find(table, id).and_then(|follower| follower.stream.as_mut()) else { return 0 };
         let Some(records) = records else {
             self.end_stream(cx, table, id);
-            self.send(cx, Update { stream: id, kind: UpdateKind::Retry }, Slices::new());
+            self.send(cx, Update { stream: id, kind: UpdateKind::Retry }, Fetched::empty());
             return 0;
         };
         let log = cx.logs.partition(PartitionId(id.leader_partition));
-        let (bytes, offsets) = (records.iter().map(Bytes::len).sum::<usize>(), (high_watermark(log), log.log_start));
+        let (bytes, offsets) = (records.len(), (high_watermark(log), log.log_start));
         stream.is_scheduled = false;
         if bytes > limits::OVERSIZED_BYTES {
             if self.credit <= 0 {
@@ -389,11 +395,12 @@ impl Session {
                 self.schedule(stream);
                 return 0;
             }
-            self.response.push(Update { stream: id, kind: UpdateKind::Oversized(bytes as u32) }, Slices::new());
+            self.response.push(Update { stream: id, kind: UpdateKind::Oversized(bytes as u32) }, Fetched::empty());
             cx.actions.push(Action::Reply { connection: self.connection, pieces: self.response.take() });
         }
-        if let Some(next) = next_offset(&records) {
-            stream.next = next;
+        let next = records.file_range().map(|found| found.next_offset).or_else(|| next_offset(records.slices()));
+        if let Some(next) = next {
+            (stream.next, stream.has_sent) = (next, true);
             if next < log.log_end {
                 self.schedule(stream);
             }
@@ -417,7 +424,7 @@ impl Session {
         }
     }
 
-    fn send(&mut self, cx: &mut ReplicaContext<'_>, update: Update, records: Slices) {
+    fn send(&mut self, cx: &mut ReplicaContext<'_>, update: Update, records: Fetched) {
         self.credit -= UPDATE_BYTES;
         self.response.push(update, records);
         if self.response.is_full() {

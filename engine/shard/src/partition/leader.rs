@@ -77,6 +77,8 @@ pub(super) struct Stream {
     pub(super) is_scheduled: bool,
     /// It is in the session's list of offset updates.
     pub(super) is_deferred: bool,
+    /// Whether it has sent records.
+    pub(super) has_sent: bool,
 }
 
 impl Leader {

@@ -17,7 +17,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use crate::io::{Piece, Pieces};
-use crate::storage::Slices;
+use crate::storage::Fetched;
 use crate::types::Offset;
 
 const VERSION: u8 = 1;
@@ -143,7 +143,7 @@ impl Request {
 #[derive(Debug, Default)]
 pub(super) struct Response {
     updates: Vec<Update>,
-    records: Vec<Bytes>,
+    records: Vec<Piece>,
     record_bytes: usize,
 }
 
@@ -151,10 +151,14 @@ impl Response {
     /// Record bytes after which a response is sent.
     const BYTES_MAX: usize = 1 << 20;
 
-    pub(super) fn push(&mut self, update: Update, records: Slices) {
+    pub(super) fn push(&mut self, update: Update, records: Fetched) {
         self.updates.push(update);
-        self.record_bytes += records.iter().map(Bytes::len).sum::<usize>();
-        self.records.extend(records);
+        self.record_bytes += records.len();
+        match records {
+            Fetched::Memory(slices) => self.records.extend(slices.into_iter().map(Piece::Memory)),
+            Fetched::FileRange(found) => self.records.push(Piece::File(found.range)),
+            Fetched::WithAborted(..) => unreachable!("followers do not filter transactions"),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -169,7 +173,7 @@ impl Response {
     pub(super) fn take(&mut self) -> Pieces {
         let header = header(MessageKind::Replication, &self.updates, core::mem::take(&mut self.record_bytes));
         self.updates.clear();
-        core::iter::once(header).chain(self.records.drain(..).map(Piece::Memory)).collect()
+        core::iter::once(header).chain(self.records.drain(..)).collect()
     }
 
     /// Returns the updates of a frame, each with its records.
@@ -250,7 +254,7 @@ mod tests {
         let kind =
             UpdateKind::Records { bytes: 3, high_watermark: Offset(7), log_start: Offset(1), is_throttled: true };
         let (mut response, update) = (Response::default(), Update { stream: STREAM, kind });
-        response.push(update, [Bytes::from_static(b"a"), Bytes::from_static(b"bc")].into_iter().collect());
+        response.push(update, Fetched::Memory([b"a".as_slice(), b"bc"].into_iter().map(Bytes::from_static).collect()));
         (frame(response.take()), update)
     }
 

@@ -243,7 +243,7 @@ impl Replicas {
     ) {
         match attempt {
             Some(attempt) => self.fetchers.handle_connect(cx, attempt, Ok::<_, ConnectError>(connection)),
-            None => self.sessions.open(cx.now.monotonic, connection, peer),
+            None => self.sessions.open(cx, connection, peer),
         }
     }
 

@@ -424,6 +424,8 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
     LogLimits {
         tail_bytes: config.memory.tail as usize,
         read_bytes: config.memory.reads as usize,
+        segment_reads: config.segment_reads,
+        scrub: config.scrub,
         retention_check_ms: config.retention_check_interval_ms,
         producer_expiration_ms: config.producer_id_expiration_ms,
         cleaner: config.cleaner,
@@ -471,7 +473,7 @@ impl From<OpenError> for StartError {
 pub fn run_chain(disk: &mut dyn Disk, steps: impl IntoIterator<Item = Step>) -> Result<Vec<Bytes>, IoError> {
     let mut read = Vec::new();
     for (step, item) in steps.into_iter().enumerate() {
-        let is_read = matches!(item, Step::Read { .. });
+        let is_read = matches!(item, Step::Read { .. } | Step::Share { .. });
         let bytes = disk.run(item).map_err(|e| IoError { step, ..e })?;
         if is_read {
             read.push(bytes);

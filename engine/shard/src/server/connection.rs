@@ -10,17 +10,15 @@
 //! - A request in the backlog holds no memory besides its frame.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 
 use crate::handlers::ApiSpec;
-use crate::io::{FileId, Piece, Pieces};
+use crate::io::{Piece, Pieces};
 use crate::limits;
 use crate::metrics::Received;
 use crate::quota::Client;
-use crate::storage::SegmentRange;
 use crate::types::{Instant, Session};
 
 /// Maximum capacity that an empty backlog retains.
@@ -53,7 +51,8 @@ pub(crate) struct Connection {
     sending_bytes: usize,
     /// Unsent response bytes that are still below the threshold for being charged.
     uncounted_bytes: usize,
-    splice: SpliceState,
+    /// Whether a response with file ranges is being sent. The next fetch waits for it.
+    is_splicing: bool,
     paused: bool,
     /// Whether the connection is in one of the scheduler's queues.
     queued: bool,
@@ -64,17 +63,6 @@ pub(crate) struct Connection {
     /// Quota entity of the latest request.
     pub(super) client: Client,
     closing: bool,
-}
-
-/// Progress of a zero-copy response. A connection has at most one at a time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum SpliceState {
-    #[default]
-    Idle,
-    /// Segment files are being opened and searched.
-    Reading,
-    /// The reactor is sending these ranges.
-    Sending(Vec<SegmentRange>),
 }
 
 /// The state of an in-flight request.
@@ -103,7 +91,7 @@ impl Connection {
             last_completed: Received::new(&[], now),
             sending_bytes: 0,
             uncounted_bytes: 0,
-            splice: SpliceState::Idle,
+            is_splicing: false,
             paused: false,
             queued: false,
             blocked: false,
@@ -309,44 +297,19 @@ impl Connection {
         core::mem::take(&mut self.sending_bytes)
     }
 
-    /// Whether a zero-copy response is being prepared or sent.
+    /// Whether a zero-copy response is being sent.
     pub(crate) fn is_splicing(&self) -> bool {
-        self.splice != SpliceState::Idle
+        self.is_splicing
     }
 
-    /// Starts preparing a zero-copy response.
-    pub(crate) fn begin_splice(&mut self) {
-        assert!(!self.is_splicing(), "a zero-copy response is already in progress");
-        self.splice = SpliceState::Reading;
-    }
-
-    /// Whether a zero-copy response is being prepared.
-    pub(crate) fn is_preparing_splice(&self) -> bool {
-        matches!(self.splice, SpliceState::Reading)
-    }
-
-    /// Records the file ranges of the prepared response. Returns `false`, and ends splicing, if there are none.
-    pub(crate) fn set_spliced(&mut self, ranges: Vec<SegmentRange>) -> bool {
-        assert!(self.is_preparing_splice(), "no zero-copy response is being prepared");
-        self.splice = if ranges.is_empty() { SpliceState::Idle } else { SpliceState::Sending(ranges) };
-        self.is_splicing()
-    }
-
-    /// Returns the range that is being sent from `file`.
-    pub(crate) fn spliced(&self, file: FileId) -> Option<SegmentRange> {
-        match &self.splice {
-            SpliceState::Sending(ranges) => ranges.iter().find(|spliced| spliced.range.file == file).copied(),
-            SpliceState::Idle | SpliceState::Reading => None,
-        }
+    /// Records a response passed to the reactor. Returns whether it starts a zero-copy send.
+    pub(crate) fn begin_splice(&mut self, pieces: &[Piece]) -> bool {
+        pieces.iter().any(|piece| matches!(piece, Piece::File(_))) && !core::mem::replace(&mut self.is_splicing, true)
     }
 
     /// Records that the send queue is empty. Returns whether that completed a zero-copy response.
     pub(crate) fn end_splice(&mut self) -> bool {
-        let ends = matches!(self.splice, SpliceState::Sending(_));
-        if ends {
-            self.splice = SpliceState::Idle;
-        }
-        ends
+        core::mem::take(&mut self.is_splicing)
     }
 
     fn slot(&mut self, number: u64) -> &mut Slot {
@@ -379,16 +342,14 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use crate::types::Offset;
     use alloc::vec;
+    use alloc::vec::Vec;
     use core::net::{Ipv4Addr, SocketAddr};
 
     use proptest::prelude::*;
     use smallvec::smallvec;
 
     use super::*;
-    use crate::io::FileRange;
-    use crate::storage::PartitionId;
 
     fn connection() -> Connection {
         Connection::new(
@@ -495,24 +456,6 @@ mod tests {
         assert!(!connection.push_frame(Bytes::from_static(b"x")));
         connection.start_closing();
         assert_eq!(connection.held(), (0, 0, 0));
-    }
-
-    #[test]
-    fn one_spliced_response_at_a_time() {
-        let mut connection = connection();
-        let range = FileRange { file: FileId(7), position: 3, len: 5 };
-        let spliced = SegmentRange { range, partition: PartitionId(1), segment: Offset(40) };
-        connection.begin_splice();
-        assert!(connection.is_splicing());
-        assert!(!connection.end_splice(), "the drain was for an earlier response");
-        assert!(connection.set_spliced(vec![spliced]));
-        assert_eq!((connection.spliced(FileId(7)), connection.spliced(FileId(8))), (Some(spliced), None));
-        assert_eq!(connection.charge_unsent(&[Piece::File(range)]), 0, "file ranges use no memory");
-        assert!(connection.end_splice());
-        assert!(!connection.is_splicing() && !connection.end_splice());
-        connection.begin_splice();
-        assert!(!connection.set_spliced(vec![]), "everything was in memory");
-        assert!(!connection.is_splicing());
     }
 
     proptest! {

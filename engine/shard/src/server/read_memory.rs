@@ -3,7 +3,6 @@
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::connection::Connection;
-use crate::config::SegmentReads;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
 use crate::io::Piece;
@@ -26,6 +25,7 @@ impl ReadMemory {
     /// Charges a response that was passed to the reactor.
     pub(super) fn charge_unsent(&mut self, id: ConnectionId, connection: &mut Connection, pieces: &[Piece]) {
         self.used_bytes += connection.charge_unsent(pieces);
+        self.splicing += usize::from(connection.begin_splice(pieces));
         if connection.sending_bytes() > limits::OVERSIZED_BYTES {
             self.oversized.insert(id, connection.sending_bytes());
         }
@@ -35,6 +35,7 @@ impl ReadMemory {
     pub(super) fn release_sent(&mut self, id: ConnectionId, connection: &mut Connection) {
         let bytes = connection.release_sent();
         self.used_bytes -= bytes;
+        self.splicing -= usize::from(connection.end_splice());
         if bytes > limits::OVERSIZED_BYTES {
             self.oversized.remove(&id);
         }
@@ -66,9 +67,6 @@ impl ReadMemory {
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
             is_splicing: connection.is_some_and(Connection::is_splicing),
-            may_splice: cx.config.segment_reads == SegmentReads::Splice
-                && connection.is_some_and(|it| !cx.config.listeners.protocol(it.session().listener).is_tls())
-                && self.splicing < limits::SPLICING_CONNECTIONS_MAX,
         }
     }
 }

@@ -235,7 +235,6 @@ impl TestBroker {
         let shard = match &event {
             Event::ConnectionOpened { connection, .. }
             | Event::ConnectionClosed { connection }
-            | Event::ReplyFailed { connection, .. }
             | Event::Drained { connection }
             | Event::Verified { connection, .. }
             | Event::Frame { connection, .. } => connection.shard(),
@@ -307,9 +306,9 @@ impl TestBroker {
                 Action::Reply { connection, pieces } => {
                     assert!(!self.closed.contains(&connection), "nothing is sent after the close");
                     let frame = match self.send_pieces(pieces) {
-                        Ok(frame) => frame,
-                        Err(file) => {
-                            broken.push((connection, file));
+                        Some(frame) => frame,
+                        None => {
+                            broken.push(connection);
                             continue;
                         }
                     };
@@ -337,10 +336,9 @@ impl TestBroker {
                 Action::Fatal { message } => panic!("{message}"),
             }
         }
-        for (connection, file) in broken {
+        for connection in broken {
             let mut more = Vec::new();
             let origin = &mut self.shards[usize::from(connection.shard().0)];
-            origin.handle(self.now, Event::ReplyFailed { connection, file }, &mut more);
             origin.handle(self.now, Event::ConnectionClosed { connection }, &mut more);
             self.closed.insert(connection);
             self.execute_for(connection.shard(), more);
@@ -360,28 +358,30 @@ impl TestBroker {
         self.execute_for(connection.shard(), more);
     }
 
-    /// Assembles a response, or returns the file that was too short for it.
-    fn send_pieces(&mut self, pieces: Pieces) -> Result<Vec<u8>, FileId> {
+    /// Assembles a response. Returns `None` if a file was too short for it.
+    fn send_pieces(&mut self, pieces: Pieces) -> Option<Vec<u8>> {
         let mut frame = vec![];
-        let mut failed = None;
         for piece in pieces {
             match piece {
                 Piece::Memory(bytes) => frame.extend_from_slice(&bytes),
-                Piece::File(range) => match self.disk.send(range) {
-                    Some(bytes) => {
-                        self.spliced_bytes += bytes.len();
-                        frame.extend_from_slice(&bytes);
-                    }
-                    None => failed = failed.or(Some(range.file)),
-                },
+                Piece::File(range) => {
+                    frame.extend_from_slice(self.disk.send(&range)?);
+                    self.spliced_bytes += range.len;
+                }
             }
         }
-        failed.map_or(Ok(frame), Err)
+        Some(frame)
     }
 
     /// Returns the number of open partition files.
     pub(crate) fn open_segments(&self) -> usize {
-        self.disk.open.values().filter(|path| path.starts_with("topics/")).count()
+        let is_released = |file| self.disk.leases.get(file).is_some_and(Bytes::is_unique);
+        self.disk.open.iter().filter(|(file, path)| path.starts_with("topics/") && !is_released(*file)).count()
+    }
+
+    /// Returns the bytes read from `.log` files.
+    pub(crate) fn segment_bytes_read(&self) -> usize {
+        self.disk.segment_bytes_read
     }
 
     /// Returns the number of individual syncs of partition files since the last startup.
@@ -613,7 +613,9 @@ impl TestBroker {
 pub(crate) struct MemoryDisk {
     files: BTreeMap<String, Vec<u8>>,
     open: BTreeMap<FileId, String>,
+    leases: BTreeMap<FileId, Bytes>,
     reads_fail: bool,
+    segment_bytes_read: usize,
     synced_segment_files: usize,
 }
 
@@ -623,11 +625,12 @@ impl MemoryDisk {
         self.files.get_mut(path).expect("open files exist")
     }
 
-    /// Reads a range and closes the file. Returns `None` if the file is too short.
-    fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
-        let FileRange { file, position, len } = range;
-        let content = self.file(file).get(position as usize..position as usize + len).map(<[u8]>::to_vec);
-        self.open.remove(&file);
+    /// Reads a range. Returns `None` if the file is too short.
+    fn send(&mut self, FileRange { file, position, len }: &FileRange) -> Option<&[u8]> {
+        let content = self.file(file.id()).get(*position as usize..*position as usize + len);
+        if content.is_none() {
+            file.set_failed();
+        }
         content
     }
 
@@ -658,6 +661,7 @@ impl Disk for MemoryDisk {
                 // After a failed chain, the shard also closes files that were never opened.
                 self.open.remove(&file);
             }
+            Step::Share { file } => return Ok(self.leases.entry(file).insert_entry(vec![0].into()).get().clone()),
             Step::Write { file, offset, data, .. } => {
                 let data = data.concat();
                 let content = self.file(file);
@@ -669,6 +673,7 @@ impl Disk for MemoryDisk {
                 if self.reads_fail {
                     return fail(EIO, "read");
                 }
+                self.segment_bytes_read += if self.open[&file].ends_with(".log") { len } else { 0 };
                 let content = self.file(file);
                 let start = content.len().min(offset as usize);
                 let end = content.len().min(start + len);

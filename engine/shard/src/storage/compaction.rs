@@ -18,7 +18,6 @@ mod output;
 pub(crate) mod replacement;
 mod selection;
 mod source;
-mod throttle;
 mod transactions;
 
 pub use replacement::Replacement;
@@ -33,6 +32,7 @@ use crate::storage::read::Reads;
 use crate::storage::removal::Removals;
 use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
+use crate::storage::throttle::Throttle;
 use crate::storage::writeback::WriteBack;
 use crate::storage::{Bound, LogEvents, PartitionId, StorageError};
 use crate::types::{Instant, Micros, Now};
@@ -42,7 +42,6 @@ use alloc::format;
 use job::{Job, Stage, StepResult};
 use offset_map::OffsetMap;
 use source::Source;
-use throttle::Throttle;
 use transactions::Transactions;
 
 /// Decompressed bytes processed per poll. A single batch may exceed this.

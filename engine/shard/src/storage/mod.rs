@@ -23,10 +23,12 @@ mod read;
 mod removal;
 pub mod repair_marker;
 mod retention;
+mod scrub;
 mod store;
 mod submit;
 pub mod superblock;
 mod tail_cache;
+mod throttle;
 pub(crate) mod truncation;
 pub mod writeback;
 
@@ -36,7 +38,7 @@ pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
 pub use log::aborted::AbortedTransaction;
 pub use store::LogStore;
 
-use crate::config::CleanerConfig;
+use crate::config::{CleanerConfig, ScrubConfig, SegmentReads};
 use crate::io::FileRange;
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
 use alloc::boxed::Box;
@@ -182,7 +184,7 @@ pub type Slices = SmallVec<[Bytes; 1]>;
 pub enum Fetched {
     /// Whole batches.
     Memory(Slices),
-    /// A file range. The receiver must pass the open file to a response or to [`LogStore::close_file`].
+    /// Whole batches in a file. Only if [`ReadRequest::zero_copy`] is set.
     FileRange(SegmentRange),
     /// Either of these, with the aborted transactions that overlap it. Only from [`LogStore::read_committed`].
     WithAborted(Box<Fetched>, Vec<AbortedTransaction>),
@@ -203,6 +205,11 @@ impl Fetched {
         }
     }
 
+    /// Returns the bytes of the batches that are in memory.
+    pub(crate) fn memory(&self) -> usize {
+        self.slices().iter().map(Bytes::len).sum()
+    }
+
     /// Attaches the aborted transactions, if there are any.
     pub(crate) fn with_aborted(self, aborted: Vec<AbortedTransaction>) -> Self {
         if aborted.is_empty() { self } else { Self::WithAborted(Box::new(self), aborted) }
@@ -218,10 +225,10 @@ impl Fetched {
     }
 
     /// Returns the file range, if the batches are not in memory.
-    pub fn file_range(&self) -> Option<SegmentRange> {
+    pub fn file_range(&self) -> Option<&SegmentRange> {
         match self {
             Self::Memory(_) => None,
-            Self::FileRange(found) => Some(*found),
+            Self::FileRange(found) => Some(found),
             Self::WithAborted(records, _) => records.file_range(),
         }
     }
@@ -232,15 +239,13 @@ impl Fetched {
     }
 }
 
-/// Batches in a sealed segment file, for a zero-copy send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Verified batches in a segment file, for a zero-copy send.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRange {
     /// The bytes.
     pub range: FileRange,
-    /// The partition.
-    pub partition: PartitionId,
-    /// The base offset of their segment.
-    pub segment: Offset,
+    /// The offset after the last batch.
+    pub next_offset: Offset,
 }
 
 /// A record found by its timestamp.
@@ -271,7 +276,7 @@ pub struct LogEvents {
     pub removed: Vec<PartitionId>,
     /// Finished truncations, resets, assignments and drops, with the new log end offset.
     pub truncated: Vec<(PartitionId, Result<Offset, TruncateError>)>,
-    /// Partitions in which a read, compaction or truncation found a corrupt, short or missing segment. May contain
+    /// Partitions in which a read, compaction, truncation or scrub found a corrupt, short or missing segment. May contain
     /// duplicates.
     pub corrupt: Vec<PartitionId>,
 }
@@ -300,6 +305,10 @@ pub struct LogLimits {
     pub tail_bytes: usize,
     /// Memory for reads from disk in flight, in bytes.
     pub read_bytes: usize,
+    /// `corelog.segment.reads`.
+    pub segment_reads: SegmentReads,
+    /// Scrubber settings.
+    pub scrub: ScrubConfig,
     /// `log.retention.check.interval.ms`.
     pub retention_check_ms: u64,
     /// `producer.id.expiration.ms`.

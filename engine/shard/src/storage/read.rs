@@ -1,43 +1,52 @@
 //! Disk reads for fetches and timestamp lookups that miss the tail cache.
 //!
-//! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every returned batch
-//! is verified (CRC, offsets, leader epoch). Zero-copy fetches read only batch headers and return a file range
-//! ([`zero_copy`]). A `read_committed` fetch then searches the transaction indexes ([`completion`]).
+//! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every batch that is read
+//! for a [`fetch`] is verified (CRC, offsets, leader epoch). Segment [`files`] stay open, and sequential fetches read
+//! [`ahead`].
 //!
 //! Invariants:
-//! - Buffers in flight stay within the memory limit; further jobs queue in FIFO order.
+//! - Buffers in flight, and the reads started per iteration, are limited; further jobs queue in FIFO order.
 //! - A read never passes the flushed offset; later data is in the tail cache.
 //! - No read starts during a compaction swap, and reads that overlap one are repeated.
 //! - An index entry is trusted only if the batch at its position matches; otherwise the whole segment is scanned.
-//! - Every opened file is closed or handed over with its file range.
+//! - The page cache is not assumed to be coherent with direct writes. A file range covers only bytes that were
+//!   [`verified`] through it after they were flushed, and only a direct read can declare a batch corrupt.
 
+mod ahead;
 mod cache;
-mod completion;
+mod fetch;
+mod files;
+mod lookup;
 mod search;
 mod timestamps;
-mod zero_copy;
+mod verified;
 
+pub(super) use self::search::check_batch;
 use self::search::{Next, advance};
-use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask, is_data_error};
+use crate::io::{
+    ENOENT, FileId, IoResult, LogLevel, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error, is_transient,
+};
+use crate::metrics::ReadCounts;
 use crate::storage::log::aborted::{AbortedFile, AbortedSearch};
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::storage::partitions::Partitions;
+use crate::storage::read::ahead::ReadAhead;
 use crate::storage::read::cache::{ReadCache, is_corrupt};
-use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
-use crate::storage::read::zero_copy::HeaderScan;
+use crate::storage::read::fetch::Gathered;
+use crate::storage::read::files::OpenSegments;
+use crate::storage::read::timestamps::find_in_tail;
+use crate::storage::read::verified::VerifiedRanges;
 use crate::storage::submit::{Io, opened_files};
-use crate::storage::{
-    Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadRequest, SegmentRange, paths,
-};
+use crate::storage::{Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadRequest};
 use crate::storage::{Read, TimestampTarget};
-use crate::types::{Instant, Offset};
+use crate::types::{Instant, Micros, Offset};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use corelog_wire::error_code::ErrorCode;
 
 /// Maximum size of one read, unless a single batch is larger.
@@ -46,6 +55,16 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 const READ_BYTES_MIN: u64 = 64 << 10;
 /// Bytes of cached batches that timestamp lookups may scan per iteration. A compressed batch uses the whole budget.
 const LOOKUP_BYTES_PER_ITERATION: usize = 64 << 10;
+/// Bytes of reads started per iteration; the last may exceed it. The kernel copies cached pages during submission.
+const READ_BYTES_PER_ITERATION: usize = 1 << 20;
+/// Limits on the reads in flight, which may all complete in the same iteration.
+const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_MAX: usize = 128;
+/// Interval between checks for unused files and read-ahead.
+const EXPIRY_INTERVAL: Micros = Micros::from_secs(1);
+
+/// A partition and the base offset of one of its segments.
+type SegmentKey = (PartitionId, Offset);
 
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
@@ -67,12 +86,6 @@ enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Index,
-    /// Reading batch headers for a zero-copy fetch.
-    Headers {
-        position: u64,
-        len: u64,
-        reads: u32,
-    },
     /// Reading batches. Unless `trusted`, `position` is an unverified index entry, and an error restarts the scan.
     Data {
         position: u64,
@@ -103,11 +116,18 @@ struct Job {
     file_generation: u64,
     /// Files opened by the operation in flight.
     opened: Vec<FileId>,
-    /// Whether the result should be a file range.
+    /// Whether the result may be a file range.
     is_zero_copy: bool,
     is_follower: bool,
-    /// The segment file, kept open for a zero-copy result.
-    file: Option<FileId>,
+    /// Whether the reads bypass the page cache.
+    is_direct: bool,
+    /// Whether the fetch starts where an earlier one ended.
+    is_sequential: bool,
+    /// Whether the operation in flight opens the segment.
+    is_opening: bool,
+    /// The segment file, while it is being read.
+    file: Option<SharedFile>,
+    gathered: Option<Gathered>,
     /// Whether the result includes the aborted transactions.
     is_read_committed: bool,
     /// In [`Stage::Aborted`], the batches and the search for their aborted transactions.
@@ -115,6 +135,36 @@ struct Job {
 }
 
 impl Job {
+    fn new(id: ReadId, partition: &PartitionLog, purpose: Purpose, end: Offset, segment: Offset) -> Self {
+        Self {
+            id,
+            partition: partition.id,
+            purpose,
+            end,
+            segment,
+            stage: Stage::Index,
+            expected: None,
+            offset_hint: None,
+            time_hint: None,
+            reserved: 0,
+            file_generation: partition.compaction.file_generation,
+            opened: Vec::new(),
+            is_zero_copy: false,
+            is_follower: false,
+            is_direct: true,
+            is_sequential: false,
+            is_opening: false,
+            file: None,
+            gathered: None,
+            is_read_committed: false,
+            unfiltered: None,
+        }
+    }
+
+    fn key(&self) -> SegmentKey {
+        (self.partition, self.segment)
+    }
+
     /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
     fn refresh_bound(&mut self, p: &PartitionLog, bound: Bound<'_>) {
         if !matches!(self.purpose, Purpose::Fetch { .. }) {
@@ -131,14 +181,6 @@ struct IndexHint {
     time_hint: Option<(Offset, i64)>,
 }
 
-/// An operation in flight whose partition was removed.
-#[derive(Debug)]
-struct Abandoned {
-    reserved: usize,
-    opened: Vec<FileId>,
-    file: Option<FileId>,
-}
-
 /// The parts of the store that reads borrow.
 pub(super) struct ReadContext<'a> {
     pub(super) io: Io<'a>,
@@ -152,11 +194,25 @@ pub(super) struct Reads {
     reserved_bytes: usize,
     next_id: u64,
     jobs: BTreeMap<OpId, Job>,
-    abandoned: BTreeMap<OpId, Abandoned>,
+    /// Jobs in flight whose partition was removed.
+    abandoned: BTreeMap<OpId, Job>,
+    /// Completed read-ahead that a job has claimed.
+    claimed: VecDeque<(OpId, IoResult)>,
     waiting: VecDeque<Job>,
     /// Jobs waiting for a compaction swap to finish.
     awaiting_swap: Vec<Job>,
     cache: ReadCache,
+    files: OpenSegments,
+    verified: VerifiedRanges,
+    ahead: ReadAhead,
+    /// Whether `corelog.segment.reads` is `splice`.
+    uses_page_cache: bool,
+    /// Bytes of the reads started since the last poll.
+    started_bytes: usize,
+    /// The time of the last poll.
+    now: Instant,
+    expire_at: Instant,
+    pub(super) counts: ReadCounts,
     /// Index reads in flight whose files have since been written.
     outdated: BTreeSet<OpId>,
     /// Segments with missing or corrupt index files.
@@ -167,23 +223,33 @@ pub(super) struct Reads {
     lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
     /// Scan budget used in this iteration.
     searched_bytes: usize,
-    /// Segments excluded from zero-copy reads after a failed send.
-    zero_copy_disabled: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl Reads {
-    pub(super) fn new(limit_bytes: usize) -> Self {
-        Self { limit_bytes, cache: ReadCache::new(limit_bytes), ..Self::default() }
+    pub(super) fn new(memory_bytes: usize, uses_page_cache: bool) -> Self {
+        Self {
+            limit_bytes: memory_bytes.min(IN_FLIGHT_BYTES_MAX),
+            cache: ReadCache::new(memory_bytes),
+            verified: VerifiedRanges::new(memory_bytes),
+            ahead: ReadAhead::new(memory_bytes),
+            uses_page_cache,
+            ..Self::default()
+        }
     }
 
-    /// Memory of reads in flight.
+    /// Memory of reads in flight and of read-ahead.
     pub(super) fn reserved_bytes(&self) -> usize {
-        self.reserved_bytes
+        self.reserved_bytes + self.ahead.memory()
     }
 
-    /// Memory of cached indexes.
+    /// Memory of cached indexes and verified ranges.
     pub(super) fn index_bytes(&self) -> usize {
-        self.cache.index_bytes
+        self.cache.index_bytes + self.verified.memory
+    }
+
+    /// Number of segment files that are open for reading.
+    pub(super) fn open_files(&self) -> usize {
+        self.files.open()
     }
 
     /// Returns the partition of an operation in flight, and whether it reads for a follower.
@@ -199,116 +265,18 @@ impl Reads {
         is_read_committed: bool,
         cx: &mut ReadContext<'_>,
     ) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy, is_follower } = request;
-        let segment = segment_for(partition, from);
-        let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
-        let base_offset = segment.base_offset;
-        let is_zero_copy = is_zero_copy
-            && zero_copy::is_eligible(partition, base_offset, end)
-            && !(is_read_committed && segment.aborted.count > zero_copy::ABORTED_MAX)
-            && !self.zero_copy_disabled.contains(&(partition.id, base_offset));
-        let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, is_zero_copy);
-        job.is_follower = is_follower;
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower } = request;
+        let (id, purpose) = (self.new_id(), Purpose::Fetch { from, max_bytes, min_one_batch });
+        let mut job = Job::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
+        (job.is_zero_copy, job.is_follower) = (zero_copy, is_follower);
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
-        match self.cache.take_cursor(partition.id, from) {
-            Some((base, position)) if base == base_offset && !is_zero_copy => {
-                job.expected = Some(from);
-                job.stage = Stage::Data { position, len: read_len(&purpose, cx.io.block), trusted: true };
-            }
-            _ => self.set_first_stage(partition, &mut job, cx.io.block),
-        }
-        let id = job.id;
-        self.submit(partition, job, cx);
+        self.read_segment(partition, job, cx);
         Read::Pending(id)
     }
 
-    /// Finds a record by timestamp below offset `end`, or defers the lookup if the scan budget is exhausted.
-    pub(super) fn lookup(
-        &mut self,
-        p: &PartitionLog,
-        target: TimestampTarget,
-        end: Offset,
-        cx: &mut ReadContext<'_>,
-    ) -> Lookup {
-        let id = self.new_id();
-        if !self.lookups.is_empty() || self.searched_bytes >= LOOKUP_BYTES_PER_ITERATION {
-            self.lookups.push_back((id, p.id, target));
-            return Lookup::Pending(id);
-        }
-        self.start_lookup(id, p, target, end, cx)
-    }
-
-    fn start_lookup(
-        &mut self,
-        id: ReadId,
-        partition: &PartitionLog,
-        target: TimestampTarget,
-        end: Offset,
-        cx: &mut ReadContext<'_>,
-    ) -> Lookup {
-        let (purpose, segment) = match target {
-            TimestampTarget::Max => return self.find_max(id, partition, None, Offset::NONE, end, cx),
-            TimestampTarget::At(at_ms) => {
-                let begin = |s: &Segment| s.base_offset.max(partition.log_start);
-                let is_candidate = |s: &&Segment| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > begin(s);
-                let candidate = partition.segments.iter().find(is_candidate).filter(|s| begin(s) < end);
-                let Some(segment) = candidate else { return Lookup::Done(None) };
-                if partition.cached_from().is_some_and(|first| first <= begin(segment)) {
-                    return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
-                        Ok(found) => Lookup::Done(found),
-                        Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
-                    };
-                }
-                (Purpose::Time { at_ms }, segment.base_offset)
-            }
-        };
-        self.start_scan(id, partition, purpose, segment, end, cx)
-    }
-
-    /// Continues a max-timestamp lookup that found `best` in the segments up to `scanned`.
-    fn find_max(
-        &mut self,
-        id: ReadId,
-        p: &PartitionLog,
-        best: Option<FoundOffset>,
-        scanned: Offset,
-        end: Offset,
-        cx: &mut ReadContext<'_>,
-    ) -> Lookup {
-        let best = best.filter(|found| found.offset >= p.log_start);
-        let known = later(best, largest_timestamp(p, end, &mut self.searched_bytes));
-        if let Some(segment) = segment_to_scan(p, known, scanned, end) {
-            return self.start_scan(id, p, Purpose::MaxTimestamp { from: p.log_start, best }, segment, end, cx);
-        }
-        match known {
-            // The in-memory state identifies only the batch.
-            Some(found) if known != best => self.start_lookup(id, p, TimestampTarget::At(found.timestamp_ms), end, cx),
-            _ => Lookup::Done(known),
-        }
-    }
-
-    fn start_scan(
-        &mut self,
-        id: ReadId,
-        p: &PartitionLog,
-        purpose: Purpose,
-        segment: Offset,
-        end: Offset,
-        cx: &mut ReadContext<'_>,
-    ) -> Lookup {
-        let mut job = Self::new_job(id, p, purpose, end, segment, false);
-        self.set_first_stage(p, &mut job, cx.io.block);
-        self.submit(p, job, cx);
-        Lookup::Pending(id)
-    }
-
-    /// Resets the scan budget.
-    pub(super) fn reset_lookup_budget(&mut self) {
-        self.searched_bytes = 0;
-    }
-
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (!self.lookups.is_empty()).then_some(Instant::ZERO)
+        let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
+        (can_start || !self.lookups.is_empty() || !self.claimed.is_empty()).then_some(Instant::ZERO)
     }
 
     fn new_id(&mut self) -> ReadId {
@@ -316,33 +284,24 @@ impl Reads {
         ReadId(self.next_id)
     }
 
-    fn new_job(
-        id: ReadId,
-        partition: &PartitionLog,
-        purpose: Purpose,
-        end: Offset,
-        segment: Offset,
-        is_zero_copy: bool,
-    ) -> Job {
-        Job {
-            id,
-            partition: partition.id,
-            purpose,
-            end,
-            segment,
-            stage: Stage::Index,
-            expected: None,
-            offset_hint: None,
-            time_hint: None,
-            reserved: 0,
-            file_generation: partition.compaction.file_generation,
-            opened: Vec::new(),
-            is_zero_copy,
-            is_follower: false,
-            file: None,
-            is_read_committed: false,
-            unfiltered: None,
-        }
+    /// Whether a read of `bytes` fits the limits on reads in flight.
+    fn fits(&self, bytes: usize) -> bool {
+        self.reserved_bytes == 0 || self.reserved_bytes + bytes <= self.limit_bytes && self.jobs.len() < IN_FLIGHT_MAX
+    }
+
+    fn may_start(&self, bytes: usize) -> bool {
+        self.started_bytes < READ_BYTES_PER_ITERATION && self.fits(bytes)
+    }
+
+    fn is_direct(&self, key: SegmentKey) -> bool {
+        !self.uses_page_cache || self.verified.is_suspect(key, self.now)
+    }
+
+    /// Makes the reads of a segment bypass the page cache and verify every batch, for some time.
+    pub(super) fn set_suspect(&mut self, key: SegmentKey) {
+        self.verified.set_suspect(key, self.now);
+        self.ahead.remove(|segment| segment == key);
+        self.files.remove(key);
     }
 
     fn set_first_stage(&self, p: &PartitionLog, job: &mut Job, block: usize) {
@@ -353,15 +312,7 @@ impl Reads {
         let position = entry.map_or(0, |entry| entry.position.into());
         job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
         job.time_hint = time_hint;
-        // A sealed segment has no index entries in memory other than the cached files.
-        let index = self.cache.indexes.get(&(p.id, job.segment));
-        job.is_zero_copy =
-            job.is_zero_copy && index.is_some_and(|index| !zero_copy::is_index_lost(p, job.segment, index));
-        job.stage = if job.is_zero_copy {
-            Stage::Headers { position, len: zero_copy::FIRST_READ_BYTES, reads: 1 }
-        } else {
-            Stage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 }
-        };
+        job.stage = Stage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
     }
 
     /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
@@ -398,69 +349,93 @@ impl Reads {
     }
 
     fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+        job.file = None;
         if p.compaction.is_swapping {
             return self.awaiting_swap.push(job);
         }
-        let dir = p.dir();
-        let segment = &p.segments[p.segment_of(job.segment)];
-        let mut retained = job.file;
-        let steps = match job.stage {
-            Stage::Index => index_files::read_steps(&dir, segment, cx.io.ids),
-            Stage::Aborted(file) => file.read_steps(p, cx.io.ids),
-            Stage::Headers { position, len, .. } => {
-                let mut steps = Vec::with_capacity(2);
-                let file = retained.unwrap_or_else(|| cx.io.ids.file());
-                if retained.is_none() {
-                    let path = paths::file(&dir, job.segment, "log");
-                    steps.push(Step::Open { file, path, mode: OpenMode::READ_BUFFERED });
-                    retained = Some(file);
-                }
-                let len = len.min(segment.len.saturating_sub(position)) as usize;
-                steps.push(Step::Read { file, offset: position, len });
-                steps
+        job.is_direct = self.is_direct(job.key());
+        let file = self.files.get(job.key(), job.is_direct, self.now);
+        let read_bytes = |steps: Vec<Step>| {
+            let bytes = steps.iter().map(|s| if let Step::Read { len, .. } = s { *len } else { 0 }).sum();
+            (steps, bytes)
+        };
+        let steps;
+        (steps, job.reserved) = match job.stage {
+            Stage::Index => {
+                read_bytes(index_files::read_steps(&p.dir(), &p.segments[p.segment_of(job.segment)], cx.io.ids))
             }
+            Stage::Aborted(file) => read_bytes(file.read_steps(p, cx.io.ids)),
             Stage::Data { position, len, .. } => {
-                let file = cx.io.ids.file();
-                let block = cx.io.block as u64;
-                let on_disk = on_disk_len(p, job.segment);
-                // In-memory index entries may point past the file. The read is then empty and the search continues in
-                // the tail.
-                let offset = position.min(on_disk) / block * block;
-                let end = (position + len).min(on_disk).next_multiple_of(block);
-                let path = paths::file(&dir, job.segment, "log");
-                let mut steps = Vec::with_capacity(4);
-                steps.extend(retained.take().map(|file| Step::Close { file }));
-                steps.push(Step::Open { file, path, mode: OpenMode::READ });
-                steps.push(Step::Read { file, offset, len: (end - offset) as usize });
-                steps.push(Step::Close { file });
-                steps
+                let id = file.as_ref().map_or_else(|| cx.io.ids.file(), SharedFile::id);
+                let (read, bytes) = data_step(p, job.segment, id, (position, len), cx.io.block);
+                if file.is_some() {
+                    (vec![read], bytes)
+                } else {
+                    let mode = if job.is_direct { OpenMode::READ } else { OpenMode::READ_BUFFERED };
+                    let open = Step::Open { file: id, path: p.segment_path(job.segment), mode };
+                    // The memory of the read is reserved already, which also bounds the files being opened.
+                    (vec![open, Step::Share { file: id }], bytes)
+                }
             }
         };
-        job.reserved = steps.iter().map(|s| if let Step::Read { len, .. } = s { *len } else { 0 }).sum();
-        let fits = self.reserved_bytes == 0 || self.reserved_bytes + job.reserved <= self.limit_bytes;
-        match (is_first, fits) {
+        match (is_first, self.may_start(job.reserved)) {
             (true, true) => {}
             (true, false) => return self.waiting.push_front(job),
             (false, _) => return self.waiting.push_back(job),
         }
+        (job.is_opening, job.file) = (matches!(steps.last(), Some(Step::Share { .. })), file);
+        self.start(job, steps, cx);
+    }
+
+    fn start(&mut self, mut job: Job, steps: Vec<Step>, cx: &mut ReadContext<'_>) {
         self.reserved_bytes += job.reserved;
-        job.file = retained;
+        self.started_bytes += if job.is_opening { 0 } else { job.reserved };
         job.opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
     }
 
+    /// Continues a job whose segment was opened.
+    fn handle_opened(&mut self, p: &PartitionLog, mut job: Job, lease: bytes::Bytes, cx: &mut ReadContext<'_>) {
+        let opened = (job.opened[0], p.segment_path(job.segment), lease);
+        let file = self.files.insert(job.key(), job.is_direct, opened, self.now);
+        match self.find_verified(p, &job) {
+            Some(extent) => self.handle_verified(p, job, file, extent, cx),
+            None if self.started_bytes >= READ_BYTES_PER_ITERATION => self.waiting.push_front(job),
+            None => {
+                let Stage::Data { position, len, .. } = job.stage else { unreachable!("only data reads open") };
+                let step;
+                (step, job.reserved) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
+                job.file = Some(file);
+                self.start(job, vec![step], cx);
+            }
+        }
+    }
+
+    /// Returns the next result of claimed read-ahead, unless those returned in this poll, `bytes`, exhaust the budget.
+    pub(super) fn poll_claimed(&mut self, bytes: &mut usize) -> Option<(OpId, IoResult)> {
+        let (op, result) = self.claimed.pop_front_if(|_| *bytes < READ_BYTES_PER_ITERATION)?;
+        *bytes += result.iter().flatten().map(bytes::Bytes::len).sum::<usize>();
+        self.counts.read_ahead_hits += 1;
+        Some((op, result))
+    }
+
     /// Starts deferred lookups and queued reads as far as the scan budget and the memory limit allow.
     #[inline]
-    pub(super) fn poll(&mut self, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
+    pub(super) fn poll(&mut self, now: Instant, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
+        self.now = now;
+        if now >= self.expire_at {
+            self.expire_at = now.saturating_add(EXPIRY_INTERVAL);
+            self.files.expire(now);
+            self.ahead.expire(now);
+        }
         while let Some((id, partition, target)) =
             self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
         {
             let p = &partitions[partition];
             report(self.start_lookup(id, p, target, bound(p), cx), id, cx.events);
         }
-        while let Some(mut job) = self
-            .waiting
-            .pop_front_if(|job| self.reserved_bytes == 0 || self.reserved_bytes + job.reserved <= self.limit_bytes)
+        while self.waiting.front().is_some_and(|job| self.may_start(job.reserved))
+            && let Some(mut job) = self.waiting.pop_front()
         {
             let p = &partitions[job.partition];
             job.refresh_bound(p, bound);
@@ -472,6 +447,7 @@ impl Reads {
                 self.submit_as(true, p, job, cx);
             }
         }
+        self.started_bytes = 0;
     }
 
     /// Restarts the jobs that waited for a compaction swap.
@@ -483,10 +459,12 @@ impl Reads {
         unblocked.into_iter().for_each(|job| self.restart(p, job, cx));
     }
 
-    /// Restarts a job whose segment may have been replaced by compaction.
+    /// Restarts a job whose segment may have been replaced by compaction, or must be read again.
     fn restart(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
-        cx.io.close(job.file.take());
         job.unfiltered = None;
+        if let Some(gathered) = job.gathered.take() {
+            job.purpose = gathered.purpose;
+        }
         (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
@@ -494,7 +472,6 @@ impl Reads {
             }
             Purpose::Fetch { from, .. } => {
                 job.segment = segment_for(p, from).base_offset;
-                job.is_zero_copy = job.is_zero_copy && zero_copy::is_eligible(p, job.segment, job.end);
                 let from = from.max(job.segment);
                 self.continue_fetch(p, job, from, cx);
             }
@@ -517,23 +494,19 @@ impl Reads {
     }
 
     /// Handles a job whose segment was deleted by retention.
-    fn handle_deleted_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
-        cx.io.close(job.file.take());
+    fn handle_deleted_segment(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
         match job.purpose {
             Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events),
             Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
         }
     }
 
-    /// Releases the memory and files of a completed operation whose partition was removed.
-    pub(super) fn abandoned(&mut self, op: OpId, failed: bool, cx: &mut ReadContext<'_>) {
-        if let Some(abandoned) = self.abandoned.remove(&op) {
-            self.reserved_bytes -= abandoned.reserved;
-            let mut open: Vec<FileId> = abandoned.file.into_iter().collect();
-            if failed {
-                open.extend(abandoned.opened);
-            }
-            cx.io.close(open);
+    /// Handles a completion that no job waits for: it is read-ahead, or its partition was removed.
+    pub(super) fn handle_unclaimed(&mut self, op: OpId, result: IoResult, cx: &mut ReadContext<'_>) {
+        let Some(job) = self.abandoned.remove(&op) else { return self.ahead.handle_completion(op, result) };
+        self.reserved_bytes -= job.reserved;
+        if result.is_err() {
+            cx.io.close(job.opened);
         }
     }
 
@@ -549,6 +522,7 @@ impl Reads {
         let mut job = self.jobs.remove(&op).expect("the operation is in flight");
         job.refresh_bound(partition, bound);
         self.reserved_bytes -= job.reserved;
+        let is_opening = core::mem::take(&mut job.is_opening);
         let is_outdated = job.file_generation != partition.compaction.file_generation;
         if is_outdated || is_deleted(partition, job.segment) {
             if result.is_err() {
@@ -571,14 +545,20 @@ impl Reads {
                     self.suspects.push((partition.id, job.segment));
                     Vec::new()
                 } else {
-                    cx.io.close(job.file.take());
                     cx.io.log(LogLevel::Error, format!("{error}"));
+                    if is_transient(&error) {
+                        // The process may have run out of descriptors.
+                        self.files.clear();
+                    }
                     match job.stage {
                         _ if !is_data_error(&error) => {}
                         Stage::Aborted(file) => self.corrupt_aborted.push((partition.id, file.segment)),
-                        _ => cx.events.corrupt.push(partition.id),
+                        _ => {
+                            self.set_suspect(job.key());
+                            cx.events.corrupt.push(partition.id);
+                        }
                     }
-                    return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
+                    return self.fail(partition, job, cx);
                 }
             }
         };
@@ -595,8 +575,8 @@ impl Reads {
             return self.submit(partition, job, cx);
         }
         let data = files.into_iter().next().unwrap_or_default();
-        if let Stage::Headers { position, reads, .. } = job.stage {
-            return self.handle_headers(partition, job, position, reads, &data, cx);
+        if is_opening {
+            return self.handle_opened(partition, job, data, cx);
         }
         if let Stage::Aborted(file) = job.stage {
             return self.handle_aborted(partition, job, file, &data, cx);
@@ -607,6 +587,12 @@ impl Reads {
                 job.expected = expected;
                 self.submit(partition, job, cx);
             }
+            // The cached pages may be stale, so neither the index nor the segment is blamed yet.
+            Next::Restart | Next::Corrupt(_) if !job.is_direct => {
+                self.counts.page_cache_bypasses += 1;
+                self.set_suspect(job.key());
+                self.restart(partition, job, cx);
+            }
             Next::Restart => {
                 self.suspects.push((partition.id, job.segment));
                 self.cache.remove_segment(partition.id, job.segment);
@@ -615,60 +601,23 @@ impl Reads {
                 job.stage = Stage::Data { position: 0, len, trusted: true };
                 self.submit(partition, job, cx);
             }
-            Next::Batches(bytes, end, next_offset) => {
-                self.cache.insert_cursor((partition.id, next_offset), (job.segment, end as u64));
-                let pieces = Some(bytes).into_iter().filter(|bytes| !bytes.is_empty()).collect();
-                self.finish_fetch(partition, job, Fetched::Memory(pieces), next_offset, cx);
-            }
+            Next::Batches(bytes, end, next) => self.handle_batches(partition, job, (bytes, end as u64, next), cx),
             Next::Found(found) => finish(&job, Ok(Some(found)), cx.events),
+            Next::Exhausted if job.gathered.is_some() => self.finish_gathered(partition, job, cx),
             Next::Exhausted => self.next_segment(partition, job, cx),
             Next::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
                 cx.events.corrupt.push(partition.id);
-                finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events);
+                self.fail(partition, job, cx);
             }
         }
     }
 
-    /// Handles the batch headers read for a zero-copy fetch.
-    fn handle_headers(
-        &mut self,
-        p: &PartitionLog,
-        mut job: Job,
-        position: u64,
-        reads: u32,
-        data: &[u8],
-        cx: &mut ReadContext<'_>,
-    ) {
-        let Purpose::Fetch { from, max_bytes, min_one_batch } = job.purpose else {
-            unreachable!("only fetches are zero-copy")
-        };
-        match zero_copy::scan_headers(p, job.segment, from, position, (job.expected, job.offset_hint), data) {
-            HeaderScan::Found { size, .. } if size > max_bytes && !min_one_batch => {
-                cx.io.close(job.file.take());
-                cx.events.reads.push((job.id, Ok(Fetched::empty())));
-            }
-            HeaderScan::Found { position, size } => {
-                let index = self.cache.indexes.get(&(p.id, job.segment));
-                let len = zero_copy::len_to_send(p, job.segment, index, position, size, max_bytes);
-                let file = job.file.expect("its headers were read");
-                let range = FileRange { file, position, len };
-                let found = SegmentRange { range, partition: p.id, segment: job.segment };
-                // The offset index is not verified, so it must not narrow the search for aborted transactions.
-                let end = p.segments[p.segment_of(job.segment)].next_offset;
-                self.finish_fetch(p, job, Fetched::FileRange(found), end, cx);
-            }
-            HeaderScan::Continue { position, expected } if reads < zero_copy::HEADER_READS_MAX => {
-                job.stage = Stage::Headers { position, len: zero_copy::NEXT_READ_BYTES, reads: reads + 1 };
-                job.expected = Some(expected);
-                self.submit(p, job, cx);
-            }
-            HeaderScan::Continue { .. } | HeaderScan::Inconsistent => {
-                job.is_zero_copy = false;
-                job.expected = None;
-                self.set_first_stage(p, &mut job, cx.io.block);
-                self.submit(p, job, cx);
-            }
+    /// Ends a job whose read failed. A fetch returns the batches before the failure, if there are any.
+    fn fail(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+        match job.gathered {
+            Some(_) => self.finish_gathered(p, job, cx),
+            None => finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events),
         }
     }
 
@@ -677,7 +626,6 @@ impl Reads {
         let at_ms = match job.purpose {
             Purpose::Time { at_ms } => at_ms,
             Purpose::Fetch { from, max_bytes, min_one_batch } => {
-                cx.io.close(job.file.take());
                 // A compacted segment may end before its offset range does, so try the next one. The rest of an
                 // unsealed segment is in the tail cache.
                 let is_sealed = job.segment < p.flushed.segment;
@@ -687,7 +635,7 @@ impl Reads {
                     let cached = p.read_tail(at, job.end, max_bytes, min_one_batch).unwrap_or_default();
                     return self.finish_from_tail(p, job, at, cached, cx);
                 };
-                (job.segment, job.expected, job.time_hint, job.is_zero_copy) = (next, None, None, false);
+                (job.segment, job.expected, job.time_hint) = (next, None, None);
                 return self.continue_fetch(p, job, from.max(next), cx);
             }
             Purpose::MaxTimestamp { best, .. } => {
@@ -719,15 +667,12 @@ impl Reads {
         self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
     }
 
-    /// Excludes a segment from zero-copy reads.
-    pub(super) fn disable_zero_copy(&mut self, partition: PartitionId, segment: Offset) {
-        self.zero_copy_disabled.insert((partition, segment));
-    }
-
     /// Drops the state of a removed segment.
     pub(super) fn segment_removed(&mut self, partition: PartitionId, segment: Offset) {
         self.cache.remove_segment(partition, segment);
-        self.zero_copy_disabled.remove(&(partition, segment));
+        self.files.remove((partition, segment));
+        self.verified.remove_segment((partition, segment));
+        self.ahead.remove(|key| key == (partition, segment));
     }
 
     /// Fails all reads of a removed or truncated partition with `error` and drops its state.
@@ -735,10 +680,9 @@ impl Reads {
         let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
         for op in ended {
             self.outdated.remove(&op);
-            if let Some(mut job) = self.jobs.remove(&op) {
-                let (reserved, opened, file) = (job.reserved, core::mem::take(&mut job.opened), job.file.take());
-                self.abandoned.insert(op, Abandoned { reserved, opened, file });
+            if let Some(job) = self.jobs.remove(&op) {
                 finish(&job, Err(error), cx.events);
+                self.abandoned.insert(op, job);
             }
         }
         let (cancelled, retained) =
@@ -750,13 +694,14 @@ impl Reads {
         self.awaiting_swap = others;
         let awaiting_swap: Vec<Job> = awaiting_swap;
         cancelled.extend(awaiting_swap);
-        cx.io.close(cancelled.iter().filter_map(|job| job.file));
         cancelled.iter().for_each(|job| finish(job, Err(error), cx.events));
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
             cx.events.lookups.push((*id, Err(error)));
         }
         self.lookups.retain(|(_, of, _)| *of != partition);
-        self.zero_copy_disabled.retain(|(p, _)| *p != partition);
+        self.files.remove_partition(partition);
+        self.verified.remove_partition(partition);
+        self.ahead.remove(|key| key.0 == partition);
         self.cache.remove_partition(partition);
     }
 
@@ -765,6 +710,7 @@ impl Reads {
         self.lookups.is_empty()
             && self.jobs.is_empty()
             && self.abandoned.is_empty()
+            && self.ahead.is_idle()
             && self.waiting.is_empty()
             && self.awaiting_swap.is_empty()
     }
@@ -785,6 +731,21 @@ fn report(lookup: Lookup, id: ReadId, events: &mut LogEvents) {
         Lookup::Failed(error) => events.lookups.push((id, Err(error))),
         Lookup::Pending(_) => {}
     }
+}
+
+/// Returns the step that reads the blocks covering `len` bytes at `position` of a segment, and its size.
+fn data_step(
+    p: &PartitionLog,
+    segment: Offset,
+    file: FileId,
+    (position, len): (u64, u64),
+    block: usize,
+) -> (Step, usize) {
+    let (block, on_disk) = (block as u64, on_disk_len(p, segment));
+    // In-memory index entries may point past the file. The read is then empty and the search continues in the tail.
+    let offset = position.min(on_disk) / block * block;
+    let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
+    (Step::Read { file, offset, len }, len)
 }
 
 fn read_len(purpose: &Purpose, block: usize) -> u64 {

@@ -1,8 +1,8 @@
 //! The log store: all partition logs of a shard on one journal.
 
-use crate::config::{CleanerConfig, TopicConfig};
+use crate::config::{CleanerConfig, SegmentReads, TopicConfig};
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoResult, OpId, OpOwner, StorageTask};
+use crate::io::{Action, IoResult, OpId, OpOwner, StorageTask};
 use crate::limits;
 use crate::metrics::{CommitStats, LogCounts, LogStats};
 use crate::storage::aborted_repair::AbortedRepair;
@@ -22,6 +22,7 @@ use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
 use crate::storage::removal::Removals;
 use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
+use crate::storage::scrub::Scrubber;
 use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::truncation::{Change, TruncationContext, Truncations};
@@ -62,6 +63,7 @@ pub struct LogStore {
     reads: Reads,
     repair: IndexRepair,
     aborted_repair: AbortedRepair,
+    scrubber: Scrubber,
     compactor: Compactor,
     truncations: Truncations,
     events: LogEvents,
@@ -129,9 +131,10 @@ impl LogStore {
             removals: Removals::default(),
             recompressed_bytes: 0,
             write_back,
-            reads: Reads::new(limits.read_bytes),
+            reads: Reads::new(limits.read_bytes, limits.segment_reads == SegmentReads::Splice),
             repair: IndexRepair::default(),
             aborted_repair: AbortedRepair::default(),
+            scrubber: Scrubber::new(limits.scrub, limits.seed),
             truncations: Truncations::default(),
             compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
             events: LogEvents::default(),
@@ -294,6 +297,9 @@ impl LogStore {
                 as u64,
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
+            reads: self.reads.counts,
+            scrub: self.scrubber.stats,
+            open_segments: self.reads.open_files() as u64,
             journal_files_used: journal.files_in_use() as u64,
             journal_files_max: journal.geometry().files_max as u64,
             journal_used_bytes: journal.bytes_in_use(),
@@ -517,18 +523,19 @@ impl LogStore {
             return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         self.counts.tail_misses += 1;
-        self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions))
+        let before = self.events.reads.len();
+        let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
+        self.count_reads(id, request.is_follower, before);
+        read
     }
 
-    /// Closes the file of a zero-copy read result that will not be sent.
-    pub fn close_file(&mut self, file: FileId, actions: &mut Vec<Action>) {
-        context!(Io, self, actions).close([file]);
-    }
-
-    /// Disables zero-copy reads of a segment after a failed send, so that verified reads diagnose it.
-    pub fn disable_zero_copy(&mut self, id: PartitionId, segment: Offset) {
-        if self.exists(id) {
-            self.reads.disable_zero_copy(id, segment);
+    /// Counts the results of a partition's reads, which are the events from index `from` on.
+    fn count_reads(&mut self, id: PartitionId, is_follower: bool, from: usize) {
+        for (_, result) in &self.events.reads[from..] {
+            let len = result.as_ref().ok().map(super::Fetched::len);
+            self.counts.segment_bytes += len.unwrap_or(0) as u64;
+            self.reads.counts.zero_copy_bytes += result.as_ref().map_or(0, |it| it.len() - it.memory()) as u64;
+            self.partitions[id].counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
         }
     }
 
@@ -732,6 +739,9 @@ impl LogStore {
             StorageTask::Truncation => {
                 self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
             }
+            StorageTask::Scrub => {
+                self.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+            }
             StorageTask::Close => {}
         }
         Ok(())
@@ -739,16 +749,11 @@ impl LogStore {
 
     fn read_completed(&mut self, op: OpId, result: IoResult, bound: Bound<'_>, actions: &mut Vec<Action>) {
         let Some((id, is_follower)) = self.reads.reader_of(op) else {
-            return self.reads.abandoned(op, result.is_err(), context!(Read, self, actions));
+            return self.reads.handle_unclaimed(op, result, context!(Read, self, actions));
         };
-        let partition = &mut self.partitions[id];
         let before = self.events.reads.len();
-        self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
-        for (_, result) in &self.events.reads[before..] {
-            let len = result.as_ref().ok().map(super::Fetched::len);
-            self.counts.segment_bytes += len.unwrap_or(0) as u64;
-            partition.counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
-        }
+        self.reads.handle_completion(&self.partitions[id], op, result, bound, context!(Read, self, actions));
+        self.count_reads(id, is_follower, before);
     }
 
     /// Submits the journal commit of this iteration and advances the background tasks.
@@ -776,6 +781,7 @@ impl LogStore {
                 && !self.repair.is_reading()
                 && self.aborted_repair.is_idle()
                 && self.reads.is_idle()
+                && self.scrubber.is_idle()
                 && self.truncations.is_idle(),
         };
         if !self.tails.held_frames.is_empty() {
@@ -797,7 +803,14 @@ impl LogStore {
         if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
             self.aborted_repair.poll(now.monotonic, context!(Repair, self, actions));
         }
-        self.reads.poll(&self.partitions, bound, context!(Read, self, actions));
+        if self.scrubber.is_due(now.monotonic) {
+            self.scrubber.poll(now.monotonic, context!(Repair, self, actions));
+        }
+        let mut claimed_bytes = 0;
+        while let Some((op, result)) = self.reads.poll_claimed(&mut claimed_bytes) {
+            self.read_completed(op, result, bound, actions);
+        }
+        self.reads.poll(now.monotonic, &self.partitions, bound, context!(Read, self, actions));
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.
@@ -862,10 +875,19 @@ impl LogStore {
         let journal = self.journal.next_deadline();
         let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
         let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
-        [retention, journal, write_back, compactor, self.appender.flush_due, reads, self.truncations.retry_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.scrubber.next_deadline(),
+            retention,
+            journal,
+            write_back,
+            compactor,
+            self.appender.flush_due,
+            reads,
+            self.truncations.retry_at,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Journals a log start offset that recovery advanced.

@@ -11,7 +11,7 @@ type Accessor = fn(&ReactorSnapshot) -> u64;
 /// Name, help text and accessor of a per-shard metric.
 type ShardFamily = (&'static str, &'static str, Accessor);
 
-const COUNTERS: [ShardFamily; 19] = [
+const COUNTERS: &[ShardFamily] = &[
     ("corelog_shard_iterations", "Event loop iterations.", |reactor| reactor.counts.iterations),
     ("corelog_shard_slow_iterations", "Event loop iterations longer than 1 ms.", |reactor| {
         reactor.counts.slow_iterations
@@ -38,6 +38,23 @@ const COUNTERS: [ShardFamily; 19] = [
     ("corelog_shard_segment_read_bytes", "Bytes fetched from segment files.", |reactor| {
         reactor.shard.logs.counts.segment_bytes
     }),
+    ("corelog_shard_zero_copy_bytes", "Bytes fetched as file ranges.", |reactor| {
+        reactor.shard.logs.reads.zero_copy_bytes
+    }),
+    ("corelog_shard_preverified_bytes", "Bytes fetched as file ranges that an earlier read had verified.", |reactor| {
+        reactor.shard.logs.reads.unread_bytes
+    }),
+    ("corelog_shard_read_ahead_hits", "Fetches that found their data already read ahead.", |reactor| {
+        reactor.shard.logs.reads.read_ahead_hits
+    }),
+    (
+        "corelog_shard_page_cache_bypasses",
+        "Cached pages that failed verification and were read again directly.",
+        |reactor| reactor.shard.logs.reads.page_cache_bypasses,
+    ),
+    ("corelog_shard_scrub_read_bytes", "Bytes read by the scrubber.", |reactor| reactor.shard.logs.scrub.bytes),
+    ("corelog_shard_scrub_passes", "Completed scrubs of all replicas.", |reactor| reactor.shard.logs.scrub.passes),
+    ("corelog_shard_scrub_errors", "Corrupt files found by the scrubber.", |reactor| reactor.shard.logs.scrub.errors),
     ("corelog_shard_cleanings", "Completed log compactions.", |reactor| reactor.shard.cleaner.cleanings),
     ("corelog_shard_cleaner_read_bytes", "Bytes read by compaction.", |reactor| reactor.shard.cleaner.bytes_read),
     ("corelog_shard_cleaner_written_bytes", "Bytes written by compaction.", |reactor| {
@@ -45,7 +62,7 @@ const COUNTERS: [ShardFamily; 19] = [
     }),
 ];
 
-const GAUGES: [ShardFamily; 22] = [
+const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_ring_in_flight", "Operations in flight on the ring.", |reactor| reactor.ring_in_flight),
     ("corelog_shard_ring_backlog", "Operations waiting for submission queue space.", |reactor| reactor.ring_backlog),
     ("corelog_shard_connections", "Open connections.", |reactor| reactor.connections),
@@ -66,6 +83,12 @@ const GAUGES: [ShardFamily; 22] = [
     ),
     ("corelog_shard_splicing_connections", "Connections with a zero-copy send in progress.", |reactor| {
         reactor.shard.server.splicing_connections
+    }),
+    ("corelog_shard_open_segments", "Segment files that are open for reads and responses.", |reactor| {
+        reactor.shard.logs.open_segments
+    }),
+    ("corelog_shard_scrub_corrupt_files", "Corrupt files found by the last or the current scrub.", |reactor| {
+        reactor.shard.logs.scrub.corrupt_files
     }),
     ("corelog_shard_journal_files_used", "Journal files in use.", |reactor| reactor.shard.logs.journal_files_used),
     ("corelog_shard_journal_files_max", "Maximum number of journal files.", |reactor| {

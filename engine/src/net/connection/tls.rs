@@ -9,13 +9,13 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
+use corelog_shard::io::{Piece, Pieces};
 use corelog_tls::{RECORD_BYTES_MAX, Session, SessionError, encrypted_bytes_max};
-use corelog_wire::encoder::Segments;
 
 use super::{CloseReason, Connection, Io, LargeFrame, progress_bytes};
 use crate::net::frame_decoder::SMALL_BYTES;
 use crate::runtime::provided::CHUNK_BYTES;
-use crate::runtime::socket::{Outgoing, Socket};
+use crate::runtime::socket::Socket;
 
 /// Ciphertext decrypted per receive. It exceeds a session's incomplete input plus a chunk.
 const SCRATCH_BYTES: usize = 256 << 10;
@@ -70,9 +70,9 @@ impl Tls {
         self.output_bytes + self.slice.as_ref().map_or(0, Bytes::len)
     }
 
-    pub(super) fn queue(&mut self, segments: Segments<Outgoing>) {
-        for segment in segments {
-            let Outgoing::Memory(bytes) = segment else { panic!("a file range was given to a TLS connection") };
+    pub(super) fn queue(&mut self, pieces: Pieces) {
+        for piece in pieces {
+            let Piece::Memory(bytes) = piece else { panic!("a file range was given to a TLS connection") };
             self.output_bytes += bytes.len();
             self.output.extend(Some(bytes).filter(|bytes| !bytes.is_empty()));
         }

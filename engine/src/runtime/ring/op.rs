@@ -59,10 +59,8 @@ pub(crate) enum FileOp {
         flags: i32,
         mode: u32,
     },
-    /// `slow` marks a close that may have to free the blocks of a deleted file.
     Close {
         fd: RawFd,
-        slow: bool,
     },
     /// An offset of `u64::MAX` reads at the current position.
     Read {

@@ -112,7 +112,7 @@ unsafe fn execute(op: FileOp) -> i32 {
     unsafe {
         match op {
             FileOp::Open { dir, path, flags, mode } => libc::openat(dir, path, flags, mode),
-            FileOp::Close { fd, .. } => libc::close(fd),
+            FileOp::Close { fd } => libc::close(fd),
             FileOp::Read { fd, buf, len, offset: u64::MAX } => libc::read(fd, buf.cast(), len as usize) as i32,
             FileOp::Read { fd, buf, len, offset } => libc::pread(fd, buf.cast(), len as usize, offset as i64) as i32,
             FileOp::Write { fd, buf, len, offset, flags } => {

@@ -188,8 +188,7 @@ pub(super) fn entry(op: Op) -> squeue::Entry {
 fn file_entry(op: FileOp) -> squeue::Entry {
     match op {
         FileOp::Open { dir, path, flags, mode } => opcode::OpenAt::new(Fd(dir), path).flags(flags).mode(mode).build(),
-        FileOp::Close { fd, slow: false } => opcode::Close::new(Fd(fd)).build(),
-        FileOp::Close { fd, slow: true } => opcode::Close::new(Fd(fd)).build().flags(squeue::Flags::ASYNC),
+        FileOp::Close { fd } => opcode::Close::new(Fd(fd)).build(),
         FileOp::Read { fd, buf, len, offset } => opcode::Read::new(Fd(fd), buf, len).offset(offset).build(),
         FileOp::Write { fd, buf, len, offset, flags } => {
             opcode::Write::new(Fd(fd), buf, len).offset(offset).rw_flags(flags).build()

@@ -33,7 +33,7 @@ impl LatencyModel {
 
     fn duration_us(&mut self, step: &Step, slowdown: u64) -> u64 {
         let usual_us = match step {
-            Step::Close { .. } => 1,
+            Step::Close { .. } | Step::Share { .. } => 1,
             Step::Open { .. } | Step::SetLen { .. } | Step::Rename { .. } | Step::CreateDir { .. } => 10,
             Step::Allocate { .. } | Step::RemoveFile { .. } | Step::RemoveDir { .. } => 30,
             Step::Read { len, .. } => 60 + *len as u64 / BYTES_PER_US,

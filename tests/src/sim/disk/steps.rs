@@ -30,12 +30,16 @@ impl FaultDisk {
         match step {
             Step::Open { file, path, mode } => self.open(*file, path, *mode)?,
             Step::Close { file } => self.close(*file),
+            Step::Share { file } => return Ok(self.share(*file)),
             Step::Write { file, offset, data, durable } => self.write(*file, *offset, data, *durable)?,
             Step::Read { file, offset, len } => {
                 let opened = self.opened(*file);
                 self.check_aligned(opened, *offset, *len);
                 assert!(*len <= READ_BYTES_MAX, "oversized read of {len} bytes at {offset}");
-                return Ok(Bytes::from(self.files[opened.inode].read(*offset, *len)));
+                return Ok(Bytes::from(match (opened.inode, opened.mode.direct) {
+                    (inode, true) => self.files[inode].read(*offset, *len),
+                    (inode, false) => self.read_cached(inode, *offset, *len),
+                }));
             }
             Step::Sync { file } => {
                 let inode = self.opened(*file).inode;
@@ -59,6 +63,7 @@ impl FaultDisk {
             }
             Step::SetLen { file, len } => {
                 let inode = self.opened_for_writing(*file).inode;
+                self.before_set_len(inode, *len);
                 self.files[inode].set_len(now, *len);
                 self.space.invalidate();
             }
@@ -113,6 +118,9 @@ impl FaultDisk {
     pub(super) fn write(&mut self, file: FileId, offset: u64, data: &[Bytes], durable: bool) -> Result<(), i32> {
         let opened = self.opened_for_writing(file);
         let (inode, direct) = (opened.inode, opened.mode.direct);
+        if direct {
+            self.before_direct_write(inode, offset, data.iter().map(Bytes::len).sum());
+        }
         let mut at = offset;
         for piece in data {
             self.check_aligned(self.opened(file), at, piece.len());
@@ -233,6 +241,7 @@ impl FaultDisk {
     pub(super) fn add(&mut self, file: File) -> usize {
         if let Some(inode) = self.unused.pop() {
             self.files[inode] = file;
+            self.cache.remove(inode);
             return inode;
         }
         self.files.push(file);

@@ -14,7 +14,13 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 impl History {
     /// Allows a partition to lose committed records from now on.
     pub fn set_lossy(&mut self, topic: &str, partition: i32) {
+        self.has_been_lossy = true;
         self.lossy.entry(topic.to_owned()).or_default().insert(partition);
+    }
+
+    /// Whether any partition may have lost committed records.
+    pub fn may_lose_committed(&self) -> bool {
+        self.has_been_lossy || self.allows_data_loss
     }
 
     /// Forgets the lossy partitions of a deleted topic.

@@ -72,8 +72,11 @@ impl Plan {
             plan.fault_rates = fault_rates(&mut random, plan.disk);
         }
         if theme == Theme::Corruption {
-            // Zero-copy reads are not verified.
+            // A range that is corrupted after its verification would reach the consumers.
             plan.nodes.iter_mut().for_each(|node| node.config.segment_reads = SegmentReads::Direct);
+        }
+        if theme == Theme::Corruption || seed.is_multiple_of(4) {
+            plan.nodes.iter_mut().for_each(|node| node.config.scrub.interval_ms = 1_000);
         }
         let clients = clients(&mut random, &plan.topics, theme);
         let mut faults: Vec<_> =

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use corelog_replication::ids::BrokerId;
-use corelog_shard::io::{Action, FileId, LogLevel, Piece, Pieces};
+use corelog_shard::io::{Action, LogLevel, Piece, Pieces};
 use corelog_shard::metrics::ServerStats;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
 
-use super::super::disk::{Advance, FaultDisk};
+use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
@@ -404,6 +404,9 @@ impl World {
         let cores = process.cores.len();
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
         let (bytes, total_bytes) = (disk.free_bytes(), disk.total_bytes());
+        if disk.counts().contains_key(SEND_OVERWRITTEN) && !self.history.may_lose_committed() {
+            self.history.fail(format!("node {node} changed a file range that it was sending"));
+        }
         for core in 0..cores {
             self.deliver(node, core, Event::FreeSpace { bytes, total_bytes });
         }
@@ -424,6 +427,18 @@ impl World {
             let used = queues(&shard.server_stats()).into_iter().filter(|(_, waiting)| *waiting > 0);
             used.for_each(|(label, _)| self.report.increment(label));
             let logs = shard.logs();
+            let stats = logs.stats();
+            let counts = [
+                ("read: verified earlier", stats.reads.unread_bytes),
+                ("read: read ahead", stats.reads.read_ahead_hits),
+                ("read: page cache bypassed", stats.reads.page_cache_bypasses),
+                ("scrub: pass completed", stats.scrub.passes),
+                ("scrub: corruption found", stats.scrub.errors),
+            ];
+            counts.iter().filter(|(_, count)| *count > 0).for_each(|(label, _)| self.report.increment(label));
+            if stats.scrub.errors > 0 && self.plan.disk == DiskPlan::Healthy && self.history.corrupt_replica.is_none() {
+                self.history.fail(format!("the scrubber of node {node} reported an intact file"));
+            }
             if logs.tail_memory() > tail_bytes_max {
                 let bytes = logs.tail_memory();
                 self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
@@ -453,21 +468,13 @@ impl World {
     fn reply(&mut self, node: usize, connection: ConnectionId, pieces: Pieces) {
         let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
         let bytes = |piece| match piece {
-            Piece::Memory(bytes) => Ok(bytes),
-            Piece::File(range) => disk.send(range).map(Bytes::from).ok_or(range.file),
+            Piece::Memory(bytes) => Some(bytes),
+            Piece::File(range) => disk.send(&range).map(Bytes::from),
         };
-        let pieces: Result<Vec<Bytes>, FileId> = pieces.into_iter().map(bytes).collect();
+        let pieces: Option<Vec<Bytes>> = pieces.into_iter().map(bytes).collect();
         let link = super::link_of(connection);
-        let pieces = match pieces {
-            Ok(pieces) => pieces,
-            Err(file) => {
-                self.deliver(node, core_of(connection.shard()), Event::ReplyFailed { connection, file });
-                return if self.peers.has_connection(connection) {
-                    self.close_peer(link)
-                } else {
-                    self.close_link(link)
-                };
-            }
+        let Some(pieces) = pieces else {
+            return if self.peers.has_connection(connection) { self.close_peer(link) } else { self.close_link(link) };
         };
         if self.peers.has_connection(connection) {
             return self.send_to_peer(connection, pieces);

@@ -50,7 +50,8 @@ impl World {
         self.disconnect_clients(Duration::from_secs(1));
         self.run_phase("converging", |world| {
             let pending = world.pending_expiry().or_else(|| world.pending_replication(true));
-            pending.or_else(|| world.stray_replica()).or_else(|| world.request_state())
+            let pending = pending.or_else(|| world.stray_replica()).or_else(|| world.request_state());
+            pending.or_else(|| world.unrepaired_replica())
         });
         if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
@@ -127,6 +128,21 @@ impl World {
 
     fn pending_replication(&self, is_idle: bool) -> Option<String> {
         self.checker.pending_work(&self.history.metadata, is_idle)
+    }
+
+    /// Describes an injected corruption that the scrubber should have had repaired.
+    fn unrepaired_replica(&self) -> Option<String> {
+        let (id, dir) = self.history.corrupt_replica.as_ref()?;
+        let (node, topic) = (&self.nodes[id.0 as usize], self.history.metadata.topic_by_name(TARGET_TOPIC)?);
+        let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
+        let log = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0))?;
+        let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
+        let live = log.segments.iter().filter(|it| is_scrubbed && it.next_offset > log.log_start);
+        let sealed = live.filter(|it| it.base_offset < log.flushed.segment && it.len > 0);
+        let is_corrupt = |bytes: Vec<u8>| batches_of(&bytes).first().is_some_and(|batch| !batch.has_valid_crc());
+        let mut paths = sealed.map(|it| paths::file(dir, it.base_offset, "log"));
+        let path = paths.find(|path| node.disk.as_ref().and_then(|disk| disk.bytes(path)).is_some_and(is_corrupt))?;
+        Some(format!("{path} of node {id} is still corrupt"))
     }
 
     /// Describes a log that its node should have dropped.

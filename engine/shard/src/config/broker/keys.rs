@@ -712,15 +712,35 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     field(
         "corelog.segment.reads",
         Kind::Choice(&["direct", "splice"]),
-        Some("direct"),
-        "Read path for data outside the tail cache. `direct` bypasses the page cache and verifies every \
-         batch. `splice` sends sealed segments from the page cache without verification, which helps when \
-         many consumers read the same old data. Falls back to `direct` if splice is unavailable.",
+        Some("splice"),
+        "Read path for data outside the tail cache. `splice` reads through the page cache, verifies a range on its \
+         first read and sends it without copying, unless the connection uses TLS. `direct` bypasses the page cache \
+         and verifies every read. Falls back to `direct` if splice is unavailable.",
         |config, value| {
             config.segment_reads = match value.text() {
                 "splice" => SegmentReads::Splice,
                 _ => SegmentReads::Direct,
             };
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.scrub.bytes.per.second",
+        Kind::Long(0, i64::MAX),
+        Some("4194304"),
+        "Rate at which each shard verifies its segments in the background. 0 disables the scrubber.",
+        |config, value| {
+            config.scrub.bytes_per_second = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.scrub.interval.ms",
+        Kind::Long(1, i64::MAX),
+        Some("604800000"),
+        "Least time between the starts of two scrubs. The first starts at most ten minutes after the broker.",
+        |config, value| {
+            config.scrub.interval_ms = value.unsigned();
             Ok(())
         },
     ),

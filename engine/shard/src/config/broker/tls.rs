@@ -119,7 +119,7 @@ impl BrokerConfig {
     }
 
     /// Returns the listener name whose `ssl.*` settings apply to peer connections, if they use TLS.
-    fn peer_tls_listener(&self) -> Option<String> {
+    pub(crate) fn peer_tls_listener(&self) -> Option<String> {
         match self.explicit(PEER_PROTOCOL) {
             Some(protocol) => (protocol == "SSL").then(|| "PEER".into()),
             None => self.internal_listeners().find(|name| self.uses(name, SecurityProtocol::is_tls)),

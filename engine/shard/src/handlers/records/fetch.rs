@@ -35,14 +35,14 @@ use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
-use crate::io::{FileRange, Piece};
+use crate::io::FileRange;
 use crate::limits;
 use crate::partition::fetch_session::{
     FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey,
 };
 use crate::partition::replica;
 use crate::quota::FetchDecision;
-use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest, SegmentRange};
+use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
 use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use authorization::Reader;
 use smallvec::{SmallVec, smallvec};
@@ -94,7 +94,7 @@ enum Stage {
     Ready {
         is_fresh: bool,
     },
-    /// `outstanding` reads are in flight; completed reads hold at most `held_bytes`.
+    /// `outstanding` reads are in flight; completed reads hold `held_bytes` of memory.
     Reading {
         outstanding: usize,
         held_bytes: usize,
@@ -139,8 +139,8 @@ impl PartitionState {
         }
     }
 
-    fn zero_copy(&self) -> Option<SegmentRange> {
-        self.records.file_range()
+    fn zero_copy(&self) -> Option<&FileRange> {
+        self.records.file_range().map(|found| &found.range)
     }
 
     /// Whether the topic or partition is unknown or denied. Unlike other errors, this does not end a long poll.
@@ -442,14 +442,9 @@ impl DelayedFetch {
         matches!(self.stage, Stage::Reading { outstanding: 0, .. })
     }
 
-    /// Reads in-memory records and starts disk reads for the rest, at most `zero_copy_max` of them zero-copy. Returns
-    /// the ID, entry index and expected size of each disk read.
-    fn read(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes_max: usize,
-        mut zero_copy_max: usize,
-    ) -> Vec<(ReadId, usize, usize)> {
+    /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and expected size of each
+    /// disk read.
+    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize) -> Vec<(ReadId, usize, usize)> {
         if self.stage != (Stage::Ready { is_fresh: true }) {
             self.resolve_all(cx);
         }
@@ -457,6 +452,7 @@ impl DelayedFetch {
         // Read at least one batch. A zero budget means other shards have already returned records.
         let mut min_one_batch = bytes_max > 0;
         let mut reads = Vec::new();
+        let zero_copy = !cx.config.listeners.protocol(self.to.listener).is_tls();
         for (index, (requested, state)) in self.partitions.iter().zip(&mut self.state).enumerate() {
             let Some(id) = state.id else { continue };
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
@@ -465,14 +461,7 @@ impl DelayedFetch {
             if from >= end || limit == 0 && !min_one_batch {
                 continue;
             }
-            let request = ReadRequest {
-                from,
-                end,
-                max_bytes: limit,
-                min_one_batch,
-                zero_copy: zero_copy_max > 0,
-                is_follower: false,
-            };
+            let request = ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, is_follower: false };
             let (read, aborted) = match self.is_read_committed {
                 true => cx.logs.read_committed(id, request, cx.actions),
                 false => (cx.logs.read(id, request, cx.actions), Vec::new()),
@@ -489,7 +478,6 @@ impl DelayedFetch {
                     reads.push((read, index, expected));
                     remaining = remaining.saturating_sub(expected);
                     min_one_batch = false;
-                    zero_copy_max = zero_copy_max.saturating_sub(1);
                 }
                 Read::OutOfRange => state.fail(ErrorCode::OFFSET_OUT_OF_RANGE),
                 Read::Failed(error) => state.fail(error),
@@ -497,11 +485,6 @@ impl DelayedFetch {
         }
         self.stage = Stage::Reading { outstanding: reads.len() + self.pending_sub_fetches(), held_bytes: 0 };
         reads
-    }
-
-    /// Returns the open file ranges of zero-copy reads.
-    fn zero_copy(&self) -> Vec<SegmentRange> {
-        self.state.iter().filter_map(PartitionState::zero_copy).collect()
     }
 
     fn record_bytes(&self) -> usize {
@@ -558,8 +541,7 @@ impl DelayedFetch {
             node_endpoints: (&endpoints).into(),
             ..FetchResponse::default()
         };
-        let ranges: Vec<FileRange> =
-            sent().filter_map(|(_, state)| state.zero_copy()).map(|segment| segment.range).collect();
+        let ranges: Vec<&FileRange> = sent().filter_map(|(_, state)| state.zero_copy()).collect();
         match ranges.is_empty() {
             true => self.to.respond_in(cx.response_memory, &response, 0),
             false => self.to.respond_from_files(&response, &ranges),
@@ -593,7 +575,7 @@ impl DelayedFetch {
             preferred_read_replica: state.preferred_replica.map_or(-1, |replica| replica.0),
             aborted_transactions: self.has_aborted_list(state).then(|| aborted.into()),
             records: Some(match state.zero_copy() {
-                Some(segment) => Records::External(segment.range.len),
+                Some(range) => Records::External(range.len),
                 None => Records::Segments(state.records.slices()),
             }),
             ..PartitionData::default()
@@ -639,19 +621,12 @@ impl DelayedOperation for DelayedFetch {
         if let Some(inbound) = self.inbound.take() {
             return self.sub_response(inbound);
         }
-        let mut ranges = self.zero_copy();
         self.enforce_revocations(cx);
         let FetchDecision { is_sent, throttle_ms } =
             cx.quotas.charge_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
-        // The reactor closes the files that the response refers to. Close the others here.
-        let pieces = if let HandlerResult::Respond(response) = &result { &response.pieces[..] } else { &[] };
-        for unused in ranges.extract_if(.., |segment| !pieces.contains(&Piece::File(segment.range))) {
-            cx.logs.close_file(unused.range.file, cx.actions);
-        }
         if let HandlerResult::Respond(response) = &mut result {
             response.throttle(throttle_ms);
-            response.spliced = ranges;
         }
         result
     }
@@ -659,9 +634,6 @@ impl DelayedOperation for DelayedFetch {
     fn on_cancel(self, env: &mut Env<'_>) {
         for owner in self.pending_shards() {
             env.send_request(owner, ShardRequest::Cancel(self.id));
-        }
-        for segment in self.zero_copy() {
-            env.cx.logs.close_file(segment.range.file, env.cx.actions);
         }
     }
 
@@ -680,8 +652,7 @@ impl DelayedOperation for DelayedFetch {
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
-        let files_max = if budget.may_splice { limits::SPLICED_FILES_PER_RESPONSE_MAX } else { 0 };
-        let reads = self.read(&mut env.cx, bytes_max, files_max);
+        let reads = self.read(&mut env.cx, bytes_max);
         if self.has_read_all() {
             return ReadStatus::Complete;
         }
@@ -723,12 +694,12 @@ impl TryComplete<Interrupted> for DelayedFetch {
 }
 
 impl TryComplete<ReadDone> for DelayedFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, ReadDone { index, bytes, result }: ReadDone) -> Status {
+    fn try_complete(&mut self, _: &mut Env<'_>, ReadDone { index, result }: ReadDone) -> Status {
         let Stage::Reading { outstanding, held_bytes } = &mut self.stage else {
             panic!("fetch has not started reading")
         };
         *outstanding -= 1;
-        *held_bytes += bytes;
+        *held_bytes += result.as_ref().map_or(0, Fetched::memory);
         match result {
             Ok(fetched) => self.state[index].records = fetched,
             Err(error) => self.state[index].fail(error),

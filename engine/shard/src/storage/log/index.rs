@@ -72,12 +72,6 @@ impl SegmentIndex {
         after.checked_sub(1).map(|i| self.offsets[i])
     }
 
-    /// Returns the largest indexed position at or below `limit`.
-    pub fn last_position_until(&self, limit: u64) -> Option<u32> {
-        let after = self.offsets.partition_point(|e| u64::from(e.position) <= limit);
-        after.checked_sub(1).map(|i| self.offsets[i].position)
-    }
-
     /// Returns the last entry with a timestamp below `timestamp_ms`.
     pub fn entry_before_time(&self, timestamp_ms: i64) -> Option<TimeEntry> {
         let after = self.times.partition_point(|e| e.timestamp_ms < timestamp_ms);

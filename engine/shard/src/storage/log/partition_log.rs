@@ -460,28 +460,19 @@ impl PartitionLog {
             return None;
         }
         let mut out = Slices::new();
-        let mut total = 0_usize;
-        let mut run: Option<(Offset, u64, u64)> = None;
-        let batches = self.tail.batches();
-        for batch in batches.range(self.tail.find(from)..) {
-            let size = batch.size as usize;
-            let fits = total + size <= max_bytes || (total == 0 && min_one_batch);
-            if batch.last_offset >= bound || !fits {
+        let (batches, mut total) = (self.tail.batches(), 0_usize);
+        let mut at = self.tail.find(from);
+        // One run of consecutive bytes per segment.
+        while let Some(first) = batches.get(at).filter(|first| first.last_offset < bound) {
+            let limit = first.position.saturating_add(max_bytes.saturating_sub(total) as u64);
+            let fits = |b: &Batch| b.segment == first.segment && b.last_offset < bound && b.end() <= limit;
+            let end = self.tail.end_of_run(at, fits).max(at + usize::from(total == 0 && min_one_batch));
+            if end == at {
                 break;
             }
-            total += size;
-            run = match run {
-                Some((segment, start, _)) if segment == batch.segment => Some((segment, start, batch.end())),
-                other => {
-                    if let Some((segment, start, end)) = other {
-                        self.tail.slices(segment, start, end, &mut out);
-                    }
-                    Some((batch.segment, batch.position, batch.end()))
-                }
-            };
-        }
-        if let Some((segment, start, end)) = run {
-            self.tail.slices(segment, start, end, &mut out);
+            let end_position = batches[end - 1].end();
+            self.tail.slices(first.segment, first.position, end_position, &mut out);
+            (total, at) = (total + (end_position - first.position) as usize, end);
         }
         Some((out, total))
     }

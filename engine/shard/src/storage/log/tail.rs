@@ -229,13 +229,30 @@ impl Tail {
         skipped + start + batches[start..end].partition_point(is_before)
     }
 
+    /// Returns the end of the batches from index `start` on that satisfy `is_in_run`, which must hold for a prefix.
+    pub fn end_of_run(&self, start: usize, is_in_run: impl Fn(&Batch) -> bool) -> usize {
+        let (mut end, mut step, mut is_growing) = (start, 1, true);
+        while step > 0 {
+            let is_inside = self.batches.get(end + step - 1).is_some_and(&is_in_run);
+            end += if is_inside { step } else { 0 };
+            is_growing &= is_inside;
+            step = if is_growing { 2 * step } else { step / 2 };
+        }
+        end
+    }
+
     /// Returns the offset after `bytes` of whole batches, starting with the one that contains `from`.
-    pub fn end_of_read(&self, from: Offset, mut bytes: usize) -> Offset {
-        let is_last = |batch: &&Batch| {
-            bytes = bytes.saturating_sub(batch.size as usize);
-            bytes == 0
-        };
-        self.batches.range(self.find(from)..).find(is_last).expect("the batches are cached").last_offset + 1
+    pub fn end_of_read(&self, from: Offset, bytes: usize) -> Offset {
+        let (mut at, mut left) = (self.find(from), bytes as u64);
+        loop {
+            let first = &self.batches[at];
+            at = self.end_of_run(at, |b| b.segment == first.segment && b.position < first.position + left);
+            let last = &self.batches[at - 1];
+            left = left.saturating_sub(last.end() - first.position);
+            if left == 0 {
+                return last.last_offset + 1;
+            }
+        }
     }
 
     /// Appends bytes `from..to` of a segment to `out`, one slice per chunk. Panics if they are not cached.

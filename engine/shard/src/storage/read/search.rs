@@ -88,7 +88,9 @@ pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usiz
         // validate a time entry.
         trusted |=
             at == 0 && position > 0 && job.offset_hint == Some(Offset(batch.last_offset())) && job.time_hint.is_none();
-        if let Err(reason) = check(p, job, &batch, expected, wanted) {
+        // Skipped batches need no checksum verification unless the search relies on their timestamps.
+        let needs_crc = wanted || !matches!(job.purpose, Purpose::Fetch { .. });
+        if let Err(reason) = check_batch(p, job.segment, &batch, expected, needs_crc) {
             return match (trusted, selected) {
                 (_, Some(_)) => break,
                 (false, None) => Next::Restart,
@@ -202,7 +204,7 @@ fn contradicts_index(job: &Job, batch: &RecordBatch<'_>, position: u64, expected
 }
 
 #[derive(Debug, thiserror::Error)]
-enum InvalidBatch {
+pub(in crate::storage) enum InvalidBatch {
     #[error("unexpected offsets {0} to {1}")]
     Offsets(Offset, Offset),
     #[error("unexpected leader epoch {0} at offset {1}")]
@@ -211,15 +213,16 @@ enum InvalidBatch {
     Checksum,
 }
 
-fn check(
+/// Checks a stored batch's offsets and leader epoch, and its checksum if `needs_crc`.
+pub(in crate::storage) fn check_batch(
     p: &PartitionLog,
-    job: &Job,
+    segment: Offset,
     batch: &RecordBatch<'_>,
     expected: Option<Offset>,
-    wanted: bool,
+    needs_crc: bool,
 ) -> Result<(), InvalidBatch> {
     let base = Offset(batch.base_offset());
-    let segment = &p.segments[p.segment_of(job.segment)];
+    let segment = &p.segments[p.segment_of(segment)];
     let inside = base >= segment.base_offset
         && Offset(batch.next_offset()) <= segment.next_offset
         && batch.last_offset_delta() >= 0;
@@ -231,8 +234,7 @@ fn check(
     if base >= p.log_start && p.epochs.epoch_at(base).is_some_and(|known| known != epoch) {
         return Err(InvalidBatch::LeaderEpoch(epoch, base));
     }
-    // Skipped batches need no checksum verification unless the search relies on their timestamps.
-    if (wanted || !matches!(job.purpose, Purpose::Fetch { .. })) && !batch.has_valid_crc() {
+    if needs_crc && !batch.has_valid_crc() {
         return Err(InvalidBatch::Checksum);
     }
     Ok(())
@@ -244,7 +246,7 @@ fn corruption_message(p: &PartitionLog, segment: Offset, position: u64, reason: 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::config::TopicConfig;
     use crate::storage::PartitionId;
@@ -258,7 +260,7 @@ mod tests {
     const BLOCK: usize = 4_096;
 
     /// A partition with one sealed segment, and the bytes of that segment: batches of these value lengths.
-    fn sealed(lengths: &[usize]) -> (PartitionLog, Vec<u8>) {
+    pub(in super::super) fn sealed(lengths: &[usize]) -> (PartitionLog, Vec<u8>) {
         let mut bytes = Vec::new();
         for (offset, len) in (0..).zip(lengths) {
             let mut builder = BatchBuilder::new();
@@ -311,25 +313,7 @@ mod tests {
     }
 
     fn job(p: &PartitionLog, purpose: Purpose, stage: Stage) -> Job {
-        Job {
-            id: ReadId(1),
-            partition: p.id,
-            purpose,
-            end: p.log_end,
-            segment: Offset(0),
-            stage,
-            expected: None,
-            offset_hint: None,
-            time_hint: None,
-            reserved: 0,
-            file_generation: 0,
-            opened: Vec::new(),
-            is_zero_copy: false,
-            is_follower: false,
-            file: None,
-            is_read_committed: false,
-            unfiltered: None,
-        }
+        Job { stage, ..Job::new(ReadId(1), p, purpose, p.log_end, Offset(0)) }
     }
 
     /// Runs a job on a file with these bytes to its end.

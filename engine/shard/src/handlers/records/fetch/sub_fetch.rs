@@ -5,7 +5,6 @@
 //!
 //! Invariants:
 //! - A sub-fetch gets at most one response.
-//! - Sub-fetches return records in memory, because open files belong to a single shard.
 //! - Apart from its first batch, the merged response respects the client's `max_bytes`.
 
 use alloc::sync::Arc;
@@ -182,7 +181,7 @@ impl DelayedFetch {
             if bytes == 0 {
                 continue;
             }
-            if bytes > remaining && !is_first && state.zero_copy().is_none() {
+            if bytes > remaining && !is_first {
                 state.records = Fetched::empty();
                 continue;
             }
@@ -236,7 +235,7 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
         {
             remote.stage = SubFetchStage::Ended;
             for (entry, state) in results {
-                self.gathered_bytes += state.records.len();
+                self.gathered_bytes += state.records.memory();
                 self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..state };
             }
             if let Stage::Reading { outstanding, .. } = &mut self.stage {

@@ -185,7 +185,8 @@ fn aborted_transactions_are_found_in_later_segments() {
         assert_eq!(it.read(4), (8, 5, vec![(2, 1), (1, 0)]));
         it.run("a3 c4");
         assert_eq!(it.read(7), (11, 9, vec![(1, 0), (3, 8)]));
-        assert_eq!(it.fetcher.host.spliced_bytes > 0, reads == "splice" && it.shard == 0);
+        assert_eq!(it.fetcher.host.spliced_bytes > 0, reads == "splice");
+        it.fetcher.host.advance_ms(11_000);
         assert_eq!(it.fetcher.host.open_segments(), 0);
     }
 }
@@ -214,6 +215,7 @@ fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
         let response = it.fetch(offset, 1 << 20);
         assert_eq!((response.error, response.bytes), (ErrorCode::KAFKA_STORAGE_ERROR, 0));
         assert_eq!((it.fetcher.host.file(path).clone(), it.read(0).2), (intact, vec![(1, 0), (2, 1)]));
+        it.fetcher.host.advance_ms(11_000);
         assert_eq!(it.fetcher.host.open_segments(), 0);
     }
 }

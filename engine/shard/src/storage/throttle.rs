@@ -1,4 +1,4 @@
-//! I/O rate limit of compaction (`log.cleaner.io.max.bytes.per.second`).
+//! I/O rate limit of compaction and scrubbing.
 
 use crate::types::{Instant, Micros};
 
