@@ -18,6 +18,9 @@ use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece,
 use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 
+/// A file, a position and a length.
+type SplicedRange = (FileId, u64, usize);
+
 /// Length of the command byte and padding.
 pub(crate) const HEAD: usize = 8;
 const FILE: FileId = FileId(1);
@@ -35,7 +38,7 @@ pub(crate) struct Echo {
     held: Vec<(ConnectionId, Bytes)>,
     writes: BTreeMap<OpId, (ConnectionId, Bytes)>,
     /// Responses waiting for their files to open.
-    splicing: BTreeMap<OpId, (ConnectionId, Vec<(FileId, u64, usize)>)>,
+    splicing: BTreeMap<OpId, (ConnectionId, Vec<SplicedRange>)>,
     /// The files that each connection is sending from.
     spliced: BTreeMap<ConnectionId, Vec<SharedFile>>,
     /// Files that could not be sent.

@@ -20,6 +20,9 @@ use crate::coordinator::group::modern::records::RecordKey;
 use crate::coordinator::group::modern::{GroupContext, Heartbeat, HeartbeatResult, Rejection};
 use crate::types::Micros;
 
+/// Changelog offsets by task, if the request has any.
+type ReportedOffsets = Option<Arc<Vec<(TaskId, i64)>>>;
+
 /// The response to a successful heartbeat.
 #[derive(Debug)]
 pub(crate) struct StreamsResult {
@@ -133,7 +136,7 @@ impl StreamsGroup {
     }
 
     /// Returns the request's task offsets and end offsets, without those of unknown subtopologies.
-    fn reported_offsets(&self, request: &StreamsGroupHeartbeatRequest<'_>) -> [Option<Arc<Vec<(TaskId, i64)>>>; 2] {
+    fn reported_offsets(&self, request: &StreamsGroupHeartbeatRequest<'_>) -> [ReportedOffsets; 2] {
         [request.task_offsets, request.task_end_offsets].map(|offsets| {
             let inputs = &self.protocol.topology.as_ref()?.inputs;
             let known = offsets?.iter().filter_map(|it| {
