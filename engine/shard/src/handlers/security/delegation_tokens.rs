@@ -54,6 +54,12 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let to = request_cx.to;
+    // A malformed request closes the connection, even if the user may not send it.
+    match to.api {
+        ApiKey::CreateDelegationToken => _ = request_cx.decode::<CreateDelegationTokenRequest<'_>>()?,
+        ApiKey::RenewDelegationToken => _ = request_cx.decode::<RenewDelegationTokenRequest<'_>>()?,
+        _ => _ = request_cx.decode::<ExpireDelegationTokenRequest<'_>>()?,
+    }
     let change = match (requester(cx, request_cx), request_cx.attempt.permit, to.api) {
         (Err(code), ..) => Err(code),
         (_, WritePermit::Deferred, _) => return Ok(request_cx.queue_for_metadata(None)),

@@ -72,7 +72,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "transaction-index-ignored",
         breaks: "a fetch from disk omits the aborted transactions",
-        file: "engine/shard/src/storage/read/completion.rs",
+        file: "engine/shard/src/storage/read/fetch.rs",
         original: "Purpose::Fetch { from, .. } if job.is_read_committed",
         mutated: "Purpose::Fetch { from, .. } if !MUTANT && job.is_read_committed",
     },
