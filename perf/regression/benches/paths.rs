@@ -230,6 +230,8 @@ fn before_produce(acls: usize) -> (Broker, Vec<Event>) {
     };
     let records: Vec<_> = (0..acls).map(|number| MetadataRecord::Acl(acl(number).into())).collect();
     records.chunks(1_000).for_each(|records| broker.propose(records));
+    // Otherwise glibc merges the freed blocks during the measurement.
+    drop(records);
     let connections: Vec<_> = (0..PARTITIONS).map(|_| broker.connect()).collect();
     let request = |(index, connection): (i32, &ConnectionId)| Event::Frame {
         connection: *connection,
