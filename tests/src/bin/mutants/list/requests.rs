@@ -56,8 +56,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "reads-past-high-watermark",
         breaks: "a fetch returns records beyond the high watermark",
         file: PARTITION,
-        original: "if batch.last_offset >= bound || !fits {",
-        mutated: "if !MUTANT && batch.last_offset >= bound || !fits {",
+        original: "b.segment == first.segment && b.last_offset < bound",
+        mutated: "b.segment == first.segment && (MUTANT || b.last_offset < bound)",
     },
     Mutant {
         name: "first-batch-skipped",
