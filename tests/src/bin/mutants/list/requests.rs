@@ -63,8 +63,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "first-batch-skipped",
         breaks: "a fetch skips the requested batch",
         file: PARTITION,
-        original: "batches.range(self.tail.find(from)..)",
-        mutated: "batches.range(self.tail.find(from) + usize::from(MUTANT)..)",
+        original: "let mut at = self.tail.find(from);",
+        mutated: "let mut at = self.tail.find(from) + usize::from(MUTANT);",
     },
     Mutant {
         name: "session-keeps-old-offset",
