@@ -33,7 +33,7 @@ wait_for_line() {
 wait_for_state() {
     for _ in $(seq 60); do
         groups --describe --group "$members" --state
-        ! plain | grep -Eq " $1 $2\$" || return 0
+        ! grep -Eq " $1 $2\$" <(plain) || return 0
     done
     plain
     return 1

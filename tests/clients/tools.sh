@@ -34,6 +34,7 @@ assert_output() { assert_equal "$1" "0 $2" "$status $(plain)"; }
 # assert_lines LABEL EXPECTED: like assert_output, ignoring line order.
 assert_lines() { assert_equal "$1" "0 $(sort <<<"$2")" "$status $(plain | sort)"; }
 # assert_matches LABEL PATTERN: an output line matches, regardless of the exit status.
-assert_matches() { assert_equal "$1" "yes" "$(plain | grep -Eq "$2" && echo yes || { plain; grep -v SLF4J "$scratch/stderr"; } | head -8)"; }
+# Not a pipeline: grep -q exits at the first match, and with pipefail the writer's SIGPIPE would count as a failure.
+assert_matches() { assert_equal "$1" "yes" "$(grep -Eq "$2" <(plain) && echo yes || { plain; grep -v SLF4J "$scratch/stderr"; } | head -8)"; }
 # assert_fails LABEL PATTERN: the tool failed with a matching message.
 assert_fails() { assert_equal "$1" "failed yes" "$([ "$status" -ne 0 ] && echo failed) $(grep -Eq "$2" "$scratch/out" "$scratch/stderr" && echo yes)"; }
