@@ -1,8 +1,9 @@
-//! Admin HTTP server: `/metrics`, `/healthz` and `/readyz`.
+//! Admin HTTP server: `/metrics`, `/healthz`, `/readyz` and the web console.
 //!
 //! Runs axum on a single-threaded Tokio runtime in a dedicated thread, outside the data path.
 
 mod connections;
+pub(crate) mod console;
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use corelog_console::Console;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 
@@ -47,7 +49,8 @@ pub struct AdminServer {
 }
 
 impl AdminServer {
-    /// Binds `address` and starts serving, over HTTPS if `tls` is given. Port 0 selects a free port.
+    /// Binds `address` and starts serving, over HTTPS if `tls` is given. Port 0 selects a free port. Without a
+    /// `console`, the start page lists the other paths.
     ///
     /// # Errors
     /// Fails if the address is unavailable or the process is out of threads or file descriptors.
@@ -55,17 +58,26 @@ impl AdminServer {
         address: SocketAddr,
         collector: MetricsCollector,
         tls: Option<TlsListener>,
+        console: Option<Console>,
     ) -> Result<Self, AdminError> {
         let listener = Listener::bind(address)?;
         let address = listener.address();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .thread_name("console")
+            .max_blocking_threads(console::THREADS_MAX)
+            .build()?;
         let task = {
             let _context = runtime.enter();
             let listener = tokio::net::TcpListener::from_std(listener.into_nonblocking()?)?;
-            runtime.spawn(connections::accept_loop(listener, router(Scraper::new(collector)?), tls))
+            runtime.spawn(connections::accept_loop(listener, router(collector, console)?, tls))
         };
         let accept_task = task.abort_handle();
-        let thread = thread::Builder::new().name("admin".to_owned()).spawn(move || drop(runtime.block_on(task)))?;
+        let thread = thread::Builder::new().name("admin".to_owned()).spawn(move || {
+            drop(runtime.block_on(task));
+            // A console page may be waiting for the stopped broker.
+            runtime.shutdown_background();
+        })?;
         Ok(Self { address, accept_task, thread: Some(thread) })
     }
 
@@ -83,14 +95,19 @@ impl Drop for AdminServer {
     }
 }
 
-fn router(scraper: Scraper) -> Router {
-    Router::new()
-        .route("/", get(INDEX))
+fn router(collector: MetricsCollector, console: Option<Console>) -> io::Result<Router> {
+    let scraper = Arc::new(Mutex::new(Scraper::new(collector.clone())?));
+    let pages = match console {
+        Some(console) => console::start(console, collector, Arc::clone(&scraper)),
+        None => Router::new().route("/", get(INDEX)),
+    };
+    Ok(Router::new()
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(readiness))
         .route("/metrics", get(metrics))
         .fallback((StatusCode::NOT_FOUND, INDEX))
-        .with_state(Arc::new(Mutex::new(scraper)))
+        .with_state(scraper)
+        .merge(pages))
 }
 
 async fn scrape(scraper: &Mutex<Scraper>) -> MutexGuard<'_, Scraper> {

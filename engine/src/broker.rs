@@ -27,7 +27,7 @@ use corelog_shard::types::{Now, SHARDS_MAX};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
-use crate::admin::{AdminError, AdminServer};
+use crate::admin::{AdminError, AdminServer, console};
 use crate::config::host_name;
 use crate::log_dirs;
 use crate::membership;
@@ -66,6 +66,8 @@ pub struct BrokerOptions {
     pub cores: Option<u32>,
     /// Address of `/metrics`, `/healthz` and `/readyz`. `None` disables them.
     pub metrics: Option<Endpoint>,
+    /// Whether the web console is served at the metrics address.
+    pub console: bool,
     /// The requested I/O backend.
     pub io_backend: BackendChoice,
 }
@@ -81,6 +83,8 @@ pub struct Ready {
     pub listeners: Vec<(String, SocketAddr)>,
     /// The bound metrics address.
     pub metrics: Option<SocketAddr>,
+    /// The URL of the web console.
+    pub console: Option<String>,
     /// Number of shards.
     pub cores: u32,
     /// The I/O backend in use: epoll if any shard has fallen back to it.
@@ -164,7 +168,11 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
     let sasl = if is_broker { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
-    let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls)?;
+    let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
+    let console = options.console.then(|| console::configure(&options.config, &bound, &advertised, &tls));
+    let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls, console)?;
+    let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
+    let console = metrics.as_ref().filter(|_| options.console).map(|(_, it)| format!("{scheme}://{}/", it.address()));
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
     let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
     let lock = |dir| lock_directory(Path::new(dir));
@@ -196,13 +204,13 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         sasl,
         ..reactor_config(&options.config, cores)
     };
-    let listeners = config.listener_names.iter().cloned().zip(sockets.iter().map(Listener::address)).collect();
+    let listeners = config.listener_names.iter().cloned().zip(bound).collect();
     let peer_address = peers.as_ref().map(|peers| peers.address());
     let on_ready = |address| {
         enter(Phase::Serving);
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        ready(&Ready { address, peer_address, listeners, metrics, cores, io_backend, report, recovery });
+        ready(&Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery });
     };
     let Some(peers) = peers else {
         return node::run(config, sockets, specs, stop, on_ready).map_err(BrokerError::Reactor);
@@ -273,12 +281,14 @@ fn start_metrics(
     endpoint: Option<&Endpoint>,
     cores: u32,
     tls: &TlsService,
+    console: Option<corelog_console::Console>,
 ) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
     let Some(endpoint) = endpoint else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
     let collector = MetricsCollector::new(cores as usize).map_err(out_of_descriptors)?;
     let tls = tls.find(|role| *role == TlsRole::Admin).cloned();
-    let server = AdminServer::start(resolve(endpoint)?, collector.clone(), tls).map_err(BrokerError::Metrics)?;
+    let server =
+        AdminServer::start(resolve(endpoint)?, collector.clone(), tls, console).map_err(BrokerError::Metrics)?;
     Ok(Some((collector, server)))
 }
 

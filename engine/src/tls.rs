@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -42,6 +42,16 @@ pub(crate) struct Loaded {
     pub(crate) server: ServerTls,
     /// Present for peer connections.
     pub(crate) client: Option<ClientTls>,
+    values: Settings,
+    anonymous_client: OnceLock<Result<ClientTls, SettingsError>>,
+}
+
+impl Loaded {
+    /// Returns the settings with which the web console connects to this listener. The first call reads the trust store.
+    pub(crate) fn anonymous_client(&self) -> Result<ClientTls, String> {
+        let client = self.anonymous_client.get_or_init(|| ClientTls::anonymous(&self.values, &self.server));
+        client.clone().map_err(|error| error.to_string())
+    }
 }
 
 /// A listener with TLS. Cloning is cheap.
@@ -230,7 +240,8 @@ fn values(settings: &TlsSettings) -> Settings {
 
 fn load(settings: &TlsSettings) -> Result<Loaded, SettingsError> {
     let (values, is_peer) = (values(settings), matches!(settings.role, TlsRole::Peer { .. }));
-    Ok(Loaded { server: ServerTls::new(&values)?, client: is_peer.then(|| ClientTls::new(&values)).transpose()? })
+    let (server, client) = (ServerTls::new(&values)?, is_peer.then(|| ClientTls::new(&values)).transpose()?);
+    Ok(Loaded { server, client, values, anonymous_client: OnceLock::new() })
 }
 
 fn fingerprint(settings: &TlsSettings) -> Fingerprint {

@@ -247,12 +247,14 @@ pub struct Session {
     pub principal: Principal,
     /// Whether the client logged in with a delegation token.
     pub is_token_authenticated: bool,
+    /// Whether the client acts for a user at an unknown address, as the web console does. This only removes permissions.
+    pub is_proxied: bool,
 }
 
 impl Session {
     /// Returns the session of an unauthenticated client.
     pub fn anonymous(address: SocketAddr, listener: ListenerId) -> Self {
-        Self { address, listener, principal: Principal::Anonymous, is_token_authenticated: false }
+        Self { address, listener, principal: Principal::Anonymous, is_token_authenticated: false, is_proxied: false }
     }
 }
 

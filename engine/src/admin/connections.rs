@@ -4,10 +4,12 @@
 //! still get through.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::header::CACHE_CONTROL;
+use corelog_console::Transport;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -32,6 +34,13 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a client that is reading its response cannot be evicted.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The other end of a connection. Requests carry it as an extension.
+#[derive(Clone, Copy)]
+pub(super) struct Client {
+    pub(super) address: SocketAddr,
+    pub(super) transport: Transport,
+}
 
 /// Connection states with their start times, in eviction order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,10 +89,14 @@ fn select_victim(states: impl IntoIterator<Item = State>, now: Instant) -> Optio
 }
 
 async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, state: watch::Sender<State>) {
+    let (Ok(address), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
+    // A sidecar proxy forwards remote clients from a loopback address to a public one.
+    let is_loopback = [address, local].iter().all(|end| end.ip().to_canonical().is_loopback());
+    let client = Client { address, transport: Transport { is_loopback, is_encrypted: tls.is_some() } };
     match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
-        None => exchange(&mut stream, router, &state).await,
+        None => exchange(&mut stream, client, router, &state).await,
         Some(acceptor) => match timeout(HEADER_TIMEOUT, acceptor.accept(&mut stream)).await {
-            Ok(Ok(stream)) => exchange(stream, router, &state).await,
+            Ok(Ok(stream)) => exchange(stream, client, router, &state).await,
             Ok(Err(error)) => tracing::debug!("TLS handshake on the admin listener failed: {error}"),
             Err(_) => {}
         },
@@ -93,9 +106,15 @@ async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, 
     let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
-async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, state: &watch::Sender<State>) {
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    client: Client,
+    router: Router,
+    state: &watch::Sender<State>,
+) {
     let router = TowerToHyperService::new(router);
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(client);
         state.send_replace(State::Handling);
         let (response, state) = (router.call(request), state.clone());
         async move {

@@ -67,6 +67,11 @@ impl Aggregator {
         }
     }
 
+    /// Returns the latest snapshot of each shard that has one, and whether it is from the last scrape.
+    pub(super) fn snapshots(&self) -> impl Iterator<Item = (&ReactorSnapshot, bool)> {
+        self.shards.iter().filter_map(|shard| Some((&**shard.snapshot.as_ref()?, shard.is_responsive)))
+    }
+
     /// Returns the shards that missed the last scrape.
     pub(super) fn unresponsive(&self) -> impl Iterator<Item = usize> {
         self.shards.iter().enumerate().filter(|(_, shard)| !shard.is_responsive).map(|(shard, _)| shard)

@@ -74,6 +74,11 @@ impl Scraper {
         self.collector.phase()
     }
 
+    /// Returns the latest snapshot of each shard that has one, and whether it is from the last scrape.
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = (&super::ReactorSnapshot, bool)> {
+        self.aggregator.snapshots()
+    }
+
     /// Returns the shards that missed the last scrape.
     pub(crate) fn unresponsive_shards(&self) -> impl Iterator<Item = usize> {
         self.aggregator.unresponsive()

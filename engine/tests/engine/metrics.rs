@@ -126,7 +126,7 @@ impl Node {
 
 fn server(shard_count: usize) -> (MetricsCollector, AdminServer) {
     let collector = MetricsCollector::new(shard_count).unwrap();
-    let server = AdminServer::start(ANY_PORT.parse().unwrap(), collector.clone(), None).unwrap();
+    let server = AdminServer::start(ANY_PORT.parse().unwrap(), collector.clone(), None, None).unwrap();
     (collector, server)
 }
 
@@ -309,6 +309,7 @@ fn concurrent_requests_succeed() {
 #[test]
 fn port_in_use_error_suggests_a_fix() {
     let taken = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
-    let error = AdminServer::start(taken.address(), MetricsCollector::new(1).unwrap(), None).unwrap_err().to_string();
+    let error =
+        AdminServer::start(taken.address(), MetricsCollector::new(1).unwrap(), None, None).unwrap_err().to_string();
     assert!(error.contains("is another broker running?") && error.contains("--metrics off"), "{error}");
 }

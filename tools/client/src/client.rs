@@ -83,6 +83,11 @@ impl Client {
         }
     }
 
+    /// Makes new connections fail on a response of more than `bytes_max` bytes, before memory is allocated for it.
+    pub fn limit_responses(&mut self, bytes_max: usize) {
+        self.cluster.response_bytes_max = bytes_max;
+    }
+
     /// Reports that an [`Action::Connect`] succeeded.
     pub fn handle_connected(&mut self, now: Duration, id: ConnectionId) {
         self.cluster.handle_connected(now, id);

@@ -12,7 +12,7 @@ use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, Metadat
 
 use crate::address::Address;
 use crate::connection::{Connection, ConnectionError, ConnectionEvent, Response};
-use crate::limits::{CONNECT_TIMEOUT, NEXT_BOOTSTRAP_AFTER, RECONNECT_BACKOFF_MAX, RETRY_BACKOFF};
+use crate::limits::{CONNECT_TIMEOUT, NEXT_BOOTSTRAP_AFTER, RECONNECT_BACKOFF_MAX, RESPONSE_BYTES_MAX, RETRY_BACKOFF};
 use crate::metadata::Metadata;
 use crate::security::sasl::Sasl;
 
@@ -97,6 +97,7 @@ pub(crate) struct Cluster {
     sasl: Option<Sasl>,
     request_timeout: Duration,
     may_create_topics: bool,
+    pub(crate) response_bytes_max: usize,
     bootstrap: Vec<Address>,
     /// Round-robin index of the next address to try.
     next_bootstrap: usize,
@@ -128,6 +129,7 @@ impl Cluster {
             sasl,
             request_timeout,
             may_create_topics,
+            response_bytes_max: RESPONSE_BYTES_MAX,
             bootstrap,
             next_bootstrap: 0,
             last_refreshed_by: None,
@@ -258,7 +260,9 @@ impl Cluster {
     pub(crate) fn handle_connected(&mut self, now: Duration, id: ConnectionId) {
         let deadline = self.request_deadline(now);
         if let Some(link) = self.links.get_mut(&id) {
-            link.state = LinkState::Open(Connection::open(&self.client_id, self.sasl.clone(), deadline));
+            let mut connection = Connection::open(&self.client_id, self.sasl.clone(), deadline);
+            connection.response_bytes_max = self.response_bytes_max;
+            link.state = LinkState::Open(connection);
         }
     }
 

@@ -143,6 +143,7 @@ pub struct Connection<T> {
     is_authenticating: bool,
     expected: Option<Expected>,
     session_lifetime: Option<Duration>,
+    pub(crate) response_bytes_max: usize,
     input: BytesMut,
     /// Length of the filled prefix of `input`.
     filled: usize,
@@ -177,6 +178,7 @@ impl<T> Connection<T> {
         Self {
             client_id: client_id.to_owned(),
             next_id: 0,
+            response_bytes_max: RESPONSE_BYTES_MAX,
             in_flight: VecDeque::new(),
             unwritten: VecDeque::new(),
             queued: 0,
@@ -416,6 +418,12 @@ impl<T> Connection<T> {
         while let Some(length) = self.frame_length() {
             if length > RESPONSE_BYTES_MAX {
                 return Err(self.oversized_frame_error(length));
+            }
+            if length > self.response_bytes_max {
+                let limit = self.response_bytes_max;
+                return Err(ConnectionError::Broken(format!(
+                    "a response of {length} bytes exceeds the limit of {limit}"
+                )));
             }
             if self.filled < LENGTH_PREFIX_BYTES + length {
                 break;

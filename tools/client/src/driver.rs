@@ -88,6 +88,8 @@ pub struct Driver {
     is_reader_closed: bool,
     client: Client,
     security: Security,
+    /// Addresses that bypass DNS.
+    resolved: BTreeMap<Address, SocketAddr>,
     sockets: BTreeMap<ConnectionId, Socket>,
     started: Instant,
     /// End of the previous poll.
@@ -107,6 +109,7 @@ impl Driver {
             is_reader_closed: false,
             client,
             security,
+            resolved: BTreeMap::new(),
             sockets: BTreeMap::new(),
             started: Instant::now(),
             last_poll: Duration::ZERO,
@@ -134,6 +137,11 @@ impl Driver {
     /// Returns whether the reader watched by [`Self::watch_reader`] has closed.
     pub fn is_reader_closed(&self) -> bool {
         self.is_reader_closed
+    }
+
+    /// Connects to `socket` in place of `address`. TLS still verifies the host name of `address`.
+    pub fn resolve_as(&mut self, address: Address, socket: SocketAddr) {
+        self.resolved.insert(address, socket);
     }
 
     /// Returns the security settings of its connections.
@@ -291,6 +299,9 @@ impl Driver {
     }
 
     fn open(&mut self, id: ConnectionId, address: &Address) {
+        if let Some(socket) = self.resolved.get(address) {
+            return self.open_next(id, &address.host, [*socket].into(), String::new());
+        }
         match (address.host.as_str(), address.port).to_socket_addrs() {
             Ok(found) => self.open_next(id, &address.host, found.collect(), "the host has no addresses".to_owned()),
             Err(error) => self.fail(id, format!("cannot resolve host ({error})")),

@@ -26,7 +26,8 @@ const REPLICATION_FACTOR_MAX: u16 = 3;
 #[command(after_help = format!(
     "Node N listens for clients on PORT + N - 1, and for the other nodes 100 ports higher. New topics have up to\n\
      three replicas by default. Once all nodes accept clients, a line that starts with `ready` and lists the\n\
-     bootstrap servers is printed to standard output. To try a fail-over, kill one of the listed processes.\n\n\
+     bootstrap servers and web consoles is printed to standard output. To try a fail-over, kill one of the\n\
+     listed processes.\n\n\
      Examples:\n  corelog dev\n  corelog dev --nodes 5 --listen 127.0.0.1:19092 --set min.insync.replicas=2\n\n{HELP}"
 ))]
 pub(crate) struct Dev {
@@ -48,8 +49,8 @@ pub(crate) struct Dev {
 }
 
 enum Notice {
-    /// A node printed its ready line.
-    Ready,
+    /// A node printed its ready line, with this console URL.
+    Ready(u16, String),
     /// A node closed its output.
     Exited(u16),
     Signal,
@@ -81,7 +82,7 @@ impl Dev {
     /// Starts a node and the threads that read its output.
     fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
         let mut child = Command::new(std::env::current_exe()?)
-            .args(["start", "--cores=1", "--metrics=off", "--data-dir"])
+            .args(["start", "--cores=1", "--metrics=127.0.0.1:0", "--data-dir"])
             .arg(self.data_dir.join(format!("node-{node}")))
             .args([
                 format!("--node-id={node}"),
@@ -105,8 +106,10 @@ impl Dev {
         let (on_ready, on_exit) = (notices.clone(), notices.clone());
         // Sending fails only after the supervisor has returned.
         thread::Builder::new().spawn(move || {
-            if BufReader::new(stdout).lines().next().is_some() {
-                let _ = on_ready.send(Notice::Ready);
+            if let Some(line) = BufReader::new(stdout).lines().next() {
+                let line = line.unwrap_or_default();
+                let console = line.split("; ").find_map(|part| part.strip_prefix("console at "));
+                let _ = on_ready.send(Notice::Ready(node, console.unwrap_or_default().to_owned()));
             }
         })?;
         thread::Builder::new().spawn(move || {
@@ -121,12 +124,14 @@ impl Dev {
     /// Waits until all nodes have exited. Stops them on a signal, or if one exits before the cluster is ready.
     fn supervise(&self, mut nodes: BTreeMap<u16, Child>, notices: &Receiver<Notice>) -> Result<(), Failure> {
         let (mut starting, mut stopping_since, mut result) = (self.nodes, None::<Instant>, Ok(()));
+        let mut consoles = BTreeMap::new();
         while !nodes.is_empty() {
             match notices.recv().expect("the caller holds a sender") {
-                Notice::Ready => {
+                Notice::Ready(node, console) => {
+                    consoles.insert(node, console);
                     starting -= 1;
                     if starting == 0 {
-                        self.print_ready_line(&nodes);
+                        self.print_ready_line(&nodes, &consoles);
                     }
                     continue;
                 }
@@ -154,11 +159,15 @@ impl Dev {
         result
     }
 
-    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>) {
+    fn print_ready_line(&self, nodes: &BTreeMap<u16, Child>, consoles: &BTreeMap<u16, String>) {
         let processes: Vec<_> = nodes.values().map(|child| child.id().to_string()).collect();
         let (servers, processes, data) = (self.addresses(0), processes.join(","), self.data_dir.display());
+        let consoles = consoles.values().cloned().collect::<Vec<_>>().join(" ");
         // A closed stdout must not stop the cluster.
-        let _ = writeln!(io::stdout(), "ready {servers} processes {processes}; data in {data}; stop with Ctrl-C");
+        let _ = writeln!(
+            io::stdout(),
+            "ready {servers} processes {processes}; data in {data}; consoles at {consoles}; stop with Ctrl-C"
+        );
     }
 }
 

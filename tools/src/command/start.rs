@@ -54,9 +54,12 @@ pub(crate) struct Start {
     /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory, at most 4G]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
-    /// Address for /metrics (Prometheus), /healthz and /readyz; port 0 picks a free port, `off` disables them
+    /// Address for the web console, /metrics (Prometheus), /healthz and /readyz; port 0 picks a free port, `off` disables them
     #[arg(long, value_name = "HOST:PORT", default_value = METRICS_ADDRESS, value_parser = Metrics::parse)]
     metrics: Metrics,
+    /// Serve only metrics and health checks at the --metrics address
+    #[arg(long)]
+    no_console: bool,
     /// Kafka-style server.properties file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -179,7 +182,7 @@ impl Metrics {
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn print_ready_line(ready: &Ready, summary: &str) {
-    let Ready { address, peer_address, listeners, metrics, cores, io_backend, report, recovery } = ready;
+    let Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery } = ready;
     let recovery_summary = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
@@ -188,13 +191,14 @@ fn print_ready_line(ready: &Ready, summary: &str) {
     let cluster = &report.cluster_id;
     let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
+    let console = console.as_ref().map(|url| format!("; console at {url}")).unwrap_or_default();
     let listeners: Vec<_> = listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
     let listeners = if listeners.len() > 1 { format!("; listeners {}", listeners.join(",")) } else { String::new() };
     let peers = peer_address.map(|address| format!("; peer listener {address}")).unwrap_or_default();
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{peers}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {recovery_summary}; I/O backend {io_backend}{listeners}{peers}{metrics}{console}; stop with Ctrl-C"
     );
 }
 
@@ -297,6 +301,7 @@ impl Start {
             force_new_quorum: self.cluster.force_new_quorum,
             cores: self.cores,
             metrics,
+            console: !self.no_console,
             io_backend: self.io_backend,
         };
         match broker::run(options, stop, |ready| print_ready_line(ready, &summary)) {

@@ -10,6 +10,7 @@ mod broker;
 mod cluster;
 mod command_line;
 mod compare;
+mod console;
 mod dump;
 mod groups;
 mod listeners;

@@ -10,10 +10,10 @@ use tempfile::TempDir;
 use crate::broker::{corelog, text};
 
 /// A directory of self-signed certificates that trust each other.
-struct Certificates(TempDir);
+pub(crate) struct Certificates(TempDir);
 
 impl Certificates {
-    fn new(names: &[&str]) -> Self {
+    pub(crate) fn new(names: &[&str]) -> Self {
         let (this, mut trusted) = (Self(tempfile::tempdir().unwrap()), String::new());
         for name in names {
             let hosts = ["127.0.0.1", "127.1.0.1", "127.1.0.2", "127.1.0.3", "127.1.0.4"].map(String::from);
@@ -32,11 +32,11 @@ impl Certificates {
         this
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.0.path().join(name).display().to_string()
     }
 
-    fn write(&self, name: &str, contents: &str) -> String {
+    pub(crate) fn write(&self, name: &str, contents: &str) -> String {
         std::fs::write(self.path(name), contents).unwrap();
         self.path(name)
     }

@@ -136,6 +136,19 @@ impl ClientTls {
     /// # Errors
     /// If a store is unusable or a setting is invalid.
     pub fn new(settings: &Settings) -> Result<Self, SettingsError> {
+        Self::load(settings, None)
+    }
+
+    /// Creates a client without a certificate for a listener with these `settings`, on this node and others. It trusts
+    /// the certificate chain of `server` in addition to the trust store.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn anonymous(settings: &Settings, server: &ServerTls) -> Result<Self, SettingsError> {
+        Self::load(settings, Some(server))
+    }
+
+    fn load(settings: &Settings, server: Option<&ServerTls>) -> Result<Self, SettingsError> {
         const IDENTIFICATION: &str = "ssl.endpoint.identification.algorithm";
         // As in Java, this key limits only the client side, and only if the enabled protocols leave a choice.
         let is_limited = settings.get("ssl.protocol") == Some("TLSv1.2");
@@ -145,12 +158,15 @@ impl ClientTls {
             Some("" | "none") => false,
             Some(_) => return Err(SettingsError::new(IDENTIFICATION, "must be https or empty")),
         };
-        let trusted = stores::trusted_certificates(settings)?.unwrap_or_else(stores::system_certificates);
+        let mut trusted = stores::trusted_certificates(settings)?.unwrap_or_else(stores::system_certificates);
+        let chain = server.iter().flat_map(|server| &server.identity.key.cert);
+        trusted.extend(chain.filter_map(|der| Certificate::parse(der).ok()));
         let verifier = Verifier::new(trusted, &provider, verifies_name);
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
         let builder = builder.map_err(|error| SettingsError::new(ENABLED_PROTOCOLS, error))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier.clone());
-        let mut config = match stores::identity(settings)? {
+        let identity = if server.is_some() { None } else { stores::identity(settings)? };
+        let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key))),
             None => builder.with_no_client_auth(),
         };

@@ -116,15 +116,25 @@ struct Subject {
     principal: String,
     address: IpAddr,
     host: String,
+    is_proxied: bool,
 }
 
 impl Subject {
     fn of(session: &Session) -> Self {
         let address = session.address.ip().to_canonical();
-        Self { principal: session.principal.to_string(), address, host: Host(address).to_string() }
+        Self {
+            principal: session.principal.to_string(),
+            address,
+            host: Host(address).to_string(),
+            is_proxied: session.is_proxied,
+        }
     }
 
     fn matches_host(&self, acl: &AclBinding) -> bool {
+        // The user may be at any address, so every denial applies, and no permission that is limited to a host.
+        if self.is_proxied {
+            return acl.host == WILDCARD || acl.permission == Permission::Deny;
+        }
         acl.host == WILDCARD
             || acl.host == self.host
             || Cidr::parse(&acl.host).is_some_and(|range| range.contains(self.address))
@@ -137,6 +147,7 @@ struct Decision {
     hash: u64,
     principal: Principal,
     address: IpAddr,
+    is_proxied: bool,
     /// `None` for [`Authorizer::may_write_any_topic`].
     resource_type: Option<ResourceType>,
     name: String,
@@ -190,10 +201,10 @@ impl Authorizer {
         name: &str,
         decide: impl FnOnce() -> Operations,
     ) -> Operations {
-        let (hash, address) = (key_hash(session, name), session.address.ip());
+        let (hash, address, is_proxied) = (key_hash(session, name), session.address.ip(), session.is_proxied);
         let set = &mut self.cache.borrow_mut()[(hash >> (u64::BITS - CACHE_SET_BITS)) as usize];
         let is_same = |it: &&Decision| {
-            (it.hash, it.resource_type, it.address) == (hash, resource_type, address)
+            (it.hash, it.resource_type, it.address, it.is_proxied) == (hash, resource_type, address, is_proxied)
                 && it.name == name
                 && it.principal == session.principal
         };
@@ -204,7 +215,7 @@ impl Authorizer {
         if name.len() <= TOPIC_NAME_BYTES_MAX {
             let principal = session.principal.clone();
             set.truncate(CACHE_WAYS - 1);
-            set.insert(0, Decision { hash, principal, address, resource_type, name: name.into(), allowed });
+            set.insert(0, Decision { hash, principal, address, is_proxied, resource_type, name: name.into(), allowed });
         }
         allowed
     }

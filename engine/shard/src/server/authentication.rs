@@ -198,6 +198,9 @@ impl Authenticator {
     }
 }
 
+/// The client id of the web console, whose sessions are [proxied](Session::is_proxied).
+const CONSOLE_CLIENT_ID: &str = "corelog-console";
+
 fn timeout(cx: &Context<'_>) -> Instant {
     cx.now.monotonic.saturating_add(Micros::from_millis(cx.config.sasl.timeout_ms))
 }
@@ -223,6 +226,7 @@ impl Turn<'_, '_> {
                 (Phase::Handshake(count + 1), Progress::Respond(pieces(response)))
             }
             (Phase::Handshake(_) | Phase::Authenticated, ApiKey::SaslHandshake) => {
+                self.client.session.is_proxied |= request_cx.client_id == Some(CONSOLE_CLIENT_ID);
                 self.handshake(to, request_cx.decode::<SaslHandshakeRequest<'_>>()?.mechanism)
             }
             (_, ApiKey::SaslHandshake) => {

@@ -31,6 +31,8 @@ pub struct Fetched {
     pub log_start: i64,
     /// Raw batches. The first may start before `from`, and the last may be truncated.
     pub records: Bytes,
+    /// Limit on the decompressed size of a batch in [`Self::records`].
+    pub decompressed_bytes_max: usize,
     /// Aborted transactions as `(first offset, producer id)`.
     pub(super) aborted: Vec<(i64, i64)>,
     pub(super) check_crcs: bool,
@@ -70,6 +72,7 @@ impl Fetched {
             high_watermark: data.high_watermark,
             log_start: data.log_start_offset,
             records: frame.slice_ref(records),
+            decompressed_bytes_max: DECOMPRESSED_BATCH_BYTES_MAX,
             aborted: match read_committed {
                 true => aborted.map(|aborted| (aborted.first_offset, aborted.producer_id)).collect(),
                 false => Vec::new(),
@@ -114,7 +117,7 @@ impl Fetched {
                 continue;
             }
             let payload =
-                batch.decompressed_payload(DECOMPRESSED_BATCH_BYTES_MAX).map_err(|error| fault(error.to_string()))?;
+                batch.decompressed_payload(self.decompressed_bytes_max).map_err(|error| fault(error.to_string()))?;
             for record in batch.records(&payload) {
                 let record = record.map_err(|error| fault(error.to_string()))?;
                 if attributes.is_control() {

@@ -39,7 +39,7 @@ fn random_acl(random: &mut fastrand::Rng) -> Arc<AclBinding> {
 }
 
 /// Returns `None` if no ACL applies to the topic.
-fn model(acls: &Acls, principal: &Principal, client: usize, topic: &str, operation: AclOperation) -> Option<bool> {
+fn model(acls: &Acls, session: &Session, client: usize, topic: &str, operation: AclOperation) -> Option<bool> {
     use AclOperation::*;
     let applies = |acl: &&Arc<AclBinding>| match (acl.resource_type, acl.pattern_type) {
         (ResourceType::Topic, PatternType::Literal) => acl.name == topic || acl.name == "*",
@@ -49,8 +49,11 @@ fn model(acls: &Acls, principal: &Principal, client: usize, topic: &str, operati
     acls.iter().find(applies)?;
     let has = |permission, operations: &[AclOperation]| {
         acls.iter().filter(applies).any(|acl| {
-            [principal.to_string().as_str(), "User:*"].contains(&acl.principal.as_str())
-                && HOSTS.iter().any(|(host, clients)| *host == acl.host && clients.contains(&client))
+            [session.principal.to_string().as_str(), "User:*"].contains(&acl.principal.as_str())
+                && match session.is_proxied {
+                    true => acl.host == "*" || permission == Permission::Deny,
+                    false => HOSTS.iter().any(|(host, clients)| *host == acl.host && clients.contains(&client)),
+                }
                 && acl.permission == permission
                 && operations.contains(&acl.operation)
         })
@@ -83,10 +86,13 @@ fn decisions_match_the_model_through_changes_and_snapshots() {
                 let user = random.choice([None, Some("a"), Some("a"), Some("ab"), Some("root")]).unwrap();
                 let (client, topic) = (random.usize(..CLIENTS.len()), name(&mut random));
                 let principal = user.map_or(Principal::Anonymous, |name| Principal::User(name.into()));
-                let session =
-                    Session { principal, ..Session::anonymous(CLIENTS[client].parse().unwrap(), ListenerId(0)) };
+                let session = Session {
+                    principal,
+                    is_proxied: random.u8(..4) == 0,
+                    ..Session::anonymous(CLIENTS[client].parse().unwrap(), ListenerId(0))
+                };
                 for operation in ResourceType::Topic.operations() {
-                    let outcome = model(image.acls(), &session.principal, client, &topic, *operation);
+                    let outcome = model(image.acls(), &session, client, &topic, *operation);
                     outcomes.insert(outcome);
                     assert_eq!(
                         authorizer.allowed(image.acls(), &session, Resource::Topic(&topic)).contains(*operation),

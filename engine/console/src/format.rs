@@ -1,0 +1,129 @@
+//! Text forms of numbers, times and record contents. The templates escape the results.
+
+use std::fmt::{Display, Write};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Stands for a value that is unknown or does not apply.
+pub(crate) const NONE: &str = "–";
+/// The last Unix time in milliseconds with a four-digit year.
+const TIMESTAMP_MAX: u64 = 253_402_300_799_999;
+
+/// Formats an integer with thousands separators.
+pub(crate) fn count(number: impl Display) -> String {
+    let mut text = number.to_string();
+    let sign = usize::from(text.starts_with('-'));
+    for at in (sign + 1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(at, ',');
+    }
+    text
+}
+
+pub(crate) fn optional(number: Option<impl Display>) -> String {
+    number.map_or(NONE.to_owned(), count)
+}
+
+pub(crate) fn bytes(size: Option<i64>) -> String {
+    size.map_or(NONE.to_owned(), |size| bytesize::ByteSize(size.max(0) as u64).display().iec().to_string())
+}
+
+/// Formats Unix milliseconds in UTC, or as a number if they are out of range.
+pub(crate) fn timestamp(ms: i64) -> String {
+    match u64::try_from(ms) {
+        Ok(ms @ ..=TIMESTAMP_MAX) => {
+            let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+            time.to_string().replace('T', " ").replace('Z', "")
+        }
+        Ok(_) | Err(_) => ms.to_string(),
+    }
+}
+
+/// Parses a UTC time such as `2026-01-31T12:00`, with optional seconds, into Unix milliseconds.
+pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
+    let seconds = if text.len() == "2026-01-31T12:00".len() { ":00" } else { "" };
+    let time = humantime::parse_rfc3339_weak(&format!("{text}{seconds}")).ok().filter(|_| !text.contains('+'))?;
+    time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+}
+
+/// The start of a key, value or header, as text or in hexadecimal.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Excerpt {
+    pub(crate) text: String,
+    /// Describes contents that are absent, binary or truncated. Otherwise empty.
+    pub(crate) note: String,
+}
+
+impl Excerpt {
+    /// Formats at most `bytes_max` bytes. `is_dump` selects lines with positions and ASCII for binary contents.
+    pub(crate) fn new(contents: Option<&[u8]>, bytes_max: usize, is_dump: bool) -> Self {
+        let Some(all @ [_, ..]) = contents else {
+            return Self { text: String::new(), note: if contents.is_some() { "empty" } else { "null" }.to_owned() };
+        };
+        let start = &all[..all.len().min(bytes_max)];
+        let text = match str::from_utf8(start) {
+            // The limit has split a character.
+            Err(error) if error.error_len().is_none() && start.len() < all.len() => {
+                str::from_utf8(&start[..error.valid_up_to()]).ok()
+            }
+            decoded => decoded.ok(),
+        };
+        let is_printable = |text: &&str| text.chars().all(|it| !it.is_control() || matches!(it, '\n' | '\r' | '\t'));
+        let (text, shown, kind) = match text.filter(is_printable) {
+            Some(text) if text.len() == all.len() => return Self { text: text.to_owned(), note: String::new() },
+            Some(text) => (text.to_owned(), text.len(), ""),
+            None if is_dump => (dump(start), start.len(), "binary, "),
+            None => {
+                let start = &start[..start.len().min(bytes_max / 3)];
+                (hex(start), start.len(), "binary, ")
+            }
+        };
+        let part = if shown < all.len() { format!("first {} of ", count(shown)) } else { String::new() };
+        Self { text, note: format!("{kind}{part}{} B", count(all.len())) }
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
+}
+
+fn dump(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for (line, chunk) in bytes.chunks(16).enumerate() {
+        let ascii: String =
+            chunk.iter().map(|it| if matches!(it, b' '..=b'~') { char::from(*it) } else { '.' }).collect();
+        let _ = writeln!(text, "{:05x}  {:47}  {ascii}", line * 16, hex(chunk));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_numbers_and_times() {
+        assert_eq!(
+            [0, 999, 1_000, -100, -123_456, 1_234_567].map(count),
+            ["0", "999", "1,000", "-100", "-123,456", "1,234,567"]
+        );
+        assert_eq!([1_500, -1, i64::MAX].map(timestamp), ["1970-01-01 00:00:01.500", "-1", "9223372036854775807"]);
+        let parsed =
+            ["1970-01-01T00:01", "1970-01-01 00:00:01.5", "1970-01-01T05:00:00.0+01:00", "é"].map(parse_timestamp);
+        assert_eq!(parsed, [Some(60_000), Some(1_500), None, None]);
+    }
+
+    #[test]
+    fn excerpts_are_bounded_and_labelled() {
+        for (contents, text, note) in [
+            (None, "", "null"),
+            (Some(&b""[..]), "", "empty"),
+            (Some(b"null\n"), "null\n", ""),
+            (Some("abcdeé".as_bytes()), "abcde", "first 5 of 7 B"),
+            (Some(b"a\0"), "61 00", "binary, 2 B"),
+            (Some(b"a\xc3"), "61 c3", "binary, 2 B"),
+            (Some(&[0xff; 2_000]), "ff ff", "binary, first 2 of 2,000 B"),
+        ] {
+            assert_eq!(Excerpt::new(contents, 6, false), Excerpt { text: text.into(), note: note.into() });
+        }
+        assert_eq!(Excerpt::new(Some(b"a\0"), 6, true).text, format!("00000  61 00{:44}a.\n", ""));
+    }
+}

@@ -1,0 +1,101 @@
+//! The read-only web console: server-rendered pages, built from Kafka requests.
+//!
+//! Invariants:
+//! - Requests are sent with the visitor's credentials, so the broker's authorizer decides about every page.
+//! - No request changes the cluster. This excludes FindCoordinator, which can create an internal topic.
+//! - Text from the cluster or the URL reaches a page only through an escaping template.
+//! - The rows, bytes and time of a page are bounded. A broker that does not respond causes a warning, not an error.
+
+mod access;
+mod charts;
+mod format;
+mod groups;
+mod overview;
+mod page;
+mod records;
+mod session;
+mod topics;
+
+use std::time::Instant;
+
+use http::{HeaderValue, Request, Response, StatusCode, header};
+
+pub use access::{Access, Listener, TlsSource, Transport};
+pub use charts::{Core, SAMPLE_INTERVAL, Sample};
+
+use access::Gate;
+use charts::History;
+use page::{Layout, PageError, Query};
+use session::Session;
+
+/// The paths of the pages. All are in one directory and link to each other relatively, so a proxy may add a prefix.
+pub const PAGES: [&str; 6] = ["/", "/topics", "/topic", "/records", "/groups", "/group"];
+
+/// The path and text of the style sheet, which needs no login.
+pub const STYLE_SHEET: (&str, &str) = ("/console.css", include_str!("../templates/console.css"));
+
+const CONTENT_SECURITY_POLICY: &str =
+    "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The console of one node.
+#[derive(Debug)]
+pub struct Console {
+    node_id: i32,
+    gate: Gate,
+    history: History,
+}
+
+impl Console {
+    /// Creates the console of the node `node_id`.
+    pub fn new(node_id: i32, access: Access) -> Self {
+        Self { node_id, gate: Gate::new(access), history: History::default() }
+    }
+
+    /// Adds a sample to the charts. Call every [`SAMPLE_INTERVAL`].
+    pub fn record(&self, sample: Sample) {
+        self.history.record(Instant::now(), sample);
+    }
+
+    /// Builds the response to a GET request for one of [`PAGES`]. Blocks until at most 10 s after `received`, plus the
+    /// time of DNS lookups.
+    pub fn respond(&self, request: &Request<()>, transport: Transport, received: Instant) -> Response<String> {
+        let query = Query::parse(request.uri());
+        let mut layout = Layout::new(self.node_id, &query);
+        let body = self.gate.admit(request.headers(), transport, received).and_then(|mut session| {
+            let body = match query.path() {
+                "/topics" => topics::list(&mut session, &query),
+                "/topic" => topics::describe(&mut session, &query),
+                "/records" => records::browse(&mut session, &query),
+                "/groups" => groups::list(&mut session, &query),
+                "/group" => groups::describe(&mut session, &query),
+                _ => overview::show(&mut session, &query, self.node_id, &self.history),
+            };
+            let Session { user, warnings, .. } = session;
+            (layout.user, layout.warnings) = (user, warnings);
+            body
+        });
+        html(layout.finish(body))
+    }
+
+    /// Builds a page with status 503 that gives `reason`.
+    pub fn unavailable(&self, request: &Request<()>, reason: &str) -> Response<String> {
+        html(Layout::new(self.node_id, &Query::parse(request.uri())).finish(Err(PageError::unavailable(reason))))
+    }
+}
+
+fn html((status, body): (StatusCode, String)) -> Response<String> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let challenge = (header::WWW_AUTHENTICATE, "Basic realm=\"Corelog\", charset=\"UTF-8\"");
+    let headers = [
+        (header::CONTENT_TYPE, "text/html; charset=utf-8"),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    ];
+    for (name, value) in headers.into_iter().chain((status == StatusCode::UNAUTHORIZED).then_some(challenge)) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

@@ -1,0 +1,209 @@
+//! The record browser. It reads one partition with plain Fetch requests, and neither joins a group nor commits.
+
+use std::ops::ControlFlow;
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use corelog_client::call::{Call, Target};
+use corelog_client::consumer::Fetched;
+use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::frame::encode_request;
+use corelog_wire::record_batch::{Record, batches};
+
+use crate::format::{self, Excerpt};
+use crate::page::{Markup, PageError, PageResult, Pager, Query};
+use crate::session::{RESPONSE_BYTES_MAX, Session, lookup};
+
+/// The last Fetch version that identifies topics by name.
+const FETCH_VERSION: i16 = 12;
+/// Size of a fetch. The first batch may exceed it (KIP-74).
+const FETCH_BYTES: i32 = 256 << 10;
+const FETCHES_MAX: usize = 50;
+
+/// Limits on the contents of a page.
+struct View {
+    records: usize,
+    /// Bytes of a key or value.
+    field_bytes: usize,
+    headers: usize,
+    /// Bytes of a header's key or value.
+    header_bytes: usize,
+}
+
+const LIST: View = View { records: 25, field_bytes: 300, headers: 5, header_bytes: 60 };
+const SINGLE: View = View { records: 1, field_bytes: 64 << 10, headers: 100, header_bytes: 1 << 10 };
+
+#[derive(Template)]
+#[template(path = "excerpt.html")]
+struct Field(Excerpt);
+
+impl HtmlSafe for Field {}
+
+struct Row {
+    offset: i64,
+    timestamp: String,
+    key: Field,
+    value: Field,
+    headers: Vec<(Field, Field)>,
+    headers_omitted: usize,
+}
+
+impl Row {
+    fn new(record: &Record<'_>, view: &View) -> Self {
+        let field = |contents| Field(Excerpt::new(contents, view.field_bytes, view.records == 1));
+        let header = |contents| Field(Excerpt::new(contents, view.header_bytes, false));
+        Self {
+            offset: record.offset,
+            timestamp: format::timestamp(record.timestamp),
+            key: field(record.key),
+            value: field(record.value),
+            headers: record.headers.take(view.headers).map(|(key, value)| (header(Some(key)), header(value))).collect(),
+            headers_omitted: record.headers.len().saturating_sub(view.headers),
+        }
+    }
+}
+
+/// The partition that a page reads.
+struct Source<'a> {
+    topic: &'a str,
+    partition: i32,
+    leader: i32,
+    is_read_committed: bool,
+}
+
+impl Source<'_> {
+    /// Returns the URL of the page with `parameter` set to `offset`.
+    fn link(&self, parameter: &str, offset: &i64) -> String {
+        let mut url = form_urlencoded::Serializer::new(String::new());
+        url.append_pair("topic", self.topic).append_pair("partition", &self.partition.to_string());
+        url.extend_pairs(self.is_read_committed.then_some(("committed", "on")));
+        format!("?{}", url.append_pair(parameter, &offset.to_string()).finish())
+    }
+
+    fn offset_at(&self, session: &mut Session, timestamp: i64) -> Result<i64, PageError> {
+        let offsets = session.offsets([(self.topic, self.partition, Some(self.leader))], timestamp);
+        lookup(&offsets, self.topic, self.partition).ok_or_else(PageError::no_response)
+    }
+
+    fn fetch(&self, session: &mut Session, from: i64) -> Option<Result<Fetched, ErrorCode>> {
+        let (topic, partition, isolation_level) =
+            (self.topic.to_owned(), self.partition, self.is_read_committed.into());
+        let call = Call::new(ApiKey::Fetch, move |header| {
+            let partitions = [FetchPartition {
+                partition,
+                fetch_offset: from,
+                partition_max_bytes: FETCH_BYTES,
+                ..Default::default()
+            }];
+            let topics = [FetchTopic { topic: &topic, partitions: (&partitions).into(), ..Default::default() }];
+            let topics = (&topics).into();
+            encode_request(
+                header,
+                &FetchRequest { max_bytes: FETCH_BYTES, isolation_level, topics, ..Default::default() },
+            )
+        });
+        session.call(Call { version_max: FETCH_VERSION, ..call.to(Target::Broker(self.leader)) }, |raw| {
+            let response: FetchResponse<'_> = raw.decode()?;
+            Ok(match response.responses.iter().flat_map(|topic| topic.partitions).next() {
+                Some(data) if data.error_code.is_none() => {
+                    Ok(Fetched::new(self.topic.into(), from, &raw.frame, &data, self.is_read_committed))
+                }
+                Some(data) => Err(data.error_code),
+                // A throttled fetch has no partitions.
+                None if response.error_code.is_none() => Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED),
+                None => Err(response.error_code),
+            })
+        })
+    }
+
+    /// Reads one page from offset `next` on. Returns its rows and the offset of the following page.
+    fn read(&self, session: &mut Session, mut next: i64, view: &View) -> Result<(Vec<Row>, i64), PageError> {
+        let mut rows = Vec::new();
+        for _ in 0..FETCHES_MAX {
+            let mut fetched = match self.fetch(session, next) {
+                Some(Ok(fetched)) => fetched,
+                Some(Err(error)) if rows.is_empty() => {
+                    return PageError::check(error, &format!("topic {}", self.topic)).map(|()| (rows, next));
+                }
+                // The batch may be too large, so the following page must start after this offset.
+                None if rows.is_empty() => return Ok((rows, next.saturating_add(1))),
+                Some(Err(_)) | None => break,
+            };
+            fetched.decompressed_bytes_max = RESPONSE_BYTES_MAX;
+            let visited = fetched.records(|record| {
+                rows.push(Row::new(record, view));
+                match rows.len() == view.records || session.check_deadline() {
+                    true => ControlFlow::Break(record.offset.saturating_add(1)),
+                    false => ControlFlow::Continue(()),
+                }
+            });
+            match visited {
+                Ok(ControlFlow::Break(after)) => return Ok((rows, after)),
+                Ok(ControlFlow::Continue(())) if fetched.is_at_end() => return Ok((rows, fetched.next)),
+                Ok(ControlFlow::Continue(())) => next = fetched.next,
+                Err(error) => {
+                    session.warn(format!("Records are missing from this page because {error}."));
+                    let batch =
+                        batches(&fetched.records).map_while(Result::ok).find(|it| it.base_offset() == error.offset);
+                    return Ok((rows, batch.map_or(next.saturating_add(1), |it| it.next_offset())));
+                }
+            }
+        }
+        Ok((rows, next))
+    }
+}
+
+#[derive(Template)]
+#[template(path = "records.html")]
+struct RecordsPage<'a> {
+    query: &'a Query,
+    source: Source<'a>,
+    partition_count: usize,
+    is_single: bool,
+    rows: Vec<Row>,
+    pager: Markup,
+}
+
+pub(crate) fn browse(session: &mut Session, query: &Query) -> PageResult {
+    if !session.may_show_records {
+        return Err(PageError::forbidden(
+            "The broker has no authentication, so records are shown only on loopback. Open the console on the \
+             broker's machine or through an SSH tunnel, or configure SASL.",
+        ));
+    }
+    let (name, partition) = (query.text("topic"), query.number("partition")?.unwrap_or(0));
+    let (offset, single) = (query.number::<i64>("offset")?, query.number::<i64>("record")?);
+    let invalid_time = || PageError::invalid("The time must be in UTC and have the form 2026-01-31T12:00:00.");
+    let time = query.has("time").then(|| format::parse_timestamp(query.text("time")).ok_or_else(invalid_time));
+    let topic = session.topic(name)?;
+    let Some(described) = topic.partitions.iter().find(|it| it.index == partition) else {
+        return Err(PageError::new(http::StatusCode::NOT_FOUND, format!("Topic {name} has no partition {partition}.")));
+    };
+    let leader =
+        described.leader.ok_or_else(|| PageError::unavailable(format!("Partition {partition} is offline.")))?;
+    let source = Source { topic: name, partition, leader, is_read_committed: query.has("committed") };
+    let (start, end) = (source.offset_at(session, EARLIEST_TIMESTAMP)?, source.offset_at(session, LATEST_TIMESTAMP)?);
+    let view = if single.is_some() { SINGLE } else { LIST };
+    let newest = end - view.records as i64;
+    let from = match (single.or(offset), time.transpose()?) {
+        (Some(offset), _) => offset,
+        (None, Some(time)) => Some(source.offset_at(session, time)?).filter(|found| *found >= 0).unwrap_or(end),
+        (None, None) => newest,
+    };
+    let from = from.min(end).max(start);
+    let (rows, next) = source.read(session, from, &view)?;
+    let parameter = if single.is_some() { "record" } else { "offset" };
+    let link = |label, is_enabled: bool, to: i64| (label, is_enabled.then(|| source.link(parameter, &to.max(start))));
+    let links = [
+        link("Oldest", from > start, start),
+        link("Previous", from > start, from - view.records as i64),
+        link("Next", from < next && next < end, next),
+        link("Newest", next < end || from > newest.max(start), newest),
+    ];
+    let summary = format!("Start offset {}, end offset {}", format::count(start), format::count(end));
+    let (partition_count, pager) = (topic.partitions.len(), Markup::of(&Pager { summary, links }));
+    Ok(Markup::of(&RecordsPage { query, source, partition_count, is_single: single.is_some(), rows, pager }))
+}

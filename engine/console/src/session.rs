@@ -1,0 +1,237 @@
+//! The Kafka client of one page. Failed requests become warnings, so that the rest of the page is still shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use corelog_client::address::Address;
+use corelog_client::admin::{self, ClusterDescription, TopicDescription};
+use corelog_client::call::{Call, Target};
+use corelog_client::client::{Client, ClientConfig};
+use corelog_client::connection::Response;
+use corelog_client::driver::{Driver, Unreachable};
+use corelog_client::security::Security;
+use corelog_wire::acl::AclOperation;
+use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+use corelog_wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::decoder::DecodeError;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::frame::encode_request;
+
+use crate::page::PageError;
+
+/// By this id, the broker knows that the address of a SASL connection is not that of its user.
+const CLIENT_ID: &str = "corelog-console";
+/// Limit on a whole page. The admin server closes a connection after 15 s.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limit on a response, and on a decompressed batch.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const WARNINGS_MAX: usize = 8;
+
+/// A value for each partition, by topic name and partition index.
+pub(crate) type ByPartition<T> = BTreeMap<String, BTreeMap<i32, T>>;
+
+/// Returns the value of one partition.
+pub(crate) fn lookup<T: Copy>(values: &ByPartition<T>, topic: &str, partition: i32) -> Option<T> {
+    values.get(topic)?.get(&partition).copied()
+}
+
+/// A connected client, and the visitor for whom it acts.
+pub(crate) struct Session {
+    driver: Driver,
+    deadline: Instant,
+    /// Brokers that failed to respond, and that get no further requests.
+    failed: BTreeSet<i32>,
+    /// `None` for an anonymous visitor.
+    pub(crate) user: Option<String>,
+    /// Whether the console's own rules allow records. The ACLs apply in addition.
+    pub(crate) may_show_records: bool,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Session {
+    /// Connects to the local broker, which advertises `address`, at `socket`.
+    pub(crate) fn connect(
+        address: Address,
+        socket: SocketAddr,
+        security: Security,
+        received: Instant,
+    ) -> Result<Self, Unreachable> {
+        let mut driver = Driver::new(ClientConfig {
+            client_id: CLIENT_ID.to_owned(),
+            request_timeout: REQUEST_TIMEOUT,
+            security,
+            ..ClientConfig::new(vec![address.clone()])
+        });
+        driver.resolve_as(address, socket);
+        driver.client_mut().0.limit_responses(RESPONSE_BYTES_MAX);
+        let deadline = received + PAGE_TIMEOUT;
+        driver.connect(deadline.saturating_duration_since(Instant::now()))?;
+        let (failed, warnings) = Default::default();
+        Ok(Self { driver, deadline, failed, user: None, may_show_records: false, warnings })
+    }
+
+    pub(crate) fn warn(&mut self, warning: impl Display) {
+        let warning = warning.to_string();
+        if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    /// Returns whether the page's time is over, and warns if so.
+    pub(crate) fn check_deadline(&mut self) -> bool {
+        let is_over = Instant::now() >= self.deadline;
+        if is_over {
+            self.warn("This page is incomplete because it reached its time limit.");
+        }
+        is_over
+    }
+
+    /// Returns the ids of the unfenced brokers.
+    pub(crate) fn brokers(&self) -> Vec<i32> {
+        self.driver.client().metadata().brokers().map(|(id, _)| id).collect()
+    }
+
+    /// Runs calls concurrently. Returns a result for each, or `None` if it failed.
+    pub(crate) fn call_all<T>(
+        &mut self,
+        calls: impl IntoIterator<Item = Call>,
+        mut decode: impl FnMut(&Response) -> Result<T, DecodeError>,
+    ) -> Vec<Option<T>> {
+        let is_over = self.check_deadline();
+        let timeout = self.deadline.saturating_duration_since(Instant::now()).min(REQUEST_TIMEOUT);
+        let (client, now) = self.driver.client_mut();
+        let start = |call: Call| {
+            let broker = if let Target::Broker(id) = call.target { Some(id) } else { None };
+            let is_skipped = is_over || broker.is_some_and(|id| self.failed.contains(&id));
+            (!is_skipped).then(|| (broker, client.call(now, Call { timeout: Some(timeout), ..call })))
+        };
+        let started: Vec<_> = calls.into_iter().map(start).collect();
+        let finish = |call: Option<(Option<i32>, _)>| {
+            let (broker, id) = call?;
+            // The client would reconnect until the timeout.
+            let outcome = self.driver.until(Duration::MAX, |client| match client.take_response(id) {
+                Some(result) => Some(result.map_err(|error| error.to_string())),
+                None => connection_failure(client, broker?).map(Err),
+            })?;
+            let decoded = outcome.and_then(|response| decode(&response).map_err(|error| error.to_string()));
+            match (&decoded, broker) {
+                (Ok(_), _) => {}
+                (Err(error), None) => self.warn(format!("A request failed: {error}.")),
+                (Err(error), Some(id)) => {
+                    self.failed.insert(id);
+                    self.warn(format!("No response from broker {id}: {error}."));
+                }
+            }
+            decoded.ok()
+        };
+        started.into_iter().map(finish).collect()
+    }
+
+    /// Runs one call. Returns `None` if it failed.
+    pub(crate) fn call<T>(&mut self, call: Call, decode: impl FnMut(&Response) -> Result<T, DecodeError>) -> Option<T> {
+        self.call_all([call], decode).pop()?
+    }
+
+    /// Returns the cluster with its fenced brokers, and whether the visitor has Describe on it (KIP-430).
+    pub(crate) fn cluster(&mut self) -> Result<(ClusterDescription, bool), PageError> {
+        let call = Call::new(ApiKey::DescribeCluster, |header| {
+            let request = DescribeClusterRequest {
+                include_cluster_authorized_operations: true,
+                include_fenced_brokers: true,
+                ..Default::default()
+            };
+            encode_request(header, &request)
+        });
+        let described = self.call(call, |response| {
+            let operations = response.decode::<DescribeClusterResponse<'_>>()?.cluster_authorized_operations;
+            let may_describe = operations & (1 << AclOperation::Describe.code()) != 0;
+            Ok(admin::decode_describe_cluster(response)?.map(|cluster| (cluster, may_describe)))
+        });
+        described.ok_or_else(PageError::no_response)?.map_err(PageError::unavailable)
+    }
+
+    /// Returns the named topics, or all that the visitor may describe, sorted by name. Never creates one.
+    pub(crate) fn topics(&mut self, names: Option<Vec<String>>) -> Option<Vec<TopicDescription>> {
+        self.call(admin::describe_topics(names), admin::decode_describe_topics)
+    }
+
+    /// Returns one topic.
+    pub(crate) fn topic(&mut self, name: &str) -> Result<TopicDescription, PageError> {
+        let topic = self.topics(Some(vec![name.to_owned()])).and_then(|mut all| all.pop());
+        let topic = topic.ok_or_else(PageError::no_response)?;
+        PageError::check(topic.error, &format!("topic {name}")).map(|()| topic)
+    }
+
+    /// Looks up a ListOffsets `timestamp` in partitions, given as topic, index and leader and grouped by topic. Omits
+    /// those that fail.
+    pub(crate) fn offsets<'a>(
+        &mut self,
+        partitions: impl IntoIterator<Item = (&'a str, i32, Option<i32>)>,
+        timestamp: i64,
+    ) -> ByPartition<i64> {
+        let mut by_leader: BTreeMap<i32, Vec<(String, Vec<ListOffsetsPartition>)>> = BTreeMap::new();
+        for (topic, partition_index, leader) in partitions {
+            let Some(leader) = leader else { continue };
+            let entry = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
+            let topics = by_leader.entry(leader).or_default();
+            match topics.last_mut().filter(|(name, _)| name == topic) {
+                Some((_, entries)) => entries.push(entry),
+                None => topics.push((topic.to_owned(), vec![entry])),
+            }
+        }
+        let calls = by_leader.into_iter().map(|(leader, topics)| {
+            let call = Call::new(ApiKey::ListOffsets, move |header| {
+                let topics = topics.iter().map(|(name, entries)| ListOffsetsTopic { name, partitions: entries.into() });
+                let topics: Vec<_> = topics.collect();
+                let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
+                encode_request(header, &request)
+            });
+            call.to(Target::Broker(leader))
+        });
+        let (mut offsets, mut error) = (ByPartition::new(), None);
+        self.call_all(calls, |response| {
+            for topic in response.decode::<ListOffsetsResponse<'_>>()?.topics {
+                let known = offsets.entry(topic.name.to_owned()).or_default();
+                for partition in topic.partitions {
+                    match partition.error_code {
+                        ErrorCode::NONE => known.extend([(partition.partition_index, partition.offset)]),
+                        code => error = Some(code),
+                    }
+                }
+            }
+            Ok(())
+        });
+        if let Some(error) = error {
+            self.warn(format!("Some offsets are unavailable: {error}."));
+        }
+        offsets
+    }
+
+    /// Returns the size in bytes of each partition's largest replica. Empty without Describe on the cluster.
+    pub(crate) fn sizes(&mut self, is_wanted: impl Fn(&str) -> bool) -> ByPartition<i64> {
+        let mut sizes = ByPartition::new();
+        if let Ok((_, true)) = self.cluster() {
+            self.call_all(self.brokers().into_iter().map(admin::describe_log_dirs), |response| {
+                let replicas =
+                    admin::decode_describe_log_dirs(response)?.into_iter().flatten().flat_map(|it| it.replicas);
+                for replica in replicas.filter(|it| is_wanted(&it.topic)) {
+                    let size = sizes.entry(replica.topic).or_default().entry(replica.partition).or_default();
+                    *size = replica.bytes.max(*size);
+                }
+                Ok(())
+            });
+        }
+        sizes
+    }
+}
+
+fn connection_failure(client: &Client, broker: i32) -> Option<String> {
+    let address = client.metadata().broker(broker)?;
+    client.failures().find(|(failed, _)| *failed == address).map(|(_, error)| format!("{address}: {error}"))
+}
