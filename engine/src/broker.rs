@@ -19,7 +19,7 @@ use corelog_shard::io::Action;
 use corelog_shard::limits::BATCH_BYTES_MAX;
 use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::node::Machine;
-use corelog_shard::recovery::{self, StartOptions, StartReport};
+use corelog_shard::recovery::{self, RecoveryEvent, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
 use corelog_shard::storage::paths::TOPICS;
 use corelog_shard::types::{Now, SHARDS_MAX};
@@ -29,6 +29,7 @@ use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer, console};
 use crate::config::host_name;
+use crate::log::log;
 use crate::log_dirs;
 use crate::membership;
 use crate::metrics::{MetricsCollector, Phase};
@@ -36,7 +37,7 @@ use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, ShardSpec};
 use crate::peer::DiscoveryError;
-use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine, log};
+use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
@@ -179,6 +180,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let _locks = stop.run_interruptible(|| options.config.log_dirs().map(lock).collect::<Result<Vec<_>, _>>())?;
     log_dirs::arrange(&mut options.config)?;
     let directory = PathBuf::from(&options.config.data_dir);
+    log_start(&options.config, cores);
     let (mut peers, mut known_cluster) = (None, None);
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
         collector.iter().for_each(MetricsCollector::begin_discovery);
@@ -191,7 +193,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let recovered = stop.run_interruptible(|| recover(&options, &directory, &advertised, cores, known_cluster));
     let (machines, report, files) = recovered?;
     let recovery = started.elapsed();
-    log_recovery(&report, &files, &directory);
+    log_recovery(&report, recovery, &files, &directory);
     // Dynamic settings apply from the first client on.
     machines.iter().filter_map(Machine::as_shard).take(1).for_each(|shard| tls.apply_and_wait(shard.tls_listeners()));
     let specs =
@@ -210,7 +212,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         enter(Phase::Serving);
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
-        ready(&Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery });
+        let summary = Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery };
+        log_ready(options.config.node_id, &summary);
+        ready(&summary);
     };
     let Some(peers) = peers else {
         return node::run(config, sockets, specs, stop, on_ready).map_err(BrokerError::Reactor);
@@ -222,16 +226,53 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)).map_err(BrokerError::Reactor)
 }
 
-fn log_recovery(report: &StartReport, files: &DiskFiles, directory: &Path) {
+fn log_start(config: &BrokerConfig, cores: u32) {
+    tracing::info!(
+        version = %env!("CARGO_PKG_VERSION"),
+        node_id = config.node_id,
+        pid = std::process::id(),
+        log_dirs = %config.log_dirs().collect::<Vec<_>>().join(","),
+        cores,
+        memory_bytes = config.memory.total,
+        "starting Corelog"
+    );
+}
+
+fn log_ready(node_id: i32, ready: &Ready) {
+    let listeners: Vec<_> = ready.listeners.iter().map(|(name, address)| format!("{name}://{address}")).collect();
+    tracing::info!(
+        node_id,
+        cluster_id = %ready.report.cluster_id,
+        listeners = %listeners.join(","),
+        peer_listener = ready.peer_address.map(tracing::field::display),
+        admin_listener = ready.metrics.map(tracing::field::display),
+        io_backend = %ready.io_backend,
+        "ready"
+    );
+}
+
+fn log_recovery(report: &StartReport, duration: Duration, files: &DiskFiles, directory: &Path) {
     if !files.direct_io {
         tracing::warn!("{} does not support O_DIRECT: using buffered writes with fdatasync", directory.display());
     }
     for (level, line) in &report.lines {
         log(*level, line);
     }
-    for event in &report.events {
-        tracing::debug!("recovery event: {event}");
-    }
+    let outcome = match (report.is_new, report.was_clean) {
+        (true, _) => "created the data directory",
+        (false, true) => "recovered after a clean shutdown",
+        (false, false) => "recovered after an unclean shutdown",
+    };
+    let events = report.events.iter().filter(|event| **event != RecoveryEvent::NewDirectory);
+    let found = events.map(|event| event.description()).collect::<Vec<_>>().join("; ");
+    tracing::info!(
+        cluster_id = %report.cluster_id,
+        duration_ms = duration.as_millis() as u64,
+        journal_entries = report.entries,
+        replayed_bytes = report.replayed_bytes,
+        found = Some(found.as_str()).filter(|found| !found.is_empty()),
+        "{outcome}"
+    );
 }
 
 /// Gives each machine its files and core. Shards are pinned only if they use every allowed core; the control plane never
@@ -475,6 +516,14 @@ impl StateMachine for Machine {
 
     fn record_elapsed(&mut self, now: Now, elapsed_us: u64) {
         Machine::record_elapsed(self, now, corelog_shard::types::Micros(elapsed_us));
+    }
+
+    fn prepare_snapshot(&mut self, now: Now) {
+        Machine::prepare_metrics(self, now);
+    }
+
+    fn is_preparing_snapshot(&self) -> bool {
+        Machine::is_preparing_metrics(self)
     }
 
     fn snapshot(&self) -> MetricsSnapshot {

@@ -23,6 +23,9 @@ use std::path::{Path, PathBuf};
 /// The key that `--memory` sets.
 pub const MEMORY_KEY: &str = "corelog.memory.bytes";
 
+/// The key that `--log-format` sets.
+pub const LOG_FORMAT_KEY: &str = "corelog.log.format";
+
 /// The key of the secret that authenticates the nodes of a cluster.
 pub const PEER_SECRET_KEY: &str = "corelog.peer.secret";
 /// The environment variable that overrides [`PEER_SECRET_KEY`].
@@ -162,6 +165,19 @@ pub fn load_with_environment(
     load_jaas_file(&mut config, environment)?;
     config.validate().map_err(LoadError::Validation)?;
     Ok((config, unknown))
+}
+
+/// Returns the unvalidated value that [`load_with_environment`] would use for `key`, even if other settings are invalid.
+#[must_use]
+pub fn raw_value(
+    key: &str,
+    file: Option<&Path>,
+    environment: &Environment,
+    settings: &[(String, String)],
+) -> Option<String> {
+    let given = merged_settings(file, environment).or_else(|_| merged_settings(None, environment)).unwrap_or_default();
+    let all = given.into_iter().map(|setting| (setting.key, setting.value)).chain(settings.iter().cloned());
+    all.rev().find_map(|(name, value)| (name == key).then_some(value))
 }
 
 /// Reads the JAAS file that the configuration or the JVM options name, if a listener uses SASL.

@@ -5,6 +5,7 @@
 pub mod admin;
 pub mod broker;
 pub mod config;
+mod log;
 mod log_dirs;
 mod membership;
 pub mod metrics;

@@ -12,10 +12,11 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use corelog_shard::io::{Action, Event, LogLevel};
+use corelog_shard::io::{Action, Event};
 use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::types::{ListenerId, Now, ShardId, ShardTopology};
 
+use crate::log::LimitedLog;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
 use crate::net::connections::{AcceptedConnection, CONNECTIONS_MAX, ConnectionEvent, Connections};
@@ -70,12 +71,18 @@ pub trait StateMachine {
     }
     /// Reports the duration of the preceding call.
     fn record_elapsed(&mut self, _now: Now, _elapsed_us: u64) {}
+    /// Starts asynchronous work that the next snapshot needs.
+    fn prepare_snapshot(&mut self, _now: Now) {}
+    /// Whether that work is in progress. It ends in [`Self::poll`].
+    fn is_preparing_snapshot(&self) -> bool {
+        false
+    }
     /// Returns a metrics snapshot without per-partition metrics.
     fn snapshot(&self) -> MetricsSnapshot {
         MetricsSnapshot::default()
     }
     /// Adds the next slice of partition metrics and returns the position to resume from, if any. The limit applies to
-    /// the individually listed partitions of the whole snapshot.
+    /// the individually listed partitions of the whole node.
     fn snapshot_partitions(
         &self,
         _from: usize,
@@ -280,6 +287,9 @@ struct Reactor<D: StateMachine> {
     metrics: Option<MetricsCollector>,
     /// A metrics snapshot being built over several iterations.
     scrape: Option<Scrape>,
+    /// Whether a scrape waits for [`StateMachine::prepare_snapshot`].
+    is_scrape_requested: bool,
+    log: LimitedLog,
     verifier: Option<Verifier>,
 }
 
@@ -316,6 +326,8 @@ impl<D: StateMachine> Reactor<D> {
             index: usize::from(topology.shard_id.0),
             metrics: config.metrics.clone(),
             scrape: None,
+            is_scrape_requested: false,
+            log: LimitedLog::new(topology),
             verifier: None,
         }
     }
@@ -413,8 +425,8 @@ impl<D: StateMachine> Reactor<D> {
                 }
             }
             Token::Scrape => {
-                if self.scrape.is_none() {
-                    self.scrape = Some(Scrape::new(self.snapshot()));
+                if self.scrape.is_none() && !std::mem::replace(&mut self.is_scrape_requested, true) {
+                    self.machine.prepare_snapshot(self.now);
                 }
                 if !completion.more() {
                     self.watch_scrapes();
@@ -563,6 +575,9 @@ impl<D: StateMachine> Reactor<D> {
 
     /// Advances the metrics snapshot in progress.
     fn advance_scrape(&mut self) {
+        if self.is_scrape_requested && !(self.is_active() && self.machine.is_preparing_snapshot()) {
+            (self.is_scrape_requested, self.scrape) = (false, Some(Scrape::new(self.snapshot())));
+        }
         if let (Some(scrape), Some(collector)) = (self.scrape.take(), &self.metrics) {
             self.scrape = scrape.resume(collector, self.index, |from, partitions_max, snapshot| {
                 self.machine.snapshot_partitions(from, partitions_max, snapshot)
@@ -689,7 +704,7 @@ impl<D: StateMachine> Reactor<D> {
                 Action::LoadTls(update) => {
                     self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);
                 }
-                Action::Log { level, message } => log(level, &message),
+                Action::Log { level, message } => self.log.write(self.now.monotonic.0, level, &message),
                 Action::Fatal { message } => {
                     self.state = State::Fatal(message);
                     break;
@@ -768,15 +783,5 @@ impl<D: StateMachine> Reactor<D> {
             None => tracing::warn!("timed out waiting for in-flight I/O"),
         }
         Exit::Stopped(self.counts)
-    }
-}
-
-pub(crate) fn log(level: LogLevel, message: &str) {
-    match level {
-        LogLevel::Error => tracing::error!("{message}"),
-        LogLevel::Warn => tracing::warn!("{message}"),
-        LogLevel::Info => tracing::info!("{message}"),
-        LogLevel::Audit => tracing::info!(target: "audit", "{message}"),
-        LogLevel::Debug => tracing::debug!("{message}"),
     }
 }

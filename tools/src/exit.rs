@@ -1,11 +1,11 @@
 //! Exit statuses and the top-level error type.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 /// General failure, such as a port in use or a missing file.
 pub(crate) const FAILED: u8 = 1;
-// Status 2 is used for usage errors, as in clap.
+/// Invalid arguments, as in clap.
+pub(crate) const USAGE: u8 = 2;
 /// Corruption found by `dump` or during recovery.
 pub(crate) const CORRUPT: u8 = 65;
 
@@ -49,7 +49,7 @@ impl Failure {
     /// Prints the message to stderr and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            let _ = writeln!(std::io::stderr(), "corelog: {self}");
+            crate::log::write_fatal(&self.message);
         }
         ExitCode::from(self.status)
     }

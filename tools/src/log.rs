@@ -1,29 +1,87 @@
-//! Logging to stderr.
+//! Logging to stderr, as text or as one JSON object per line.
 
 use crate::exit::Failure;
 use corelog_engine::runtime::stop::without_signals;
 use corelog_shard::config::Loggers;
-use std::io::IsTerminal;
+use serde_json::json;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{IsTerminal, Write};
 use std::sync::Arc;
-use tracing::Level;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::filter::{Targets, dynamic_filter_fn};
+use tracing_subscriber::fmt::format::{self, Json, Writer};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::registry::LookupSpan;
 
-/// Log filter used without `--log` and `RUST_LOG`.
+/// Log filter used without `--log` and `RUST_LOG`. The broker adds `corelog=info`.
 /// glommio warns if it cannot register its buffers, which are never used.
-const LOG_DEFAULT: &str = "warn,audit=info,glommio=error";
+pub(crate) const LOG_DEFAULT: &str = "warn,audit=info,glommio=error";
 
 /// The levels after `FATAL` in [`corelog_shard::config::LOG_LEVELS`].
 const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
+
+/// The environment variable that stands for `--log-format`.
+pub(crate) const FORMAT_VARIABLE: &str = "CORELOG_LOG_FORMAT";
+
+/// Set once the broker's configuration is known, which is after [`init`].
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Formats each event as [`IS_JSON`] selects.
+struct Formats {
+    text: format::Format,
+    json: format::Format<Json>,
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for Formats {
+    fn format_event(&self, cx: &FmtContext<'_, S, N>, writer: Writer<'_>, event: &Event<'_>) -> std::fmt::Result {
+        match IS_JSON.load(Ordering::Relaxed) {
+            true => self.json.format_event(cx, writer, event),
+            false => self.text.format_event(cx, writer, event),
+        }
+    }
+}
+
+/// Switches log lines, fatal errors and panics to JSON.
+pub(crate) fn use_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+    std::panic::set_hook(Box::new(|panic| {
+        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
+        write_fatal(&format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>")));
+    }));
+}
+
+/// Returns whether the environment or the arguments, which may be invalid otherwise, select JSON for a broker.
+pub(crate) fn is_json_requested() -> bool {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let has_option = arguments.iter().any(|argument| argument == "--log-format=json")
+        || arguments.windows(2).any(|pair| pair[0] == "--log-format" && pair[1] == "json");
+    let has_variable = std::env::var_os(FORMAT_VARIABLE).is_some_and(|format| format == "json");
+    arguments.iter().any(|argument| argument == "start") && (has_option || has_variable)
+}
+
+/// Writes the reason why the process ends. Bypasses the filter and the queue of the non-blocking writer.
+pub(crate) fn write_fatal(message: &str) {
+    let line = if IS_JSON.load(Ordering::Relaxed) {
+        let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
+        format!("{}\n", json!({ "timestamp": timestamp, "level": "ERROR", "message": message, "target": "corelog" }))
+    } else {
+        format!("corelog: {message}\n")
+    };
+    let _ = std::io::stderr().write_all(line.as_bytes());
+}
 
 /// Sets up logging. The broker uses a non-blocking writer, which drops lines if stderr is not drained, and is flushed
 /// when the guard is dropped.
 pub(crate) fn init(filter: Option<&str>, is_broker: bool) -> Result<(Arc<Loggers>, Option<WorkerGuard>), Failure> {
     let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
-    let root_level =
-        variable("KAFKA_LOG4J_ROOT_LOGLEVEL").filter(|_| is_broker).and_then(|it| it.parse::<Level>().ok());
+    let root_level = variable("KAFKA_LOG4J_ROOT_LOGLEVEL").and_then(|it| it.parse::<Level>().ok());
+    let root_level = is_broker.then(|| root_level.unwrap_or(Level::INFO));
     let (source, text) = match (filter, variable("RUST_LOG"), root_level) {
         (Some(text), ..) => ("--log", text.to_owned()),
         (None, Some(text), _) => ("RUST_LOG", text),
@@ -49,6 +107,8 @@ pub(crate) fn init(filter: Option<&str>, is_broker: bool) -> Result<(Arc<Loggers
     };
     // Reporting a failed log write would panic if stderr is closed.
     let output = tracing_subscriber::fmt::layer().with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
+    let json = format::format().json().flatten_event(true).with_current_span(false).with_span_list(false);
+    let output = output.event_format(Formats { text: format::format(), json });
     tracing_subscriber::registry().with(output.with_writer(writer).with_filter(filter)).init();
     Ok((loggers, guard))
 }

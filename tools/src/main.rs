@@ -39,7 +39,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 )]
 struct Cli {
     /// Log level (error, warn, info, debug, trace) or a filter such as `corelog_engine=debug` [default: $RUST_LOG, or
-    /// warn]
+    /// info for start and warn otherwise]
     #[arg(long, global = true, value_name = "FILTER")]
     log: Option<String>,
     #[command(subcommand)]
@@ -103,7 +103,17 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) if error.use_stderr() && log::is_json_requested() => {
+            log::use_json();
+            return Failure::with_status(exit::USAGE, error.to_string().trim_end()).report();
+        }
+        Err(error) => error.exit(),
+    };
+    if matches!(&cli.command, Command::Start(start) if start.has_json_option()) {
+        log::use_json();
+    }
     let is_broker = matches!(cli.command, Command::Start(_));
     let done = match log::init(cli.log.as_deref(), is_broker) {
         // Dropping the guard flushes the log.

@@ -8,6 +8,7 @@
 //! - A node that is refused stops without deleting anything.
 //! - Without changes, the work per tick does not depend on the number of partitions.
 
+mod change_log;
 mod clock;
 mod controller;
 mod links;
@@ -36,11 +37,13 @@ use crate::config::{BrokerConfig, ClusterConfig, Endpoint};
 use crate::handlers::messages::{Body, Message};
 use crate::ids::Ids;
 use crate::io::{Action, LogLevel, OpId, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
+use crate::metadata::partition_changes::PartitionChanges;
 use crate::metadata::{MetadataLog, Operation, Update};
-use crate::metrics::{ControlStats, MetricsSnapshot};
+use crate::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
 use crate::shard::Event;
 use crate::storage::repair_marker;
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
+use change_log::ChangeLog;
 use clock::Clock;
 use controller::Controller;
 use links::{Links, Route, Target};
@@ -162,6 +165,9 @@ struct Node {
     announced: Option<(BrokerId, u64)>,
     /// Whether a tick or an event may have given the controller or the connections new work.
     has_changed: bool,
+    change_log: ChangeLog,
+    /// Elections that were applied while this node was the active controller.
+    elections: ElectionCounts,
 }
 
 impl ControlPlane {
@@ -190,6 +196,8 @@ impl ControlPlane {
             leader_hint: None,
             announced: None,
             has_changed: true,
+            change_log: ChangeLog::default(),
+            elections: ElectionCounts::default(),
         };
         Self { config, cluster, clock: Clock::default(), log, links: Links::default(), node }
     }
@@ -241,7 +249,7 @@ impl ControlPlane {
         }
     }
 
-    /// Takes a snapshot that has only [`MetricsSnapshot::control`].
+    /// Takes a snapshot that has only [`MetricsSnapshot::control`] and [`MetricsSnapshot::cluster`].
     pub fn metrics(&self) -> MetricsSnapshot {
         let image = self.image();
         let fenced_brokers = image.brokers().values().filter(|broker| broker.is_fenced).count() as u64;
@@ -253,9 +261,14 @@ impl ControlPlane {
             active_brokers: image.brokers().len() as u64 - fenced_brokers,
             fenced_brokers,
             voters: self.membership().with_role(Role::Voter).count() as u64,
+            is_voter: self.membership().role(self.log.local().id) == Some(Role::Voter),
+            term: self.log.quorum.term(),
             metadata_offset: image.offset().0,
+            last_offset: self.log.quorum.last().0,
+            elections: self.node.elections,
         };
-        MetricsSnapshot { control: Some(control), ..MetricsSnapshot::default() }
+        let cluster = self.is_active_controller().then(|| ClusterStats::of(image));
+        MetricsSnapshot { control: Some(control), cluster, ..MetricsSnapshot::default() }
     }
 
     fn split<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Node, Context<'a>) {
@@ -333,6 +346,7 @@ impl Node {
                 }
             }
             Body::WrittenBack => {
+                self.change_log.flush(cx.actions);
                 cx.links.connections().into_iter().for_each(|connection| cx.links.close(connection, cx.actions));
                 (self.phase, self.controller) = (Phase::ClosingLog, None);
             }
@@ -489,6 +503,7 @@ impl Node {
             self.shards.probe(cx.now, cx.actions);
         }
         cx.log.provide_snapshot();
+        self.change_log.poll(cx.now, cx.actions);
         if self.log_progress.is_stalled(cx.now)
             && let Some(successor) = self.controller.as_ref().and_then(|controller| controller.successor(cx))
         {
@@ -537,6 +552,7 @@ impl Node {
                             );
                         }
                     }
+                    self.report_changes(cx, applied.partitions);
                     let entry = Arc::new(applied.entry);
                     if self.is_serving() {
                         self.shards.broadcast(|| Body::Metadata(Arc::clone(&entry)), cx.actions);
@@ -548,6 +564,19 @@ impl Node {
                 }
                 Update::Image(_) => {}
             }
+        }
+    }
+
+    /// Counts and logs partition changes, except for old ones that a starting node catches up on.
+    fn report_changes(&mut self, cx: &mut Context<'_>, changes: PartitionChanges) {
+        if self.controller.is_some() {
+            for effects in changes.described.iter().map(|(effects, _)| effects).chain([&changes.others]) {
+                self.elections.unclean += effects.unclean;
+                self.elections.from_elr += effects.from_elr;
+            }
+        }
+        if self.member.has_joined() || self.controller.is_some() {
+            self.change_log.handle_changes(cx.now, changes, cx.actions);
         }
     }
 

@@ -67,7 +67,7 @@ pub const DELEGATION_TOKENS_MAX: usize = 10_000;
 /// Renewers of one delegation token.
 pub const TOKEN_RENEWERS_MAX: usize = 32;
 
-/// Warnings about bad-request disconnects per [`CLOSE_WARNING_INTERVAL`]. Others are logged at INFO.
+/// Warnings about bad-request disconnects per [`CLOSE_WARNING_INTERVAL`]. Others are logged at DEBUG.
 pub const CLOSE_WARNINGS_MAX: u32 = 200;
 /// See [`CLOSE_WARNINGS_MAX`].
 pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(10);

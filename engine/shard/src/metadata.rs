@@ -4,6 +4,7 @@
 //! metadata shard sends its requests there.
 
 mod log;
+pub(crate) mod partition_changes;
 mod stored;
 
 use alloc::boxed::Box;

@@ -3,11 +3,13 @@
 //! Only the shard's thread touches the counters, so recording needs neither atomics nor allocation. Counters never
 //! decrease, and no broker decision depends on them.
 
+mod cluster;
 mod commits;
 mod histogram;
 mod requests;
 mod snapshot;
 
+pub use cluster::{ClusterStats, ElectionCounts};
 pub use commits::CommitStats;
 pub use histogram::{BUCKETS, Histogram};
 pub(crate) use requests::Received;
@@ -24,6 +26,8 @@ pub struct PartitionCounts {
     pub records_in: u64,
     /// Bytes of batches appended, as they are stored.
     pub bytes_in: u64,
+    /// Bytes of batches that were rejected as too large.
+    pub bytes_rejected: u64,
     /// Bytes of batches read for consumers.
     pub bytes_out: u64,
     /// Produce requests, successful or failed. Duplicates are not counted.
@@ -41,6 +45,7 @@ impl PartitionCounts {
     pub fn add(&mut self, other: &Self) {
         self.records_in += other.records_in;
         self.bytes_in += other.bytes_in;
+        self.bytes_rejected += other.bytes_rejected;
         self.bytes_out += other.bytes_out;
         self.produce_requests += other.produce_requests;
         self.failed_produce_requests += other.failed_produce_requests;
@@ -52,6 +57,7 @@ impl PartitionCounts {
     pub fn raise_to(&mut self, before: &Self) {
         self.records_in = self.records_in.max(before.records_in);
         self.bytes_in = self.bytes_in.max(before.bytes_in);
+        self.bytes_rejected = self.bytes_rejected.max(before.bytes_rejected);
         self.bytes_out = self.bytes_out.max(before.bytes_out);
         self.produce_requests = self.produce_requests.max(before.produce_requests);
         self.failed_produce_requests = self.failed_produce_requests.max(before.failed_produce_requests);

@@ -74,6 +74,18 @@ impl Machine {
         }
     }
 
+    /// See [`Shard::prepare_metrics`].
+    pub fn prepare_metrics(&mut self, now: Now) {
+        if let Self::Shard(shard) = self {
+            shard.prepare_metrics(now);
+        }
+    }
+
+    /// See [`Shard::is_preparing_metrics`].
+    pub fn is_preparing_metrics(&self) -> bool {
+        self.as_shard().is_some_and(Shard::is_preparing_metrics)
+    }
+
     /// See [`Shard::metrics`].
     pub fn metrics(&self) -> MetricsSnapshot {
         match self {

@@ -4,6 +4,7 @@ pub(crate) mod calls;
 pub(crate) mod fetch_session;
 mod fetcher;
 mod follower_sessions;
+pub(crate) mod high_watermarks;
 mod leader;
 mod protocol;
 pub(crate) mod purgatory;

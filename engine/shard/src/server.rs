@@ -660,10 +660,10 @@ impl KafkaServer {
         match self.rejections.1.cmp(&limits::CLOSE_WARNINGS_MAX) {
             Ordering::Less => self.log_and_close(env, id, LogLevel::Warn, error),
             Ordering::Equal => {
-                let reason = format_args!("{error}; further bad requests are logged at level info for some seconds");
+                let reason = format_args!("{error}; further bad requests are logged at level debug for some seconds");
                 self.log_and_close(env, id, LogLevel::Warn, reason);
             }
-            Ordering::Greater => self.log_and_close(env, id, LogLevel::Info, error),
+            Ordering::Greater => self.log_and_close(env, id, LogLevel::Debug, error),
         }
     }
 

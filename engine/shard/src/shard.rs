@@ -74,6 +74,8 @@ pub struct Shard {
     has_more: bool,
     /// Whether the connection limits must be sent to the reactor.
     connection_limits_changed: bool,
+    /// Unix time in milliseconds of the last [`Self::prepare_metrics`].
+    scraped_at_ms: i64,
 }
 
 impl Shard {
@@ -118,6 +120,7 @@ impl Shard {
             shutdown: Shutdown::new(superblock),
             has_more: false,
             connection_limits_changed: true,
+            scraped_at_ms: 0,
         }
     }
 
@@ -309,6 +312,7 @@ impl Shard {
             self.services.transactions.next_deadline(),
             self.services.share_coordinator.next_deadline(),
             self.services.shares.next_deadline(),
+            self.services.high_watermarks.next_deadline(),
             self.shutdown.next_deadline(),
         ];
         parts.into_iter().flatten().min()
@@ -490,7 +494,7 @@ impl Shard {
     }
 
     /// On the metadata shard, applies a committed entry and sends it to the other shards.
-    fn apply(&mut self, now: Now, Applied { delta, entry }: Applied, actions: &mut Vec<Action>) {
+    fn apply(&mut self, now: Now, Applied { delta, entry, .. }: Applied, actions: &mut Vec<Action>) {
         let (offset, result) = (entry.offset.0, self.apply_metadata(now, delta, actions));
         if let Some(proposal) = entry.proposal {
             self.sync.track_proposal(offset, proposal, result);

@@ -102,7 +102,14 @@ impl Aggregator {
             let quantile_us = |part| times.quantile_us(part);
             Some(RecentLatency {
                 api: api.name(),
-                quantiles_us: [quantile_us(0.5)?, quantile_us(0.95)?, quantile_us(0.99)?, quantile_us(0.999)?],
+                quantiles_us: [
+                    quantile_us(0.5)?,
+                    quantile_us(0.95)?,
+                    quantile_us(0.99)?,
+                    quantile_us(0.999)?,
+                    quantile_us(0.75)?,
+                    quantile_us(0.98)?,
+                ],
             })
         };
         let recent = requests.iter().filter_map(since).collect();
@@ -144,11 +151,11 @@ pub(super) struct TopicTotals {
 pub(super) struct RecentLatency {
     pub(super) api: &'static str,
     /// One value per entry of [`QUANTILES`].
-    pub(super) quantiles_us: [u64; 4],
+    pub(super) quantiles_us: [u64; QUANTILES.len()],
 }
 
 /// Values of the `quantile` label.
-pub(super) const QUANTILES: [&str; 4] = ["0.50", "0.95", "0.99", "0.999"];
+pub(super) const QUANTILES: [&str; 6] = ["0.50", "0.95", "0.99", "0.999", "0.75", "0.98"];
 
 /// Contents of one `/metrics` response.
 #[derive(Debug)]

@@ -17,8 +17,9 @@ use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
 use crate::stats::ReactorStats;
 
-/// Node-wide limit on partitions with their own time series. The rest only contribute to topic totals.
-pub(super) const PARTITIONS_MAX: usize = 10_000;
+/// Node-wide limit on led partitions with their own time series, and again on other replicas. The rest only contribute
+/// to topic totals.
+pub(super) const PARTITIONS_MAX: usize = 12_000;
 
 /// Snapshot of the metrics of one reactor and its shard.
 #[derive(Clone, Debug, Default)]
@@ -76,8 +77,6 @@ struct Shared {
     phase: AtomicU8,
     /// Signalled when a snapshot is published.
     published: EventFd,
-    /// Each shard's portion of [`PARTITIONS_MAX`].
-    partitions_max: usize,
 }
 
 /// Cloneable handle that connects the reactors to the scraper and holds the node's [`Phase`].
@@ -104,7 +103,6 @@ impl MetricsCollector {
             channels: (0..shard_count).map(|_| channel()).collect::<io::Result<_>>()?,
             phase: AtomicU8::new(Phase::Recovering as u8),
             published: event()?,
-            partitions_max: PARTITIONS_MAX.div_ceil(shard_count),
         })))
     }
 
@@ -190,7 +188,7 @@ impl Scrape {
         shard_id: usize,
         collect_chunk: impl FnOnce(usize, usize, &mut MetricsSnapshot) -> Option<usize>,
     ) -> Option<Self> {
-        match collect_chunk(self.next, collector.0.partitions_max, &mut self.snapshot.shard) {
+        match collect_chunk(self.next, PARTITIONS_MAX, &mut self.snapshot.shard) {
             Some(next) => {
                 assert!(next > self.next, "scrape cursor must advance");
                 self.next = next;
@@ -234,7 +232,7 @@ mod tests {
             while let Some(left) = scrape {
                 iterations += 1;
                 scrape = left.resume(&collector, 1, |from, partitions_max, snapshot| {
-                    assert_eq!((from, partitions_max), (iterations - 1, PARTITIONS_MAX / 2));
+                    assert_eq!((from, partitions_max), (iterations - 1, PARTITIONS_MAX));
                     snapshot.partition_count += 1;
                     (iterations < 3).then_some(iterations)
                 });

@@ -3,6 +3,7 @@
 //! Metrics that Kafka also has use the names of the JMX exporter or kafka_exporter, so existing dashboards work; a
 //! shard appears there as a network processor. All others start with `corelog_`.
 
+mod exporter;
 mod groups;
 mod kafka;
 mod shards;
@@ -10,7 +11,7 @@ mod share;
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::Histogram;
+use corelog_shard::metrics::{ClusterStats, Histogram, PartitionStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
@@ -34,6 +35,7 @@ impl Collector for Page {
         let mut out = Families(encoder);
         self.encode_process(&mut out)?;
         kafka::encode(self, &mut out)?;
+        exporter::encode(self, &mut out)?;
         groups::encode(self, &mut out)?;
         share::encode(self, &mut out)?;
         shards::encode(self, &mut out)
@@ -49,22 +51,53 @@ impl Page {
         family.sample(&[("phase", "joining")], phase(Phase::Joining))?;
         family.sample(&[("phase", "serving")], phase(Phase::Serving))?;
         family.sample(&[("phase", "stopping")], phase(Phase::Stopping))?;
+        let state = match self.phase {
+            Phase::Discovering | Phase::Joining => 1,
+            Phase::Recovering => 2,
+            Phase::Serving => 3,
+            Phase::Stopping => 7,
+        };
+        out.gauge("kafka_server_kafkaserver_brokerstate", "1: starting, 2: recovering, 3: running, 7: shutting down.")?
+            .sample(&[], state)?;
+        out.gauge("corelog_build_info", "Version of the broker. Always 1.")?
+            .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1)?;
         let process = &self.process;
         if let Some(seconds) = process.cpu_seconds {
             out.counter("process_cpu_seconds", "Process CPU time, excluding io_uring kernel workers.")?
                 .sample_f64(&[], seconds)?;
         }
+        for (name, value) in process.io.into_iter().flatten() {
+            let family = format!("kafka_server_kafkaserver_linux_disk_{name}");
+            out.gauge(&family, &format!("The counter {name} of /proc/self/io."))?.sample(&[], value)?;
+        }
         for (name, help, value) in [
             ("process_resident_memory_bytes", "Resident memory.", process.resident_bytes),
             ("process_virtual_memory_bytes", "Virtual memory size.", process.virtual_bytes),
+            ("process_virtual_memory_max_bytes", "Limit on the virtual memory size.", process.virtual_bytes_max),
+            ("process_start_time_seconds", "Unix time at which the process started.", process.start_seconds),
             ("process_open_fds", "Open file descriptors.", process.open_fds),
             ("process_max_fds", "Limit on open file descriptors.", process.max_fds),
         ] {
             if let Some(value) = value {
-                out.gauge(name, help)?.sample(&[], value)?;
+                // An absent limit is `u64::MAX`, which exceeds the range of an integer gauge.
+                out.gauge(name, help)?.sample_f64(&[], value as f64)?;
             }
         }
         Ok(())
+    }
+}
+
+impl Page {
+    /// Iterates over the listed replicas, each with its topic name.
+    fn replicas(&self) -> impl Iterator<Item = (&str, &PartitionStats)> {
+        self.snapshots().flat_map(|(_, reactor)| {
+            reactor.shard.partitions.iter().map(|partition| (&*reactor.shard.topics[partition.topic].name, partition))
+        })
+    }
+
+    /// Returns the cluster-wide values if this node is the active controller.
+    fn cluster(&self) -> Option<&ClusterStats> {
+        self.snapshots().find_map(|(_, reactor)| reactor.shard.cluster.as_ref())
     }
 }
 
@@ -109,6 +142,11 @@ impl Family<'_> {
     /// Writes a signed gauge sample.
     fn sample_i64(&mut self, labels: Labels<'_>, value: i64) -> Result<(), Error> {
         self.with(labels, |encoder, _| encoder.encode_gauge(&value))
+    }
+
+    /// Writes the gauge sample of a partition.
+    fn sample_partition(&mut self, topic: &str, index: i32, value: i64) -> Result<(), Error> {
+        self.sample_i64(&[("topic", topic), ("partition", &index.to_string())], value)
     }
 
     fn sample_f64(&mut self, labels: Labels<'_>, value: f64) -> Result<(), Error> {

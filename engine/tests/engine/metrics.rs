@@ -178,7 +178,7 @@ fn busy_and_idle_shards_respond() {
                 let partitions = format!("corelog_shard_partitions{{shard=\"{shard}\"}} {}", 1_000 + CHUNKS);
                 assert!(has(&page, &partitions), "{page}");
             }
-            assert!(has(&page, &format!("kafka_topic_partitions{{topic=\"t-{}\"}} {shards}", CHUNKS - 1)), "{page}");
+            assert!(has(&page, &format!("corelog_topic_leaders{{topic=\"t-{}\"}} {shards}", CHUNKS - 1)), "{page}");
             let now = page.lines().find_map(|line| line.strip_prefix("corelog_shard_iterations_total{shard=\"0\"} "));
             let now: u64 = now.unwrap().parse().unwrap();
             assert!(

@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::broker::BrokerImage;
+use super::partition::PartitionAssignment;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
 use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId};
@@ -49,6 +50,8 @@ pub enum MetadataChange {
         topic: Arc<TopicImage>,
         /// The affected partitions, sorted.
         partitions: Vec<PartitionIndex>,
+        /// Their states before the entry, in the same order.
+        previous: Vec<PartitionAssignment>,
     },
     /// A cluster-wide broker config changed.
     BrokerConfigChanged {

@@ -402,7 +402,8 @@ impl MetadataImage {
         }
         for (id, old) in undo.partitions {
             let topic = Arc::clone(&self.topics[&id]);
-            changes.push(MetadataChange::PartitionsChanged { topic, partitions: old.into_keys().collect() });
+            let (partitions, previous) = old.into_iter().unzip();
+            changes.push(MetadataChange::PartitionsChanged { topic, partitions, previous });
         }
         for (key, old) in undo.broker_configs {
             let value = self.broker_configs.get(&key).cloned();
@@ -478,12 +479,12 @@ fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mu
     }
     if !Arc::ptr_eq(&old.partitions, &new.partitions) {
         let pairs = old.partitions.iter().zip(new.partitions.iter());
-        let partitions: Vec<PartitionIndex> = pairs
+        let (partitions, previous): (Vec<_>, _) = pairs
             .filter(|(old, new)| old.partition_epoch != new.partition_epoch)
-            .map(|(_, partition)| partition.index)
-            .collect();
+            .map(|(old, _)| (old.index, old.clone()))
+            .unzip();
         if !partitions.is_empty() {
-            changes.push(MetadataChange::PartitionsChanged { topic: Arc::clone(new), partitions });
+            changes.push(MetadataChange::PartitionsChanged { topic: Arc::clone(new), partitions, previous });
         }
     }
 }

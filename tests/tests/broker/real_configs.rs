@@ -98,7 +98,7 @@ fn every_protocol_error_is_logged_until_the_level_is_changed() {
         let (_, response) = decode::<DescribeConfigsRequest<'_>>(&frame, 4).unwrap();
         response.results.first().unwrap().configs.iter().find(|it| it.name == name).unwrap().value.unwrap().to_owned()
     };
-    assert_eq!(level("root"), "WARN");
+    assert_eq!(level("root"), "INFO");
     (0..10).for_each(|_| send_unknown_api(&broker, 1001));
     set("root", "ERROR");
     assert_eq!(level("corelog.shard"), "ERROR");

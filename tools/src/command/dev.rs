@@ -2,7 +2,7 @@
 
 use super::start::key_and_value;
 use crate::exit::{Failure, HELP};
-use crate::size;
+use crate::{log, size};
 use clap::Args;
 use corelog_engine::config::PEER_SECRET_VARIABLE;
 use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
@@ -81,6 +81,8 @@ impl Dev {
 
     /// Starts a node and the threads that read its output.
     fn spawn(&self, node: u16, log_filter: Option<&str>, notices: &Sender<Notice>) -> io::Result<Child> {
+        // The nodes share a terminal, on which their info lines would hide the ready line.
+        let log_filter = log_filter.or(std::env::var_os("RUST_LOG").is_none().then_some(log::LOG_DEFAULT));
         let mut child = Command::new(std::env::current_exe()?)
             .args(["start", "--cores=1", "--metrics=127.0.0.1:0", "--data-dir"])
             .arg(self.data_dir.join(format!("node-{node}")))

@@ -2,11 +2,11 @@
 
 use super::check;
 use crate::exit::{CORRUPT, Failure, HELP};
-use crate::size;
+use crate::{log, size};
 use clap::Args;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
-use corelog_engine::config::{self, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
+use corelog_engine::config::{self, LOG_FORMAT_KEY, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
@@ -60,6 +60,9 @@ pub(crate) struct Start {
     /// Serve only metrics and health checks at the --metrics address
     #[arg(long)]
     no_console: bool,
+    /// Format of standard error; json writes one object per line [default: text]
+    #[arg(long, value_name = "FORMAT", env = log::FORMAT_VARIABLE, value_parser = ["text", "json"])]
+    log_format: Option<String>,
     /// Kafka-style server.properties file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -264,6 +267,11 @@ pub(super) fn key_and_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl Start {
+    /// Returns whether `--log-format` or its variable selects JSON.
+    pub(crate) fn has_json_option(&self) -> bool {
+        self.log_format.as_deref() == Some("json")
+    }
+
     pub(crate) fn run(self, loggers: Arc<Loggers>) -> Result<(), Failure> {
         self.exit_with_parent.map_or(Ok(()), exit_with_parent)?;
         let mut config = self.configuration()?;
@@ -305,7 +313,10 @@ impl Start {
             io_backend: self.io_backend,
         };
         match broker::run(options, stop, |ready| print_ready_line(ready, &summary)) {
-            Ok(Exit::Stopped(_)) => Ok(()),
+            Ok(Exit::Stopped(_)) => {
+                tracing::info!("stopped");
+                Ok(())
+            }
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),
             Err(BrokerError::Start(error)) if error.kind == StartErrorKind::Corrupt => {
                 Err(Failure::with_status(CORRUPT, error.message))
@@ -324,6 +335,9 @@ impl Start {
         if let Some(memory) = self.memory {
             option(MEMORY_KEY, memory.to_string());
         }
+        if let Some(format) = &self.log_format {
+            option(LOG_FORMAT_KEY, format.clone());
+        }
         self.cluster.settings().for_each(|(key, value)| option(key, value));
         // These keys are ignored in the file and the environment. The security protocol of their listeners is still validated.
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
@@ -339,6 +353,13 @@ impl Start {
         }
         let environment = config::process_environment();
         let loaded = config::load_with_environment(self.config.as_deref(), &environment, &settings, &replaced);
+        let log_format = match &loaded {
+            Ok((config, _)) => config.explicit(LOG_FORMAT_KEY),
+            Err(_) => config::raw_value(LOG_FORMAT_KEY, self.config.as_deref(), &environment, &settings),
+        };
+        if log_format.as_deref().map(str::trim) == Some("json") {
+            log::use_json();
+        }
         let (mut config, unknown) = loaded.map_err(|error| Failure::new(error.to_string()))?;
         if !unknown.is_empty() {
             tracing::warn!("ignoring unknown settings: {}", unknown.join(", "));

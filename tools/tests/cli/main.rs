@@ -14,6 +14,8 @@ mod console;
 mod dump;
 mod groups;
 mod listeners;
+mod logging;
+mod monitoring;
 mod multi_node;
 mod outages;
 mod startup;

@@ -1,6 +1,7 @@
 //! Client commands and `corelog cluster` against several nodes.
 
 use super::*;
+use corelog_harness::broker::Options;
 use corelog_harness::cluster::Cluster as Nodes;
 use serde_json::json;
 
@@ -9,14 +10,14 @@ fn client(nodes: &Nodes) -> Cluster {
 }
 
 /// Runs a command that must succeed but may print notices.
-fn run_noisy(cli: &Cluster, arguments: &[&str]) -> CommandOutput {
+pub(crate) fn run_noisy(cli: &Cluster, arguments: &[&str]) -> CommandOutput {
     let result = cli.run(arguments);
     assert_eq!(result.status, 0, "{arguments:?}: {}", result.err);
     result
 }
 
 /// Waits until every running broker reports a status that satisfies `condition`, and returns one of them.
-fn await_status(cli: &Cluster, condition: impl Fn(&Value) -> bool) -> Value {
+pub(crate) fn await_status(cli: &Cluster, condition: impl Fn(&Value) -> bool) -> Value {
     let mut last = Value::Null;
     let found = corelog_harness::poll(WAIT_MAX, || {
         let mut is_any_running = false;
@@ -39,8 +40,12 @@ fn column(status: &Value, field: &str) -> Value {
 }
 
 fn start_nodes(count: i32) -> (Nodes, Cluster) {
+    start_nodes_with(count, Nodes::small())
+}
+
+pub(crate) fn start_nodes_with(count: i32, options: Options) -> (Nodes, Cluster) {
     // A loaded machine must not fence a node. A killed one is detected without the timeout.
-    let nodes = Nodes::start_with(count, Nodes::small().set("broker.session.timeout.ms", "30000"));
+    let nodes = Nodes::start_with(count, options.set("broker.session.timeout.ms", "30000"));
     let cli = client(&nodes);
     // The number of voters is odd.
     let all: Value = (1..=count - (1 - count % 2)).collect();
@@ -50,7 +55,7 @@ fn start_nodes(count: i32) -> (Nodes, Cluster) {
     (nodes, cli)
 }
 
-fn create_topic(cli: &Cluster, topic: &str, partitions: i32, factor: i32) {
+pub(crate) fn create_topic(cli: &Cluster, topic: &str, partitions: i32, factor: i32) {
     let before = cli.json(&["cluster", "status"])["partitions"].as_i64().unwrap();
     let options = ["--partitions", &partitions.to_string(), "--replication-factor", &factor.to_string()];
     cli.run_ok(&[&["topic", "create", topic], &options[..]].concat());

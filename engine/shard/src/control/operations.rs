@@ -83,7 +83,7 @@ impl Operations {
         }
     }
 
-    pub(super) fn handle_applied(&mut self, now: Instant, Applied { delta, entry }: &Applied) {
+    pub(super) fn handle_applied(&mut self, now: Instant, Applied { delta, entry, .. }: &Applied) {
         let Some(origin) = entry.proposal.and_then(|proposal| self.proposed.remove(&proposal)) else { return };
         let result = delta.as_ref().map(drop).map_err(Rejection::from);
         self.applied.push_back(Response { origin, offset: entry.offset.0, until: now + PROPAGATION_WAIT, result });

@@ -49,7 +49,7 @@ impl<'a> GroupStats<'a> {
     }
 
     /// The committed offsets, sorted by topic and partition.
-    pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> {
+    pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> + use<'a> {
         let stats = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::OffsetAndMetadata)| {
             CommittedOffset { topic, partition, offset: it.offset }
         };

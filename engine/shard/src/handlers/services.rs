@@ -18,6 +18,7 @@ use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::{Coordinator, Reply};
 use crate::limits;
 use crate::partition::fetch_session::FetchSessions;
+use crate::partition::high_watermarks::RemoteHighWatermarks;
 use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::security::sasl::Entropy;
 use crate::share::sessions::ShareSessions;
@@ -45,6 +46,7 @@ pub(crate) struct Services {
     pub(crate) shares: SharePartitions,
     pub(crate) share_sessions: ShareSessions,
     pub(crate) telemetry: Telemetry,
+    pub(crate) high_watermarks: RemoteHighWatermarks,
     pub(crate) entropy: Entropy,
     pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
@@ -57,6 +59,7 @@ impl Services {
     pub(crate) fn new(config: &BrokerConfig, seed: u64, entropy: Entropy, identity: Identity) -> Self {
         Self {
             identity,
+            high_watermarks: RemoteHighWatermarks::default(),
             sessions: FetchSessions::new(config.fetch_sessions_max, seed),
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),

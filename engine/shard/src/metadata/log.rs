@@ -22,6 +22,7 @@ use corelog_replication::quorum::{
     Snapshot, SnapshotMeta,
 };
 
+use super::partition_changes::PartitionChanges;
 use super::stored::{RecoveredLog, encode_snapshot};
 use super::{DIR, LocalNode, MetadataError, SNAPSHOT};
 use crate::ids::Ids;
@@ -42,6 +43,8 @@ pub(crate) struct Applied {
     /// The resulting changes. A rejected entry changes nothing.
     pub(crate) delta: Result<MetadataDelta, ApplyError>,
     pub(crate) entry: Committed,
+    /// In a cluster, this replaces the partition changes of `delta`.
+    pub(crate) partitions: PartitionChanges,
 }
 
 /// A change of the image.
@@ -336,11 +339,13 @@ impl MetadataLog {
         }
         for entry in self.quorum.take_committed() {
             let mut delta = self.image.apply(entry.offset, entry.term, &entry.records);
+            let mut partitions = PartitionChanges::default();
             // The control plane needs no topics, and holding them would make the next change copy them.
             if let (Ok(delta), Some(_)) = (&mut delta, self.options.cluster_id) {
+                partitions = PartitionChanges::of(delta);
                 delta.changes.retain(|change| matches!(change, MetadataChange::BrokerRegistered(_)));
             }
-            self.updates.push_back(Update::Entry(Applied { delta, entry }));
+            self.updates.push_back(Update::Entry(Applied { delta, entry, partitions }));
         }
         if self.image.offset() == before {
             return false;

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_wire::ids::TopicId;
 
-use super::{CommitStats, LogCounts, PartitionCounts, RequestStats};
+use super::{ClusterStats, CommitStats, ElectionCounts, LogCounts, PartitionCounts, RequestStats};
 
 /// The counters and gauges of one shard.
 #[derive(Clone, Debug, Default)]
@@ -25,18 +25,24 @@ pub struct MetricsSnapshot {
     pub node: Option<NodeStats>,
     /// Quorum and controller values, reported only by the control plane of a cluster node.
     pub control: Option<ControlStats>,
+    /// Cluster-wide values, reported only by the active controller or a standalone broker.
+    pub cluster: Option<ClusterStats>,
     /// Sum over all partitions, including deleted ones.
     pub total: PartitionCounts,
     /// Replicas that this shard stores.
     pub partition_count: u64,
     /// Topics with partitions here, in the order of their creation.
     pub topics: Vec<TopicStats>,
-    /// Per-partition values, up to the cardinality limit.
+    /// Per-partition values. The cardinality limit applies separately to leaders and to other replicas.
     pub partitions: Vec<PartitionStats>,
+    /// The number of leaders in [`Self::partitions`].
+    pub listed_leaders: usize,
     /// Number of groups that this shard coordinates.
     pub group_count: u64,
     /// Per-group values, up to the cardinality limit.
     pub groups: Vec<GroupSnapshot>,
+    /// Topic, partition and high watermark of those partitions of [`Self::groups`] that have no in-sync replica on this node.
+    pub remote_high_watermarks: Vec<(String, i32, Offset)>,
     /// Log compaction.
     pub cleaner: CleanerStats,
     /// Totals over all share groups.
@@ -90,6 +96,16 @@ pub struct ReplicationStats {
     pub under_replicated: u64,
     /// Of those, partitions whose ISR is below `min.insync.replicas`.
     pub under_min_isr: u64,
+    /// Of those, partitions whose ISR is exactly `min.insync.replicas`.
+    pub at_min_isr: u64,
+    /// Of those, partitions that are being reassigned.
+    pub reassigning: u64,
+    /// Of those, partitions with a transaction that has been idle for longer than any timeout allows (KIP-664).
+    pub late_transactions: u64,
+    /// Corrupt replicas that wait for repair.
+    pub corrupt_replicas: u64,
+    /// Producer ids that the replicas track, counted per replica.
+    pub producer_ids: u64,
     /// ISR changes that removed a follower.
     pub isr_shrinks: u64,
     /// ISR changes that added a follower.
@@ -197,6 +213,8 @@ pub struct LogStats {
 pub struct NodeStats {
     /// Whether the node is its own controller, without a control plane.
     pub is_standalone: bool,
+    /// The node id.
+    pub node_id: i32,
     /// Topics.
     pub topics: u64,
     /// Partitions of all topics.
@@ -222,8 +240,16 @@ pub struct ControlStats {
     pub fenced_brokers: u64,
     /// Voters of the metadata quorum.
     pub voters: u64,
+    /// Whether this node is one of them.
+    pub is_voter: bool,
+    /// The current Raft term.
+    pub term: u64,
     /// The last applied offset of the metadata log.
     pub metadata_offset: u64,
+    /// The last offset of the metadata log, committed or not.
+    pub last_offset: u64,
+    /// Elections while this node was the active controller.
+    pub elections: ElectionCounts,
 }
 
 /// Totals over consecutively stored partitions of one topic. A topic may have several entries.
@@ -264,6 +290,16 @@ pub struct PartitionStats {
     pub is_leader: bool,
     /// Whether this replica is in the ISR, so that its high watermark is close to the leader's.
     pub is_in_sync: bool,
+    /// Whether this is the preferred replica.
+    pub is_preferred: bool,
+    /// Number of replicas, including those that a reassignment adds.
+    pub replicas: usize,
+    /// Number of replicas without those.
+    pub replication_factor: usize,
+    /// Size of the ISR.
+    pub in_sync_replicas: usize,
+    /// The effective `min.insync.replicas`.
+    pub min_isr: usize,
 }
 
 /// State and committed offsets of one consumer group.

@@ -99,6 +99,8 @@ pub(crate) enum CallOwner {
     SharePartitions,
     /// The group coordinator's changes to share state.
     ShareGroups,
+    /// See [`super::high_watermarks`].
+    Metrics,
 }
 
 /// Identifies a received call, for [`Calls::respond`].

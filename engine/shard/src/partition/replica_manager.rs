@@ -148,6 +148,7 @@ impl Replicas {
         let mut stats = ReplicationStats {
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
+            corrupt_replicas: self.corrupt.len() as u64,
             bytes_in: self.fetchers.bytes_in(),
             bytes_out: self.sessions.bytes_out,
             ..ReplicationStats::default()
@@ -155,6 +156,7 @@ impl Replicas {
         for (id, leader) in self.table.ids().filter_map(|id| Some((id, self.table.leader(id)?))) {
             stats.leaders += 1;
             stats.under_replicated += u64::from(leader.in_sync().count() < leader.replication_factor - 1);
+            stats.at_min_isr += u64::from(leader.has_min_isr && leader.spare_followers == 0);
             stats.under_min_isr += u64::from(!leader.has_min_isr);
             for follower in leader.followers.iter().filter(|follower| follower.durable_end != Offset::NONE) {
                 let lag = logs.log_end_offset(id) - follower.durable_end;

@@ -100,7 +100,7 @@ impl Shard {
                     }
                     self.reconcile(now, topic, topic.partitions(), actions);
                 }
-                MetadataChange::PartitionsChanged { topic, partitions } => {
+                MetadataChange::PartitionsChanged { topic, partitions, .. } => {
                     self.reconcile(now, topic, partitions.iter().filter_map(|index| topic.partition(*index)), actions);
                 }
                 MetadataChange::BrokerConfigChanged { key, value } => {

@@ -16,12 +16,13 @@ use crate::storage::MARKER_BYTES;
 /// Advances all calls. Markers that find no log capacity wait, ahead of blocked producers.
 #[inline]
 pub(super) fn poll(server: &mut KafkaServer, env: &mut Env<'_>) {
-    if !env.cx.calls.is_idle() || env.cx.transaction_writes.has_markers() {
+    if !env.cx.calls.is_idle() || env.cx.transaction_writes.has_markers() || env.services.high_watermarks.is_pending() {
         poll_busy(server, env);
     }
 }
 
 fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
+    env.services.high_watermarks.poll(env.cx.now.monotonic, env.cx.calls);
     send(env);
     while let Some((ticket, envelope)) = env.cx.calls.incoming.pop_front_if(|(_, envelope)| {
         !matches!(envelope.call, Call::WriteMarker { .. })
@@ -45,6 +46,7 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
             }
             CallOwner::SharePartitions => env.services.shares.handle_call_result(&env.cx, id, code, output),
             CallOwner::ShareGroups => env.services.coordinator.handle_share_state_result(&mut env.cx, id, code),
+            CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
             CallOwner::ShareRequest(request, entry) => {
                 server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
             }

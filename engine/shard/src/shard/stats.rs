@@ -2,25 +2,53 @@
 //!
 //! Partitions are collected in chunks to keep event loop iterations short. They may be created or deleted between chunks.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
 
-use super::Shard;
+use super::{GroupStats, Shard};
 use crate::metrics::{
-    GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
+    ClusterStats, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
 };
 use crate::partition::replica;
+use crate::types::Now;
 
 const PARTITIONS_PER_CALL: usize = 1_024;
 const GROUPS_MAX: usize = 1_000;
 /// Limit on committed offsets in a snapshot, over all groups.
-const COMMITTED_MAX: usize = 5_000;
+const COMMITTED_MAX: usize = 12_000;
+const SHARE_PARTITIONS_MAX: usize = 5_000;
+/// Time beyond `transaction.max.timeout.ms` after which a transaction is late, as in KIP-664.
+const LATE_TRANSACTION_MARGIN_MS: i64 = 300_000;
 /// Groups with longer ids are omitted, because the id is repeated as a label on every offset.
 const GROUP_NAME_BYTES_MAX: usize = 256;
 
 impl Shard {
+    /// Starts to fetch the values that the next snapshot needs from other nodes. [`Self::poll`] does the work.
+    pub fn prepare_metrics(&mut self, now: Now) {
+        self.scraped_at_ms = now.wall_ms;
+        if self.config.cluster.is_none() || self.shutdown.has_begun() {
+            return;
+        }
+        let (image, mut remote) = (self.metadata.image(), BTreeSet::new());
+        let mut topic = image.topics().next();
+        for committed in self.listed_groups().flat_map(|group| group.offsets()) {
+            topic = topic.filter(|it| it.name() == committed.topic).or_else(|| image.topic_by_name(committed.topic));
+            if let Some(topic) = topic
+                && topic.partition(PartitionIndex(committed.partition)).is_some_and(|it| !it.isr.contains(&self.node))
+            {
+                remote.insert((topic.id(), committed.partition));
+            }
+        }
+        self.services.high_watermarks.request(now.monotonic, remote);
+    }
+
+    /// Returns whether [`Self::prepare_metrics`] is still in progress. That lasts at most 300 ms.
+    pub fn is_preparing_metrics(&self) -> bool {
+        self.services.high_watermarks.is_pending()
+    }
+
     /// Takes a snapshot without topic and partition metrics; [`Self::collect_partition_stats`] adds those.
     pub fn metrics(&self) -> MetricsSnapshot {
         let mut metrics = MetricsSnapshot {
@@ -37,10 +65,12 @@ impl Shard {
         metrics.share = self.services.shares.counts();
         metrics.share_sessions = self.services.share_sessions.len() as u64;
         let shares = self.services.shares.stats(&self.logs).filter(|it| it.group.len() <= GROUP_NAME_BYTES_MAX);
-        metrics.share_partitions = shares.take(COMMITTED_MAX).collect();
+        metrics.share_partitions = shares.take(SHARE_PARTITIONS_MAX).collect();
         if self.topology().is_metadata_shard() {
             let image = self.metadata().image();
+            metrics.cluster = self.config.cluster.is_none().then(|| ClusterStats::of(image));
             metrics.node = Some(NodeStats {
+                node_id: self.node.0,
                 is_standalone: self.config.cluster.is_none(),
                 topics: image.topics().count() as u64,
                 partitions: image.topics().map(|topic| topic.partitions().len() as u64).sum(),
@@ -56,32 +86,37 @@ impl Shard {
         self.server.stats()
     }
 
-    fn collect_group_stats(&self, metrics: &mut MetricsSnapshot) {
+    /// Iterates over the groups within the cardinality limits. A group is listed with all its offsets or not at all.
+    fn listed_groups(&self) -> impl Iterator<Item = GroupStats<'_>> {
         let mut remaining = COMMITTED_MAX;
-        for stats in self.groups() {
-            metrics.group_count += 1;
-            let is_long = stats.group().len() > GROUP_NAME_BYTES_MAX;
-            if remaining == 0 || is_long || metrics.groups.len() == GROUPS_MAX {
-                continue;
-            }
-            let committed = stats.offsets().take(remaining);
-            let committed: Vec<_> = committed.map(|it| (String::from(it.topic), it.partition, it.offset)).collect();
-            remaining -= committed.len();
-            let (group, members) = (String::from(stats.group()), stats.members() as u64);
-            metrics.groups.push(GroupSnapshot {
-                group,
-                group_type: stats.group_type(),
-                state: stats.state(),
-                epoch: stats.epoch(),
-                members,
-                committed,
-            });
+        let fits = move |group: &GroupStats<'_>| {
+            let left = remaining.checked_sub(group.offsets().take(remaining + 1).count());
+            remaining = left.unwrap_or(remaining);
+            left.is_some()
+        };
+        self.groups().filter(|group| group.group().len() <= GROUP_NAME_BYTES_MAX).take(GROUPS_MAX).filter(fits)
+    }
+
+    fn collect_group_stats(&self, metrics: &mut MetricsSnapshot) {
+        metrics.group_count = self.groups().count() as u64;
+        metrics.groups.extend(self.listed_groups().map(|stats| GroupSnapshot {
+            group: stats.group().into(),
+            group_type: stats.group_type(),
+            state: stats.state(),
+            epoch: stats.epoch(),
+            members: stats.members() as u64,
+            committed: stats.offsets().map(|it| (String::from(it.topic), it.partition, it.offset)).collect(),
+        }));
+        for (&(topic, index), &offset) in &self.services.high_watermarks.results {
+            let topic = self.metadata.image().topic_by_id(topic);
+            metrics.remote_high_watermarks.extend(topic.map(|topic| (topic.name().into(), index, offset)));
         }
     }
 
     /// Adds one chunk of partitions, starting at cursor `from`. Returns the next cursor, or `None` when done.
     ///
-    /// Partitions beyond `partitions_max` only contribute to the totals.
+    /// This shard lists its portion of the node-wide `partitions_max` leaders, and as many other replicas. The rest only
+    /// contribute to the totals.
     pub fn collect_partition_stats(
         &self,
         from: usize,
@@ -89,6 +124,8 @@ impl Shard {
         metrics: &mut MetricsSnapshot,
     ) -> Option<usize> {
         let (partitions, next) = self.logs().page(from, PARTITIONS_PER_CALL);
+        let (image, listed_max) = (self.metadata.image(), partitions_max.div_ceil(self.topology.shard_count as usize));
+        let late_ms = i64::from(self.config.transactions.timeout_ms_max) + LATE_TRANSACTION_MARGIN_MS;
         for partition in partitions {
             let is_new = metrics.topics.last().is_none_or(|topic| topic.id != partition.topic_id);
             if is_new {
@@ -101,8 +138,16 @@ impl Shard {
             topic.counts.add(&partition.counts);
             metrics.total.add(&partition.counts);
             metrics.partition_count += 1;
-            if metrics.partitions.len() < partitions_max {
-                let state = self.metadata().image().partition(partition.topic_id, PartitionIndex(partition.index));
+            metrics.replication.producer_ids += partition.producers.len() as u64;
+            let Some(topic) = image.topic_by_id(partition.topic_id) else { continue };
+            let Some(state) = topic.partition(PartitionIndex(partition.index)) else { continue };
+            let written_ms = partition.producers.oldest_transaction_timestamp_ms();
+            let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at_ms - late_ms);
+            metrics.replication.late_transactions += u64::from(is_leader && is_late);
+            metrics.replication.reassigning += u64::from(is_leader && state.is_reassigning());
+            let followers = metrics.partitions.len() - metrics.listed_leaders;
+            if listed_max > if is_leader { metrics.listed_leaders } else { followers } {
+                metrics.listed_leaders += usize::from(is_leader);
                 metrics.partitions.push(PartitionStats {
                     topic: metrics.topics.len() - 1,
                     index: partition.index,
@@ -114,7 +159,12 @@ impl Shard {
                     last_stable_offset: replica::last_stable_offset(partition),
                     open_transactions: u32::try_from(partition.producers.open_transactions()).unwrap_or(u32::MAX),
                     is_leader,
-                    is_in_sync: state.is_some_and(|state| state.isr.contains(&self.node)),
+                    is_in_sync: state.isr.contains(&self.node),
+                    is_preferred: state.replicas.first() == Some(&self.node),
+                    replicas: state.replicas.len(),
+                    replication_factor: state.replication_factor(),
+                    in_sync_replicas: state.isr.len(),
+                    min_isr: image.min_isr(topic, state),
                 });
             }
         }
@@ -144,9 +194,9 @@ mod tests {
         let partitions = PARTITIONS_PER_CALL as i32 + 100;
         let gone = host.create_topic("gone", 2, &[]);
         let stays = host.create_topic("stays", partitions, &[]);
-        host.logs().record_rejected_produce(gone, 1);
-        host.logs().record_rejected_produce(stays, 0);
-        host.logs().record_rejected_produce(stays, partitions - 1);
+        host.logs().record_rejected_produce(gone, 1, 0);
+        host.logs().record_rejected_produce(stays, 0, 0);
+        host.logs().record_rejected_produce(stays, partitions - 1, 0);
         let (metrics, calls) = all(&host, 10);
         assert_eq!((calls, metrics.partition_count, metrics.partitions.len()), (2, partitions as u64 + 2, 10));
         let topic = |name| metrics.topics.iter().find(|topic| topic.name == name).unwrap();

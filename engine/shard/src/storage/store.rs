@@ -276,12 +276,13 @@ impl LogStore {
         &self.commits
     }
 
-    /// Counts a failed produce request.
-    pub(crate) fn record_rejected_produce(&mut self, topic: TopicId, partition: i32) {
+    /// Counts a failed produce request, and its size if that was the reason.
+    pub(crate) fn record_rejected_produce(&mut self, topic: TopicId, partition: i32, oversized_bytes: usize) {
         if let Some(id) = self.find(topic, partition) {
             let counts = &mut self.partition_mut(id).counts;
             counts.produce_requests += 1;
             counts.failed_produce_requests += 1;
+            counts.bytes_rejected += oversized_bytes as u64;
         }
     }
 

@@ -1,18 +1,26 @@
 //! Consumer group metrics, named as in kafka_exporter.
 //!
-//! Lag joins the coordinator shard's committed offsets with the owning shard's high watermarks. It is reported only for
-//! partitions with an in-sync replica on this node, within the cardinality limit.
+//! A group's coordinator reports it. The high watermark for the lag is that of an in-sync replica on this node, or else the
+//! one that the leader returned just before the scrape.
 
 use std::collections::HashMap;
 use std::fmt::Error;
 
+use corelog_shard::metrics::GroupSnapshot;
+
 use super::Families;
 use crate::metrics::aggregator::Page;
 
+/// Node-wide limit on the committed offsets of the listed groups.
+const COMMITTED_MAX: usize = 25_000;
+
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let groups = || page.snapshots().flat_map(|(_, reactor)| &reactor.shard.groups);
-    let omitted =
-        page.snapshots().map(|(_, reactor)| reactor.shard.group_count - reactor.shard.groups.len() as u64).sum();
+    let mut remaining = COMMITTED_MAX;
+    let fits =
+        |group: &&GroupSnapshot| remaining.checked_sub(group.committed.len()).map(|left| remaining = left).is_some();
+    let listed: Vec<_> = page.snapshots().flat_map(|(_, reactor)| &reactor.shard.groups).filter(fits).collect();
+    let groups = || listed.iter().copied();
+    let omitted = page.snapshots().map(|(_, reactor)| reactor.shard.group_count).sum::<u64>() - listed.len() as u64;
     out.gauge("corelog_groups_omitted", "Groups omitted from per-group metrics by the cardinality limit.")?
         .sample(&[], omitted)?;
     if groups().next().is_none() {
@@ -30,30 +38,41 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for group in groups() {
         family.sample_i64(&[("consumergroup", &group.group), ("type", group.group_type)], group.epoch.into())?;
     }
-    let mut family = out.gauge("kafka_consumergroup_current_offset", "Committed offset.")?;
-    for group in groups() {
-        for (topic, partition, offset) in &group.committed {
-            let partition = partition.to_string();
-            let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
-            family.sample_i64(&labels, offset.0)?;
+    let name = "kafka_consumergroup_current_offset";
+    encode_offsets(out, name, "Committed offset", &listed, |_, _, offset| Some(offset))?;
+    let remote = page.snapshots().flat_map(|(_, reactor)| &reactor.shard.remote_high_watermarks);
+    let local = page.replicas().filter(|(_, partition)| partition.is_in_sync);
+    let ends: HashMap<(&str, i32), i64> = (remote.map(|(topic, index, end)| ((&**topic, *index), end.0)))
+        .chain(local.map(|(topic, partition)| ((topic, partition.index), partition.high_watermark.0)))
+        .collect();
+    // Clients can commit arbitrary offsets.
+    let lag = |topic: &str, index, offset| Some(ends.get(&(topic, index))?.saturating_sub(offset).max(0));
+    encode_offsets(out, "kafka_consumergroup_lag", "High watermark minus committed offset", &listed, lag)
+}
+
+/// Encodes a value that depends on topic, partition and committed offset, and its sum per topic as `NAME_sum`.
+fn encode_offsets(
+    out: &mut Families<'_>,
+    name: &str,
+    help: &str,
+    groups: &[&GroupSnapshot],
+    value: impl Fn(&str, i32, i64) -> Option<i64>,
+) -> Result<(), Error> {
+    let mut sums = Vec::new();
+    let mut family = out.gauge(name, &format!("{help}."))?;
+    for group in groups {
+        for of_topic in group.committed.chunk_by(|a, b| a.0 == b.0) {
+            let (topic, mut sum) = (&*of_topic[0].0, None::<i64>);
+            for (_, index, offset) in of_topic {
+                let Some(value) = value(topic, *index, offset.0) else { continue };
+                let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &index.to_string())];
+                family.sample_i64(&labels, value)?;
+                sum = Some(sum.unwrap_or(0).saturating_add(value));
+            }
+            sums.extend(sum.map(|sum| ([("consumergroup", &*group.group), ("topic", topic)], sum)));
         }
     }
-    let mut ends: HashMap<(&str, i32), i64> = HashMap::new();
-    for (_, reactor) in page.snapshots() {
-        let end = |partition: &corelog_shard::metrics::PartitionStats| {
-            ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark.0)
-        };
-        ends.extend(reactor.shard.partitions.iter().filter(|partition| partition.is_in_sync).map(end));
-    }
-    let mut family = out.gauge("kafka_consumergroup_lag", "High watermark minus committed offset.")?;
-    for group in groups() {
-        for (topic, partition, offset) in &group.committed {
-            let Some(end) = ends.get(&(topic, *partition)) else { continue };
-            let partition = partition.to_string();
-            let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
-            // Clients can commit arbitrary offsets.
-            family.sample_i64(&labels, end.saturating_sub(offset.0).max(0))?;
-        }
-    }
-    Ok(())
+    let name = format!("{name}_sum");
+    let mut family = out.gauge(&name, &format!("{help}, summed over a topic's partitions."))?;
+    sums.iter().try_for_each(|(labels, sum)| family.sample_i64(labels, *sum))
 }

@@ -1,4 +1,6 @@
-//! Metrics named after Kafka's MBeans: `kafka.server`, `kafka.network`, `kafka.log` and `kafka.controller`.
+//! Metrics named after Kafka's MBeans: `kafka.server`, `kafka.network`, `kafka.log`, `kafka.cluster` and `kafka.controller`.
+//!
+//! Names and labels are those of the JMX exporter with Strimzi's rules. `tools/tests/cli/monitoring/families.txt` lists them.
 
 use std::fmt::Error;
 
@@ -16,7 +18,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
     for (shard, stats) in page.snapshots() {
         for (listener, connections) in &stats.listener_connections {
-            let labels = [("listener", listener.as_str()), ("network_processor", &*shard.to_string())];
+            let labels = [("listener", listener.as_str()), ("networkProcessor", &*shard.to_string())];
             family.sample(&labels, *connections)?;
         }
     }
@@ -26,10 +28,13 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 /// Name suffix, help text and accessor of a `BrokerTopicMetrics` counter.
 type TopicFamily = (&'static str, &'static str, fn(&PartitionCounts) -> u64);
 
-const TOPICS: [TopicFamily; 7] = [
+const TOPICS: [TopicFamily; 10] = [
     ("messagesin", "Records appended as the leader.", |counts| counts.records_in),
     ("bytesin", "Bytes of record batches appended as the leader, as stored.", |counts| counts.bytes_in),
     ("bytesout", "Bytes of record batches read for consumers.", |counts| counts.bytes_out),
+    ("bytesrejected", "Bytes of record batches rejected as too large.", |counts| counts.bytes_rejected),
+    ("producemessageconversions", "Always 0: records are not converted between formats.", |_| 0),
+    ("fetchmessageconversions", "Always 0: records are not converted between formats.", |_| 0),
     ("totalproducerequests", "Produce requests, counted per partition.", |counts| counts.produce_requests),
     ("failedproducerequests", "Failed produce requests, counted per partition.", |counts| {
         counts.failed_produce_requests
@@ -49,7 +54,7 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             family.sample(&[("topic", name)], count(&topic.counts))?;
         }
     }
-    let mut family = out.gauge("kafka_topic_partitions", "Partitions of a topic that this node leads.")?;
+    let mut family = out.gauge("corelog_topic_leaders", "Partitions of a topic that this node leads.")?;
     for (name, topic) in &page.topics {
         family.sample(&[("topic", name)], topic.partitions)?;
     }
@@ -57,11 +62,18 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         .sample(&[], page.topics_omitted)
 }
 
+/// Returns the values of the `request` label for an API. Followers do not use Fetch, so each one is also a FetchConsumer.
+fn request_names(api: &str) -> impl Iterator<Item = &str> {
+    [api].into_iter().chain((api == "Fetch").then_some("FetchConsumer"))
+}
+
 fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.counter("kafka_network_requestmetrics_requests", "Completed requests.")?;
     for (api, stats) in page.requests.iter() {
         for (version, count) in stats.versions.iter().enumerate().filter(|(_, count)| **count > 0) {
-            family.sample(&[("request", api.name()), ("version", &version.to_string())], *count)?;
+            for request in request_names(api.name()) {
+                family.sample(&[("request", request), ("version", &version.to_string())], *count)?;
+            }
         }
     }
     let name = "kafka_network_requestmetrics_totaltimems";
@@ -69,14 +81,20 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.gauge(name, help)?;
     for times in &page.recent {
         for (quantile, us) in QUANTILES.iter().zip(times.quantiles_us) {
-            family.sample_f64(&[("request", times.api), ("quantile", quantile)], us as f64 / 1e3)?;
+            for request in request_names(times.api) {
+                family.sample_f64(&[("request", request), ("quantile", quantile)], us as f64 / 1e3)?;
+            }
         }
     }
-    // Exposed as a gauge because a counter's name must end in `_total`.
-    let mut family =
-        out.gauge("kafka_network_requestmetrics_totaltimems_count", "Completed requests since startup.")?;
-    for (api, stats) in page.requests.iter() {
-        family.sample(&[("request", api.name())], stats.latency.count())?;
+    // The JMX exporter appends `_total` since version 1.0. As counters, both would be the same family.
+    for suffix in ["count", "count_total"] {
+        let name = format!("{name}_{suffix}");
+        let mut family = out.gauge(&name, "Completed requests since startup.")?;
+        for (api, stats) in page.requests.iter() {
+            for request in request_names(api.name()) {
+                family.sample(&[("request", request)], stats.latency.count())?;
+            }
+        }
     }
     let help = "Request latency, from receipt to response send.";
     let mut family = out.histogram("corelog_request_seconds", help)?;
@@ -89,15 +107,24 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 /// Name, help text and accessor of a per-partition gauge.
 type PartitionFamily = (&'static str, &'static str, fn(&PartitionStats) -> i64);
 
-const PARTITIONS: [PartitionFamily; 8] = [
+const PARTITIONS: [PartitionFamily; 11] = [
     ("kafka_log_log_size", "Log size in bytes, including data awaiting write-back.", |p| {
         i64::try_from(p.bytes).unwrap_or(i64::MAX)
     }),
     ("kafka_log_log_numlogsegments", "Number of log segments.", |p| i64::try_from(p.segments).unwrap_or(i64::MAX)),
     ("kafka_log_log_logstartoffset", "Log start offset.", |p| p.log_start_offset.0),
     ("kafka_log_log_logendoffset", "Log end offset.", |p| p.log_end_offset.0),
-    ("kafka_topic_partition_oldest_offset", "Earliest readable offset.", |p| p.log_start_offset.0),
-    ("kafka_topic_partition_current_offset", "High watermark.", |p| p.high_watermark.0),
+    ("kafka_cluster_partition_replicascount", "Replication factor.", |p| p.replication_factor as i64),
+    ("kafka_cluster_partition_insyncreplicascount", "Size of the ISR.", |p| p.in_sync_replicas as i64),
+    ("kafka_cluster_partition_underreplicated", "1 if the ISR is below the replication factor.", |p| {
+        (p.in_sync_replicas < p.replication_factor).into()
+    }),
+    ("kafka_cluster_partition_atminisr", "1 if the ISR is exactly min.insync.replicas.", |p| {
+        (p.in_sync_replicas == p.min_isr).into()
+    }),
+    ("kafka_cluster_partition_underminisr", "1 if the ISR is below min.insync.replicas.", |p| {
+        (p.in_sync_replicas < p.min_isr).into()
+    }),
     ("kafka_cluster_partition_laststableoffsetlag", "High watermark minus last stable offset.", |p| {
         p.high_watermark - p.last_stable_offset
     }),
@@ -107,14 +134,10 @@ const PARTITIONS: [PartitionFamily; 8] = [
 fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in PARTITIONS {
         let mut family = out.gauge(name, help)?;
-        for (_, reactor) in page.snapshots() {
-            // kafka_exporter has one series per partition of the cluster; `kafka.log` has one per replica.
-            let is_per_replica = name.starts_with("kafka_log_");
-            for partition in reactor.shard.partitions.iter().filter(|it| is_per_replica || it.is_leader) {
-                let topic = &reactor.shard.topics[partition.topic].name;
-                family
-                    .sample_i64(&[("topic", topic), ("partition", &partition.index.to_string())], value(partition))?;
-            }
+        // Kafka's followers report 0 in `kafka.cluster`, which is not worth a series.
+        let is_per_replica = name.starts_with("kafka_log_");
+        for (topic, partition) in page.replicas().filter(|(_, it)| is_per_replica || it.is_leader) {
+            family.sample_partition(topic, partition.index, value(partition))?;
         }
     }
     let omitted = page
@@ -128,9 +151,18 @@ fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 /// Name after `kafka_server_`, help text and accessor of a replication metric that is summed over the shards.
 type ReplicationFamily = (&'static str, &'static str, fn(&ReplicationStats) -> u64);
 
-const REPLICATION_GAUGES: [ReplicationFamily; 3] = [
+const REPLICATION_GAUGES: [ReplicationFamily; 8] = [
     ("replicamanager_leadercount", "Partitions that this node leads.", |it| it.leaders),
     ("replicamanager_underreplicatedpartitions", "Led partitions with out-of-sync replicas.", |it| it.under_replicated),
+    ("replicamanager_atminisrpartitioncount", "Led partitions whose ISR is exactly min.insync.replicas.", |it| {
+        it.at_min_isr
+    }),
+    ("replicamanager_reassigningpartitions", "Led partitions that are being reassigned.", |it| it.reassigning),
+    ("replicamanager_offlinereplicacount", "Corrupt replicas that wait for repair.", |it| it.corrupt_replicas),
+    ("replicamanager_produceridcount", "Producer ids, counted per replica.", |it| it.producer_ids),
+    ("replicamanager_partitionswithlatetransactionscount", "Led partitions with a hanging transaction.", |it| {
+        it.late_transactions
+    }),
     ("replicamanager_underminisrpartitioncount", "Led partitions whose ISR is below min.insync.replicas.", |it| {
         it.under_min_isr
     }),
@@ -156,7 +188,7 @@ fn replication(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     }
     let help = "Largest lag of a follower of this node, in offsets. Kafka reports it on the follower instead.";
     out.gauge("kafka_server_replicafetchermanager_maxlag", help)?
-        .sample(&[("clientid", "Replica")], shards().map(|it| it.follower_lag_max).max().unwrap_or(0))
+        .sample(&[("clientId", "Replica")], shards().map(|it| it.follower_lag_max).max().unwrap_or(0))
 }
 
 fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
@@ -166,22 +198,37 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let control = page.snapshots().find_map(|(_, reactor)| reactor.shard.control);
     // A control plane that has not responded yet must not make its node look like the active controller.
     let control = control.unwrap_or(if node.is_standalone { standalone } else { ControlStats::default() });
-    let controller = "kafka_controller_kafkacontroller_";
     for (name, help, value) in [
-        ("activecontrollercount", "1 on the active controller.", u64::from(control.is_active_controller)),
-        ("activebrokercount", "Registered brokers that are not fenced.", control.active_brokers),
-        ("fencedbrokercount", "Registered brokers that are fenced.", control.fenced_brokers),
-        ("globaltopiccount", "Topics in the cluster.", node.topics),
-        ("globalpartitioncount", "Partitions in the cluster.", node.partitions),
-        ("offlinepartitionscount", "Partitions without a leader.", control.offline_partitions),
+        ("activecontrollercount", "Active controllers", 1),
+        ("activebrokercount", "Registered brokers that are not fenced", control.active_brokers),
+        ("fencedbrokercount", "Registered brokers that are fenced", control.fenced_brokers),
+        ("globaltopiccount", "Topics in the cluster", node.topics),
+        ("globalpartitioncount", "Partitions in the cluster", node.partitions),
+        ("offlinepartitionscount", "Partitions without a leader", control.offline_partitions),
+        (
+            "preferredreplicaimbalancecount",
+            "Partitions that their preferred replica does not lead",
+            page.cluster().map_or(0, |cluster| cluster.imbalanced_partitions),
+        ),
     ] {
-        out.gauge(&format!("{controller}{name}"), help)?.sample(&[], value)?;
+        let (name, help) = (
+            format!("kafka_controller_kafkacontroller_{name}"),
+            format!("{help}; 0 unless this is the active controller."),
+        );
+        out.gauge(&name, &help)?.sample(&[], if control.is_active_controller { value } else { 0 })?;
+    }
+    let name = "kafka_controller_controllerstats_uncleanleaderelections";
+    out.counter(name, "Elections of a replica that may lack committed records.")?
+        .sample(&[], control.elections.unclean)?;
+    let name = "kafka_controller_controllerstats_electionfromeligibleleaderreplicas";
+    out.counter(name, "Elections of an eligible leader replica.")?.sample(&[], control.elections.from_elr)?;
+    for name in ["lastappliedrecordoffset", "lastcommittedrecordoffset"] {
+        let name = format!("kafka_controller_kafkacontroller_{name}");
+        out.gauge(&name, "Last offset of the metadata log that this node has applied.")?
+            .sample(&[], node.metadata_offset)?;
     }
     if !node.is_standalone {
-        out.gauge("kafka_server_raftmetrics_current_leader", "Node id of the active controller, or -1.")?
-            .sample_i64(&[], control.controller_id.map_or(-1, i64::from))?;
-        out.gauge("kafka_server_raftmetrics_number_of_voters", "Voters of the metadata quorum.")?
-            .sample(&[], control.voters)?;
+        quorum(&control, out)?;
     }
     let dirty = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
@@ -189,6 +236,27 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let uncleanable = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
     let name = "kafka_log_logcleanermanager_uncleanable_partitions_count";
     out.gauge(name, "Partitions that cannot be compacted.")?.sample(&[], uncleanable)?;
-    out.gauge("kafka_brokers", "Registered brokers that are not fenced.")?.sample(&[], control.active_brokers)?;
     out.gauge("corelog_metadata_offset", "Last applied offset of the metadata log.")?.sample(&[], node.metadata_offset)
+}
+
+fn quorum(control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {
+    out.gauge("kafka_server_raftmetrics_current_leader", "Node id of the active controller, or -1.")?
+        .sample_i64(&[], control.controller_id.map_or(-1, i64::from))?;
+    let state = match (control.is_active_controller, control.is_voter, control.controller_id) {
+        (true, ..) => "leader",
+        (false, false, _) => "observer",
+        (false, true, Some(_)) => "follower",
+        (false, true, None) => "unattached",
+    };
+    out.gauge("kafka_server_raftmetrics_current_state", "Role of this node in the metadata quorum. Always 1.")?
+        .sample(&[("current_state", state)], 1)?;
+    for (name, help, value) in [
+        ("number_of_voters", "Voters of the metadata quorum.", control.voters),
+        ("current_epoch", "Term of the metadata quorum.", control.term),
+        ("high_watermark", "Offset after the last applied entry of the metadata log.", control.metadata_offset + 1),
+        ("log_end_offset", "Offset after the last entry of the metadata log.", control.last_offset + 1),
+    ] {
+        out.gauge(&format!("kafka_server_raftmetrics_{name}"), help)?.sample(&[], value)?;
+    }
+    Ok(())
 }

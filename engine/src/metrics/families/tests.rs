@@ -28,6 +28,11 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
         open_transactions: 1,
         is_leader: true,
         is_in_sync: true,
+        is_preferred: true,
+        replicas: 4,
+        replication_factor: 3,
+        in_sync_replicas: 3,
+        min_isr: 3,
     }
 }
 
@@ -36,7 +41,7 @@ fn snapshots() -> [ReactorSnapshot; 2] {
     let mut snapshots = [ReactorSnapshot::default(), ReactorSnapshot::default()];
     snapshots[0].cpu_us = 1_500_000;
     snapshots[0].shard.node =
-        Some(NodeStats { is_standalone: true, topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
+        Some(NodeStats { is_standalone: true, node_id: 4, topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
     snapshots[0].shard.total.records_in = 15;
     for (reactor, records_in) in snapshots.iter_mut().zip([5, 7]) {
         reactor.shard.total.records_in += records_in;
@@ -76,7 +81,12 @@ fn broker_metrics_are_summed_over_shards() {
     for line in [
         "kafka_server_brokertopicmetrics_messagesin_total 27",
         "kafka_server_brokertopicmetrics_messagesin_total{topic=\"a\\\"b\"} 12",
-        "kafka_topic_partitions{topic=\"a\\\"b\"} 2",
+        "corelog_topic_leaders{topic=\"a\\\"b\"} 2",
+        "kafka_topic_partition_leader{topic=\"a\\\"b\",partition=\"1\"} 4",
+        "kafka_topic_partition_under_replicated_partition{topic=\"a\\\"b\",partition=\"1\"} 1",
+        "kafka_cluster_partition_underreplicated{topic=\"a\\\"b\",partition=\"1\"} 0",
+        "kafka_cluster_partition_atminisr{topic=\"a\\\"b\",partition=\"1\"} 1",
+        "kafka_consumergroup_current_offset_sum{consumergroup=\"g\",topic=\"a\\\"b\"} 12",
         "kafka_server_replicamanager_partitioncount 3",
         "kafka_controller_kafkacontroller_activecontrollercount 1",
         "kafka_controller_kafkacontroller_globalpartitioncount 3",
@@ -114,6 +124,7 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
             follower_lag_max: 6 * n,
             bytes_in: 7 * n,
             bytes_out: 8 * n,
+            ..ReplicationStats::default()
         };
         let replica = &mut reactor.shard.partitions[0];
         (replica.is_leader, replica.is_in_sync) = (false, index == 1);
@@ -122,6 +133,7 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
     assert!(page(&mut aggregator).contains("activecontrollercount 0\n"), "the control plane has not responded");
     let mut control = ReactorSnapshot::default();
     control.shard.control = Some(ControlStats {
+        is_active_controller: true,
         controller_id: Some(7),
         offline_partitions: 5,
         active_brokers: 2,
@@ -136,10 +148,10 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
         "kafka_server_replicamanager_underminisrpartitioncount 9",
         "kafka_server_replicamanager_isrshrinks_total 12",
         "kafka_server_replicamanager_isrexpands_total 15",
-        "kafka_server_replicafetchermanager_maxlag{clientid=\"Replica\"} 12",
+        "kafka_server_replicafetchermanager_maxlag{clientId=\"Replica\"} 12",
         "kafka_server_brokertopicmetrics_replicationbytesin_total 21",
         "kafka_server_brokertopicmetrics_replicationbytesout_total 24",
-        "kafka_controller_kafkacontroller_activecontrollercount 0",
+        "kafka_controller_kafkacontroller_activecontrollercount 1",
         "kafka_controller_kafkacontroller_activebrokercount 2",
         "kafka_controller_kafkacontroller_fencedbrokercount 1",
         "kafka_controller_kafkacontroller_offlinepartitionscount 5",

@@ -710,6 +710,13 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "corelog.log.format",
+        Kind::Choice(&["text", "json"]),
+        Some("text"),
+        "Format of the lines that the broker writes to standard error.",
+        |_, _| Ok(()),
+    ),
+    field(
         "corelog.segment.reads",
         Kind::Choice(&["direct", "splice"]),
         Some("splice"),

@@ -521,7 +521,8 @@ impl DelayedProduce {
                     Step::Done(mut result) => {
                         result.limit_record_errors(&mut self.record_errors_left);
                         if let Some(topic) = known.as_deref().filter(|_| result.is_local && !result.error.is_none()) {
-                            cx.logs.record_rejected_produce(topic.id(), partition.index);
+                            let oversized = if result.error == ErrorCode::MESSAGE_TOO_LARGE { len } else { 0 };
+                            cx.logs.record_rejected_produce(topic.id(), partition.index, oversized);
                         }
                         if len > limits::OVERSIZED_BYTES {
                             cx.logs.hold_until_flushed(&request_cx.request.frame);

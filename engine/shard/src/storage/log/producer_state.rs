@@ -319,6 +319,11 @@ impl ProducerState {
         self.open.first().map(|(first_offset, _)| *first_offset)
     }
 
+    /// Returns the Unix time in milliseconds of the last write of the oldest open transaction.
+    pub(crate) fn oldest_transaction_timestamp_ms(&self) -> Option<i64> {
+        Some(self.producers.get(&self.open.first()?.1)?.last_timestamp_ms)
+    }
+
     /// Returns the number of open transactions.
     pub fn open_transactions(&self) -> usize {
         self.open.len()

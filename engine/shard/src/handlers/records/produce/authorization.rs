@@ -63,7 +63,7 @@ pub(super) fn denied(
 ) -> PartitionResult {
     let is_local = topic.is_some_and(|topic| cx.topology.owns(topic.id(), index));
     if let Some(topic) = topic {
-        cx.logs.record_rejected_produce(topic.id(), index);
+        cx.logs.record_rejected_produce(topic.id(), index, 0);
     }
     PartitionResult { is_local, ..PartitionResult::new(index).with_error(error) }
 }
