@@ -205,7 +205,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Other(error) if !error.0.is_empty() => write!(f, "The console cannot connect: {error}."),
-            Self::Other(_) | Self::Credentials => f.write_str("The broker did not accept the console's connection."),
+            Self::Other(_) | Self::Credentials => f.write_str("The console's connection to the broker timed out."),
         }
     }
 }

@@ -100,10 +100,13 @@ pub(crate) fn show(session: &mut Session, query: &Query, node_id: i32, history: 
     let offline = partitions.clone().filter(|(_, it)| it.leader.is_none());
     let under_replicated = partitions.filter(|(_, it)| Health::of([*it]).under_replicated > 0);
     let (unhealthy, pager) = query.paginate("page", UNHEALTHY_ROWS, offline.chain(under_replicated))?;
-    let state = if health.offline > 0 {
-        Badge::bad("Partitions offline")
-    } else if may_describe && controller.is_none() {
+    let state = if may_describe && controller.is_none() {
+        session.warn(
+            "Without an active controller, leaders and ISRs are not updated. More partitions may be unavailable.",
+        );
         Badge::bad("No active controller")
+    } else if health.offline > 0 {
+        Badge::bad("Partitions offline")
     } else if health.under_replicated > 0 || up.len() < cluster.brokers.len() {
         Badge::warning("Degraded")
     } else {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use corelog_client::address::Address;
 use corelog_client::admin::{self, ClusterDescription, TopicDescription};
-use corelog_client::call::{Call, Target};
+use corelog_client::call::{Call, CallError, Target};
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::connection::Response;
 use corelog_client::driver::{Driver, Unreachable};
@@ -116,6 +116,7 @@ impl Session {
             let (broker, id) = call?;
             // The client would reconnect until the timeout.
             let outcome = self.driver.until(Duration::MAX, |client| match client.take_response(id) {
+                Some(Err(CallError::TimedOut(api, _))) => Some(Err(format!("{api} timed out"))),
                 Some(result) => Some(result.map_err(|error| error.to_string())),
                 None => connection_failure(client, broker?).map(Err),
             })?;
@@ -125,7 +126,7 @@ impl Session {
                 (Err(error), None) => self.warn(format!("A request failed: {error}.")),
                 (Err(error), Some(id)) => {
                     self.failed.insert(id);
-                    self.warn(format!("No response from broker {id}: {error}."));
+                    self.warn(format!("A request to broker {id} failed: {error}."));
                 }
             }
             decoded.ok()
@@ -233,5 +234,5 @@ impl Session {
 
 fn connection_failure(client: &Client, broker: i32) -> Option<String> {
     let address = client.metadata().broker(broker)?;
-    client.failures().find(|(failed, _)| *failed == address).map(|(_, error)| format!("{address}: {error}"))
+    client.failures().find(|(failed, _)| *failed == address).map(|(_, error)| format!("{error} ({address})"))
 }

@@ -154,6 +154,21 @@ fn records_are_found_by_offset_and_time() {
 }
 
 #[test]
+fn uncommitted_records_can_be_hidden() {
+    let broker = options().set("transaction.state.log.num.partitions", "1").start();
+    run(&broker.bootstrap(), "topic create t");
+    let mut producer =
+        crate::transactions::Producer::new(&Cluster { bootstrap: broker.bootstrap(), broker: None }, "t");
+    for (value, is_commit) in [("aborted", false), ("committed", true)] {
+        producer.write(value);
+        producer.end(is_commit);
+    }
+    producer.write("open");
+    assert_eq!(get(&broker, "/records?topic=t").column("records", 3), ["aborted", "committed", "open"]);
+    assert_eq!(get(&broker, "/records?topic=t&committed=on").column("records", 3), ["committed"]);
+}
+
+#[test]
 fn contents_are_escaped_and_bounded() {
     let broker =
         options().set("corelog.memory.bytes", "1073741824").set("corelog.journal.file.bytes", "33554432").start();

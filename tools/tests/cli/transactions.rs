@@ -21,7 +21,7 @@ use nix::sys::signal::Signal;
 use std::sync::Arc;
 
 /// A transactional producer of partition 0, with transaction version 1.
-struct Producer {
+pub(crate) struct Producer {
     driver: Driver,
     id: Arc<str>,
     topic: Arc<str>,
@@ -31,7 +31,7 @@ struct Producer {
 }
 
 impl Producer {
-    fn new(cluster: &Cluster, topic: &str) -> Self {
+    pub(crate) fn new(cluster: &Cluster, topic: &str) -> Self {
         let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
         let (id, coordinator): (Arc<str>, _) = (unique_name("txn").into(), std::cell::Cell::new(-1));
         let call = |broker| {
@@ -71,7 +71,7 @@ impl Producer {
         topic.results_by_partition.first().unwrap().partition_error_code
     }
 
-    fn write(&mut self, value: &str) {
+    pub(crate) fn write(&mut self, value: &str) {
         poll(WAIT_MAX, || self.add_partition().is_none().then_some(())).unwrap();
         let mut builder =
             BatchBuilder::new().producer(self.identity.0, self.identity.1, self.sequence).transactional(true);
@@ -95,7 +95,7 @@ impl Producer {
         self.sequence += 1;
     }
 
-    fn end(&mut self, committed: bool) {
+    pub(crate) fn end(&mut self, committed: bool) {
         let (id, (producer_id, producer_epoch)) = (self.id.clone(), self.identity);
         let call = Call::new(ApiKey::EndTxn, move |header| {
             encode_request(header, &EndTxnRequest { transactional_id: &id, producer_id, producer_epoch, committed })

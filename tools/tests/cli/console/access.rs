@@ -91,17 +91,18 @@ fn sasl_users_are_subject_to_the_acls() {
     run("acl add --principal alice --consumer --topic open --group open");
 
     assert!(get(&broker, "/").head.contains("www-authenticate: basic"));
-    for refused in [String::new(), basic("alice:wrong"), basic("ANONYMOUS:"), basic(&format!(":{}", token("other")))] {
-        assert_eq!(statuses(&broker, &refused), [401; 6], "{refused}");
+    assert_eq!(statuses(&broker, ""), [401; 6]);
+    for refused in [basic("alice:wrong"), basic("ANONYMOUS:"), basic(&format!(":{}", token("other")))] {
+        assert_eq!(get_with(&broker, "/records?topic=open", &refused).status, 401, "{refused}");
     }
     let bearer = format!("Authorization: Bearer {}\r\n", token("kafka"));
     for login in [basic("alice:plain"), basic("alice:scram"), basic(&format!(":{}", token("kafka"))), bearer] {
-        assert_eq!(statuses(&broker, &format!("{login}Host: proxy.example\r\n")), [200; 6], "{login}");
+        let page = get_with(&broker, "/records?topic=open", &format!("{login}Host: proxy.example\r\n"));
+        assert_eq!(page.column("records", 3), ["contents"], "{login}");
     }
 
     let get = |path: &str| get_with(&broker, path, &basic("alice:scram"));
-    assert_eq!(get("/records?topic=open").column("records", 3), ["contents"]);
-    assert!(PATHS.iter().all(|path| !get(path).body.contains("secret")));
+    assert!(PATHS.map(get).iter().all(|page| page.status == 200 && !page.body.contains("secret")));
     let denied = ["/topic?name=secret", "/topic?name=missing", "/records?topic=secret", "/group?id=secret"];
     assert_eq!(denied.map(|path| get(path).status), [403, 403, 403, 404]);
     assert!(!get("/").body.contains("<svg") && !get("/topic?name=open").body.contains("retention.ms"));

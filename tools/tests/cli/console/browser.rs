@@ -71,20 +71,21 @@ impl Browser {
         self.evaluate("window.isOld = true");
         self.post(&format!("{}/click", self.element(&format!("//*[self::a or self::button][.='{text}']"))), json!({}));
         wait_until("the page has loaded", || self.evaluate("!window.isOld && document.readyState") == "complete");
+        self.expect(&[]);
     }
 
     fn enter(&self, name: &str, text: &str) {
         self.post(&format!("{}/value", self.element(&format!("//input[@name='{name}']"))), json!({"text": text}));
     }
 
-    /// Reloads the page until its visible text, with single spaces, includes all of `expected`.
+    /// Reloads the page until it is not an error, and its visible text, with single spaces, includes all of `expected`.
     #[track_caller]
     fn expect(&self, expected: &[&str]) {
         let mut text = String::new();
         let found = corelog_harness::poll(WAIT_MAX, || {
             let shown = self.evaluate("document.body.innerText");
             text = shown.as_str().unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
-            let is_complete = expected.iter().all(|part| text.contains(part));
+            let is_complete = !text.contains("Service Unavailable") && expected.iter().all(|part| text.contains(part));
             if !is_complete {
                 std::thread::sleep(std::time::Duration::from_millis(500));
                 self.post("/refresh", json!({}));
@@ -175,8 +176,8 @@ fn every_page_works_while_a_node_is_dead() {
     browser.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'window.ran = 1'}))");
     assert_eq!(browser.evaluate("window.ran"), Value::Null, "the policy blocks scripts");
 
-    // Without a quorum, the second node is not fenced.
-    nodes.node_mut(2).kill();
+    // Without a quorum, a node that hangs is not fenced.
+    nodes.node(2).signal(Signal::SIGSTOP);
     browser.click("Overview");
     browser.expect(&["Brokers up 1 of 3", "Active controller None", "2 Unreachable"]);
     browser.screenshot("no-quorum");
