@@ -161,7 +161,7 @@ impl Model {
                 MetadataChange::PartitionsChanged { topic, partitions, previous } => {
                     let known = self.topic_mut(topic.id());
                     assert!(!partitions.is_empty());
-                    assert!(partitions.iter().map(|index| &known.partitions[index.0 as usize]).eq(previous));
+                    assert!(partitions.iter().map(|index| &known.partitions[index.0 as usize]).eq(&previous));
                     for index in partitions {
                         let raised = topic.partition(index).expect("bumped partition exists").clone();
                         let old = &mut known.partitions[index.0 as usize];

@@ -146,7 +146,8 @@ fn evicted_records_count_as_cache_miss() {
     let mut broker = Options::new().cores(1).argument("--memory").argument("64M").metrics().start();
     let mut client = Client::connect(broker.address()).expect("connect");
     assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
-    let batch = batch(900);
+    let (oversized, batch) = (batch(1_100), batch(900));
+    assert_eq!(client.produce(TOPIC, 0, Some(&oversized)).expect("response").error, ErrorCode::MESSAGE_TOO_LARGE);
     // Overflow the tail cache, which gets half of the budget.
     for _ in 0..(48 << 20) / batch.len() {
         assert!(client.produce(TOPIC, 0, Some(&batch)).expect("response").error.is_none());
@@ -154,6 +155,7 @@ fn evicted_records_count_as_cache_miss() {
     let before = samples(&broker);
     let read = client.fetch(TOPIC, 0, 0, 1 << 20).expect("response").records.len() as f64;
     let after = samples(&broker);
+    assert_eq!(after["kafka_server_brokertopicmetrics_bytesrejected_total"], oversized.len() as f64);
     let delta = |name| sum(&after, name) - sum(&before, name);
     assert_eq!((delta("corelog_shard_tail_hits_total"), delta("corelog_shard_tail_misses_total")), (0.0, 1.0));
     assert_eq!(delta("corelog_shard_segment_read_bytes_total"), read);

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_tests::harness::broker::{Broker, Options};
+use corelog_tests::harness::broker::{Broker, Options, http_get};
 use corelog_tests::harness::client::{Client, WAIT_MAX, decode};
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use corelog_wire::api::add_partitions_to_txn::*;
@@ -41,6 +41,8 @@ struct Session {
     broker: Broker,
     client: Client,
     name: String,
+    /// How far the timestamps of records lie in the past.
+    record_age_ms: i64,
 }
 
 /// Sends a request and evaluates an expression of its response.
@@ -77,12 +79,16 @@ fn retrying<T: Debug>(attempt: impl FnMut() -> (ErrorCode, T)) -> Result<T, Erro
 
 impl Session {
     fn new() -> Self {
+        Self::with(Options::start_or_external)
+    }
+
+    fn with(start: impl FnOnce(Options) -> Broker) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros();
         let name = format!("txn-{now}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let options = Options::new().cores(2).set("transaction.state.log.num.partitions", "4");
-        let broker = options.set("offsets.topic.num.partitions", "4").start_or_external();
-        let mut s = Self { client: Client::connect(broker.address()).unwrap(), broker, name };
+        let broker = start(options.set("offsets.topic.num.partitions", "4"));
+        let mut s = Self { client: Client::connect(broker.address()).unwrap(), broker, name, record_age_ms: 0 };
         assert_eq!(s.client.create_topic(&s.name, PARTITIONS).unwrap(), NONE);
         for key_type in [TRANSACTION_KEY, GROUP_KEY] {
             let find = || call!(s, 3, FindCoordinatorRequest { key: &s.name, key_type }, |it| (it.error_code, ()));
@@ -187,7 +193,7 @@ impl Session {
 
     fn produce(&mut self, version: i16, (id, epoch): Producer, index: i32, sequence: i32) -> Result<i64, ErrorCode> {
         let mut builder = BatchBuilder::new().producer(id, epoch, sequence).transactional(true);
-        let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+        let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64 - self.record_age_ms;
         builder.append(&NewRecord { timestamp, key: None, value: Some(b"v"), headers: &[] });
         let batch = builder.build();
         let data = [PartitionProduceData { index, records: Some(&batch) }];
@@ -368,6 +374,24 @@ fn version_2_adds_partitions_and_bumps_the_epoch() {
     assert_eq!(s.produce(12, (id, 1), 0, 1), Err(ErrorCode::INVALID_PRODUCER_EPOCH));
     assert_eq!((s.produce(12, (id, 2), 0, 0), s.end(5, (id, 2), ABORT)), (Ok(2), Ok((id, 3))));
     s.await_log(0, "Data@1 Commit@2 Data@2 Abort@3 aborted:2");
+}
+
+#[test]
+fn metrics_count_only_late_transactions() {
+    let mut s = Session::with(|options| options.metrics().start());
+    let p = s.init();
+    // The limit is `transaction.max.timeout.ms` plus 5 minutes.
+    for (partition, minutes) in [(0, 10), (1, 21)] {
+        s.record_age_ms = minutes * 60_000;
+        assert_eq!(s.produce(12, p, partition, 0), Ok(0));
+    }
+    let has_late = |s: &Session, count| {
+        let line = format!("\nkafka_server_replicamanager_partitionswithlatetransactionscount {count}\n");
+        http_get(s.broker.metrics(), "/metrics").unwrap().contains(&line)
+    };
+    assert!(has_late(&s, 1));
+    s.end(5, p, ABORT).unwrap();
+    until(|| has_late(&s, 0), |has_none| *has_none);
 }
 
 #[test]
