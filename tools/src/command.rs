@@ -10,6 +10,7 @@ pub(crate) mod consume;
 pub(crate) mod dev;
 pub(crate) mod dump;
 pub(crate) mod group;
+pub(crate) mod migrate;
 pub(crate) mod produce;
 pub(crate) mod start;
 pub(crate) mod topic;

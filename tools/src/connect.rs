@@ -39,18 +39,18 @@ pub(crate) struct Connect {
 
 /// The contents of `--command-config`.
 #[derive(Clone, Debug)]
-struct CommandConfig {
-    security: Security,
+pub(crate) struct CommandConfig {
+    pub(crate) security: Security,
 }
 
 impl CommandConfig {
-    fn load(path: &str) -> Result<Self, String> {
+    pub(crate) fn load(path: &str) -> Result<Self, String> {
         let properties = read_properties(path.as_ref()).map_err(|error| error.to_string())?;
         Ok(Self { security: Security::from_properties(&properties).map_err(|error| error.to_string())? })
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse().or_else(|_| humantime::parse_duration(text).map(|duration| duration.as_secs_f64())) {
         Ok(seconds) if (0.001..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
         _ => Err("expected a duration between 0.001 and 86400 seconds".to_owned()),

@@ -70,6 +70,8 @@ enum Command {
     Acl(Box<command::acl::Acl>),
     /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
+    /// Copy a live Kafka cluster into Corelog, with identical offsets
+    Migrate(Box<command::migrate::Migrate>),
     /// Produce lines of text to a topic
     Produce(command::produce::Produce),
     /// Print the records of a topic
@@ -96,6 +98,7 @@ impl Command {
             Self::User(user) => user.run(),
             Self::Acl(acl) => acl.run(),
             Self::Cluster(cluster) => cluster.run(),
+            Self::Migrate(migrate) => migrate.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),
         }

@@ -161,6 +161,11 @@ impl Progress {
         }
     }
 
+    /// Hides the line while `print` writes to stderr.
+    pub(crate) fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
+    }
+
     pub(crate) fn clear(&mut self) {
         self.bar.finish_and_clear();
     }

@@ -17,6 +17,7 @@ mod checksum;
 mod compacted;
 mod control;
 mod header;
+pub mod import;
 mod patch;
 mod record;
 mod reencode;

@@ -86,6 +86,8 @@ pub enum ClientPlan {
     TransactionObserver,
     /// Revokes and restores its own access to a topic.
     AclProber,
+    /// Imports a topic and checks the copy. It must not crash.
+    Importer,
 }
 
 /// The nodes that a fault applies to, chosen when it is due. Replica roles refer to the first topic's first partition.

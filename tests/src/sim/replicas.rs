@@ -318,7 +318,7 @@ impl Partition {
             }
             _ => Ok(()),
         };
-        if log.config.cleanup_policy.compact {
+        if log.config.cleanup_policy.compact || log.config.is_migrating {
             // A follower cannot know the epochs of removed records.
             let batches = log.tail.batches().iter().rev().take_while(|batch| batch.last_offset >= from);
             batches.filter(|it| it.last_offset < end).try_for_each(|it| compare(it.last_offset, it.leader_epoch))

@@ -383,7 +383,12 @@ pub(crate) fn read_offset_fetch(raw_response: &Response) -> Result<CommittedOffs
 
 /// Builds an OffsetFetch request for all of a group's offsets.
 pub fn committed_offsets(coordinator: i32, group: Arc<str>) -> Call {
-    let encode = move |header: &RequestHeader<'_>| encode_offset_fetch(header, &group, None, false);
+    fetch_offsets(coordinator, group, false)
+}
+
+/// Like [`committed_offsets`]. With `require_stable`, an offset in an open transaction is `UNSTABLE_OFFSET_COMMIT`.
+pub fn fetch_offsets(coordinator: i32, group: Arc<str>, require_stable: bool) -> Call {
+    let encode = move |header: &RequestHeader<'_>| encode_offset_fetch(header, &group, None, require_stable);
     let mut call = Call::new(ApiKey::OffsetFetch, encode).to(Target::Broker(coordinator));
     call.version_max = TOPIC_NAME_VERSION_MAX;
     call
@@ -402,13 +407,26 @@ pub type PartitionResult = (String, i32, Result<(), ErrorCode>);
 
 /// Builds an OffsetCommit request on behalf of an empty group.
 pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<TopicEntries<(i32, i64)>>) -> Call {
-    let call = Call::new(ApiKey::OffsetCommit, move |header| {
-        let entry = |(partition_index, committed_offset): &(i32, i64)| OffsetCommitRequestPartition {
+    let entry = |(partition, offset)| (partition, offset, String::new());
+    let offsets = offsets.into_iter().map(|(topic, entries)| (topic, entries.into_iter().map(entry).collect()));
+    commit_offsets_with_metadata(coordinator, group, offsets.collect())
+}
+
+/// Like [`commit_offsets`], from partitions, offsets and their metadata.
+pub fn commit_offsets_with_metadata(
+    coordinator: i32,
+    group: Arc<str>,
+    offsets: Vec<TopicEntries<(i32, i64, String)>>,
+) -> Call {
+    fn entry((partition_index, committed_offset, metadata): &(i32, i64, String)) -> OffsetCommitRequestPartition<'_> {
+        OffsetCommitRequestPartition {
             partition_index: *partition_index,
             committed_offset: *committed_offset,
             committed_leader_epoch: -1,
-            committed_metadata: Some(""),
-        };
+            committed_metadata: Some(metadata),
+        }
+    }
+    let call = Call::new(ApiKey::OffsetCommit, move |header| {
         let entries: Vec<Vec<_>> = offsets.iter().map(|(_, entries)| entries.iter().map(entry).collect()).collect();
         let topics: Vec<_> = offsets
             .iter()

@@ -15,6 +15,7 @@ mod dump;
 mod groups;
 mod listeners;
 mod logging;
+mod migrate;
 mod monitoring;
 mod multi_node;
 mod outages;

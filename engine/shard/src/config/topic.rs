@@ -194,6 +194,8 @@ pub struct TopicConfig {
     pub follower_throttled: ThrottledReplicas,
     /// `corelog.durability`.
     pub durability: Durability,
+    /// `corelog.migration.active`: only imports change the log.
+    pub is_migrating: bool,
     /// Broker-imposed limits.
     pub bounds: TopicBounds,
 }
@@ -235,6 +237,7 @@ impl TopicConfig {
             leader_throttled: ThrottledReplicas::None,
             follower_throttled: ThrottledReplicas::None,
             durability: Durability::Fsync,
+            is_migrating: false,
             bounds,
         };
         set_defaults(TOPIC_KEYS, &mut config);

@@ -3,6 +3,7 @@
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
+use corelog_wire::record_batch::import::IMPORTED_PRODUCER_BIT;
 
 use crate::coordinator::{OFFSETS_TOPIC, validated};
 use crate::handlers::Env;
@@ -69,6 +70,7 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
         .filter(|log| cx.replicas.is_leader(*log) && cx.logs.leader_epoch(*log).0 == envelope.leader_epoch)
         .filter(|_| !cx.logs.is_stopping())
         .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    let is_migrating = cx.logs.partition(log).config.is_migrating;
     match envelope.call {
         Call::AddPartitions(call) => services.transactions.handle_add_partitions(cx, ticket, &call),
         Call::ShareState { key, operation } => {
@@ -86,6 +88,16 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
             let bounds = CallOutput::LogBounds { start: log.log_start.0, high_watermark: high_watermark(log).0 };
             cx.calls.respond_with(ticket, bounds);
         }
+        // A producer whose batches were refused as read-only still aborts. Its marker would take an offset of the source.
+        Call::WriteMarker { marker }
+            if is_migrating && cx.logs.partition(log).open_transaction(marker.producer_id).is_none() =>
+        {
+            cx.calls.respond(ticket, ErrorCode::NONE);
+        }
+        Call::WriteMarker { marker } if is_migrating && marker.producer_id >= IMPORTED_PRODUCER_BIT => {
+            return Err(ErrorCode::POLICY_VIOLATION);
+        }
+        Call::AppendDeadLetters { .. } if is_migrating => return Err(ErrorCode::POLICY_VIOLATION),
         Call::WriteMarker { .. } | Call::AppendDeadLetters { .. } if !cx.replicas.has_min_isr(log) => {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
         }

@@ -467,6 +467,23 @@ impl LogStore {
         self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
     }
 
+    /// Like [`Self::append_as_follower`], on a leader, which replicates the batch.
+    pub(crate) fn import(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<(), FollowerAppendError> {
+        self.append_as_follower(now, id, batch)?;
+        let log = &mut self.partitions[id];
+        log.counts.bytes_in += batch.size() as u64;
+        log.counts.records_in += u64::from(batch.record_count().unsigned_abs());
+        if log.is_replicated && self.events.appended.last() != Some(&id) {
+            self.events.appended.push(id);
+        }
+        Ok(())
+    }
+
     /// Returns whether the journal has reached `ack`.
     pub fn reached(&self, ack: AckPoint) -> bool {
         self.appender.reached.is_reached(ack)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
 use super::super::random::Random;
-use super::super::workload::Operation;
+use super::super::workload::{Operation, TopicSpec};
 use super::cluster::{ALL, Roles, member, producer, topic};
 use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
 
@@ -45,6 +45,10 @@ pub enum Scenario {
     Queues,
     /// Share groups on one node with random faults
     StandaloneQueues,
+    /// The imports of a migration into a cluster with random faults
+    Import,
+    /// The imports of a migration into one node with random faults
+    StandaloneImport,
 }
 
 fn ms(ms: u64) -> Duration {
@@ -75,7 +79,9 @@ impl Scenario {
             | Self::ConsumerGroups
             | Self::StreamsGroups
             | Self::Queues
-            | Self::StandaloneQueues => return None,
+            | Self::StandaloneQueues
+            | Self::Import
+            | Self::StandaloneImport => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
@@ -118,6 +124,14 @@ impl Scenario {
 }
 
 impl Plan {
+    /// Adds an importer, and a producer that competes with it for the journal.
+    fn configure_import(&mut self, _: &mut Random) -> Vec<ClientPlan> {
+        let topic = TopicSpec { replication_factor: self.is_cluster().then_some(3), ..topic("plain", 1, &[]) };
+        let clients = vec![ClientPlan::Importer, producer(&topic, 100, true)];
+        self.topics.push(topic);
+        clients
+    }
+
     /// Returns the plan of a scenario. With fixed faults it has three controllers and three brokers, and no partition may
     /// lose committed records.
     pub fn scenario(scenario: Scenario, seed: u64) -> Self {
@@ -126,6 +140,9 @@ impl Plan {
                 Scenario::ConsumerGroups => Self::dense_consumer_groups(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues | Scenario::StandaloneQueues => Self::dense_queues(seed, scenario == Scenario::Queues),
+                Scenario::Import | Scenario::StandaloneImport => {
+                    Self::dense(seed, scenario == Scenario::Import, Target::Leader, Self::configure_import)
+                }
                 _ => Self::dense_transactions(seed, scenario == Scenario::Transactions),
             };
             return Self { scenario: Some(scenario), ..plan };

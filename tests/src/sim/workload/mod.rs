@@ -8,6 +8,7 @@ mod admin;
 mod batch;
 mod duplicate_producer;
 mod final_producer;
+mod importer;
 mod member;
 mod observer;
 mod operator;
@@ -34,6 +35,7 @@ pub use acl_prober::{AclProber, PROBER};
 pub use admin::Admin;
 pub use duplicate_producer::DuplicateProducer;
 pub use final_producer::FinalProducer;
+pub use importer::Importer;
 pub use member::Member;
 pub use observer::{OBSERVED_GROUP, Observer};
 pub use operator::{Operation, Operator};
@@ -101,6 +103,8 @@ pub enum Role {
     QueueMember(Box<QueueMember>),
     /// Sets up share groups and reads their dead letters.
     QueueObserver(QueueObserver),
+    /// Imports a topic and checks the copy.
+    Importer(Importer),
     /// Runs transactions.
     TransactionalProducer(TransactionalProducer),
     /// Delivers late requests and checks the effects of transactions.
@@ -125,6 +129,7 @@ impl Role {
             Self::QuotaAdmin(role) => role.step(cx),
             Self::Operator(role) => role.step(cx),
             Self::AclProber(role) => role.step(cx),
+            Self::Importer(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
             Self::QueueMember(role) => role.step(cx),
@@ -144,6 +149,7 @@ impl Role {
             Self::TopicSetup(_) | Self::FinalProducer(_) => None,
             Self::Operator(role) => role.next_at(),
             Self::AclProber(role) => role.next_at(),
+            Self::Importer(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
             Self::QueueMember(role) => role.next_at(),
             Self::QueueObserver(role) => role.next_at(),
@@ -172,6 +178,7 @@ impl Role {
             Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
+            Self::Importer(role) => role.finish(),
             Self::Observer(role) => role.finish(),
             Self::QueueMember(role) => role.finish(),
             Self::TransactionalProducer(role) => role.finish(),
@@ -195,6 +202,7 @@ impl Role {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),
             Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
+            Self::Importer(role) => role.pending_work(),
             Self::FinalProducer(role) => role.pending_work(),
             Self::QueueMember(role) => role.pending_work(history),
             Self::TransactionalProducer(role) => role.pending_work(),

@@ -19,9 +19,10 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    AclProber, Admin, DuplicateProducer, FinalProducer, Member, Observer, Operator, PROBER, PipelinedProducer,
-    Producer, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader, SingleMemberGroup, TimestampLookup,
-    TopicCreationRacer, TopicSetup, TransactionObserver, TransactionalProducer, WorkloadContext,
+    AclProber, Admin, DuplicateProducer, FinalProducer, Importer, Member, Observer, Operator, PROBER,
+    PipelinedProducer, Producer, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader,
+    SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TransactionObserver, TransactionalProducer,
+    WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -127,6 +128,7 @@ impl World {
             ClientPlan::QueueObserver(queues) => Role::QueueObserver(QueueObserver::new(queues.clone())),
             ClientPlan::TransactionObserver => Role::TransactionObserver(TransactionObserver::default()),
             ClientPlan::AclProber => Role::AclProber(AclProber::default()),
+            ClientPlan::Importer => Role::Importer(Importer::new(self.senders)),
             ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),

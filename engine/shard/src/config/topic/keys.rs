@@ -3,6 +3,7 @@
 use super::{CleanupPolicy, Durability, Ratio, ThrottledReplicas, TopicConfig};
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym};
 use corelog_wire::compression::Compression;
+use corelog_wire::record_batch::import;
 
 const fn same(name: &'static str) -> Synonym {
     Synonym { name, factor: 1 }
@@ -426,5 +427,25 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
             };
             Ok(())
         }),
+    },
+    ConfigKey {
+        name: import::ACTIVE_CONFIG,
+        kind: Kind::Boolean,
+        default: Some("false"),
+        synonyms: &[],
+        doc: "Whether `corelog migrate` is copying this topic. It is then read-only, without retention or compaction.",
+        effect: Effect::Field(|config, value| {
+            config.is_migrating = value.boolean();
+            Ok(())
+        }),
+    },
+    ConfigKey {
+        name: import::SOURCE_CONFIG,
+        kind: Kind::Text,
+        default: Some(""),
+        synonyms: &[],
+        doc: "The cluster id and topic id from which `corelog migrate` copied this topic.",
+        // Only the tool reads it.
+        effect: Effect::Field(|_, _| Ok(())),
     },
 ];

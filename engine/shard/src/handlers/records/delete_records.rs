@@ -110,7 +110,7 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
 fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<Offset, ErrorCode> {
     let partition = cx.logs.partition(id);
     let policy = partition.config.cleanup_policy;
-    if policy.compact && !policy.delete {
+    if policy.compact && !policy.delete || partition.config.is_migrating {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
     if cx.replicas.is_high_watermark_stale(cx.logs, id)

@@ -6,6 +6,7 @@
 //! allocation.
 
 mod authorization;
+mod import;
 mod verification;
 
 use alloc::boxed::Box;
@@ -25,6 +26,7 @@ use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
+use corelog_wire::record_batch::import::ACKS_IMPORT;
 use corelog_wire::record_batch::{
     self, BatchRejection, Depth, ProduceRules, RecordBatch, RecordError, Reencoding, Validated,
 };
@@ -151,6 +153,8 @@ enum Step {
     Done(PartitionResult),
     /// Out of log capacity, or of CPU budget for this iteration.
     Suspended(Box<Recompression>),
+    /// An import needs log capacity for this many bytes.
+    Blocked(usize),
 }
 
 /// Request fields common to all partitions.
@@ -160,6 +164,7 @@ struct ProduceParams<'a> {
     /// Set if the request has a transactional id.
     verdicts: Option<&'a [Verdict]>,
     acks: i16,
+    is_import: bool,
 }
 
 pub(crate) fn handle(
@@ -173,7 +178,7 @@ pub(crate) fn handle(
     let pending = DelayedProduce {
         to: request_cx.to,
         is_subrequest: request_cx.is_subrequest,
-        acks: request.acks,
+        acks: if is_import(&request) { -1 } else { request.acks },
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
         pending_shards: Vec::new(),
@@ -183,6 +188,11 @@ pub(crate) fn handle(
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
     Ok(pending.append(cx, request_cx, &request, None))
+}
+
+#[inline]
+fn is_import(request: &ProduceRequest<'_>) -> bool {
+    request.acks == ACKS_IMPORT && request.transactional_id.is_none()
 }
 
 impl SuspendedProduce {
@@ -214,6 +224,9 @@ fn append(
         Ok(admitted) => admitted,
         Err(result) => return Step::Done(*result),
     };
+    if params.is_import {
+        return import::append(cx, id, result, records);
+    }
     let log_start_offset = cx.logs.log_start_offset(id);
     let with_error = |result: PartitionResult| Step::Done(PartitionResult { log_start_offset, ..result });
     let config = &cx.logs.partition(id).config;
@@ -333,6 +346,12 @@ fn check_append<'r>(
         return Err(Box::new(result.with_error_message(ErrorCode::KAFKA_STORAGE_ERROR, message)));
     }
     let config = &cx.logs.partition(id).config;
+    if config.is_migrating != params.is_import {
+        return Err(Box::new(import::wrong_mode(result, topic.name(), params.is_import)));
+    }
+    if params.is_import {
+        return Ok((id, result, records));
+    }
     match check_size(config, records.len()) {
         Ok(()) => Ok((id, result, records)),
         Err((error, message)) => Err(Box::new(result.with_error_message(error, message))),
@@ -468,7 +487,11 @@ impl DelayedProduce {
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
-        let access = authorization::authorize_transaction(cx, request_cx, request);
+        let is_import = is_import(request);
+        let access = match is_import {
+            true => authorization::authorize_import(cx, request_cx),
+            false => authorization::authorize_transaction(cx, request_cx, request),
+        };
         if let Some(transactional_id) = request.transactional_id.filter(|_| self.verdicts.is_none() && access.is_ok()) {
             let connection = request_cx.request.id.connection;
             if cx.transaction_writes.is_verifying(connection)
@@ -482,7 +505,8 @@ impl DelayedProduce {
             version: request_cx.to.version,
             request_cx,
             verdicts: self.verdicts.as_deref(),
-            acks: request.acks,
+            acks: self.acks,
+            is_import,
         };
         let mut first = 0;
         for (position, topic) in request.topic_data.iter().enumerate() {
@@ -510,7 +534,7 @@ impl DelayedProduce {
                     && log().is_none_or(|log| len > cx.logs.partition(log).config.message_bytes_max());
                 let next_bytes = match &work {
                     Some(work) => work.bytes(len),
-                    None if is_too_long => 0,
+                    None if is_too_long || is_import => 0,
                     None => len,
                 };
                 let is_local = known.as_ref().is_some_and(|topic| cx.topology.owns(topic.id(), partition.index));
@@ -528,6 +552,13 @@ impl DelayedProduce {
                             cx.logs.hold_until_flushed(&request_cx.request.frame);
                         }
                         self.partitions.push(result);
+                    }
+                    Step::Blocked(next_bytes) => {
+                        return HandlerResult::Backpressured(SuspendedProduce {
+                            pending: self,
+                            next_bytes,
+                            work: None,
+                        });
                     }
                     Step::Suspended(work) => {
                         let next_bytes = work.bytes(len);
@@ -564,7 +595,7 @@ impl DelayedProduce {
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
         // As in Kafka, the timeout applies only to acks=all.
-        let has_deadline = request.acks == -1 && (is_replicated || !self.is_subrequest);
+        let has_deadline = self.acks == -1 && (is_replicated || !self.is_subrequest);
         let wait = Wait::new(weight)
             .deadline(has_deadline.then(|| deadline(cx.now.monotonic, wait_ms)))
             .partitions(watched)

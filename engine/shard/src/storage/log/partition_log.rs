@@ -623,7 +623,7 @@ impl PartitionLog {
     /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
     /// and may equal the log end.
     pub fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
-        if !self.config.cleanup_policy.delete {
+        if !self.config.cleanup_policy.delete || self.config.is_migrating {
             return None;
         }
         let mut target = self.log_start;

@@ -31,6 +31,12 @@ pub(super) fn authorize_transaction(
     }
 }
 
+/// An import bypasses validation and can forge transaction markers, so it needs the permission of a broker.
+#[cold]
+pub(super) fn authorize_import(cx: &Context<'_>, request_cx: &RequestContext<'_>) -> Result<(), ErrorCode> {
+    request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster)
+}
+
 /// Authorizes a topic. An unknown id has no name to authorize, and fails as unknown.
 #[inline]
 pub(super) fn authorize_topic(

@@ -1,0 +1,355 @@
+//! The plan for topics and their configs: a comparison of both clusters, and the changes that follow from it.
+//!
+//! The target's topic configs hold all migration state. Making a plan changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, NewTopic, Resource, TopicDescription};
+use corelog_client::log_copy::Partition;
+use corelog_wire::api::create_topics::CreateTopicsResponse;
+use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
+use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATION};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
+
+use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
+
+/// Broker-owned topics that not every Kafka version marks as internal.
+const BROKER_TOPICS: [&str; 3] = ["__share_group_state", "__remote_log_metadata", "__cluster_metadata"];
+
+/// Configs that decide which records are kept or accepted. If the source's broker default differs from the target's, it
+/// becomes an override.
+const INHERITED_KEYS: [&str; 9] = [
+    "cleanup.policy",
+    "compression.type",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
+
+type Configs = BTreeMap<String, String>;
+
+/// The relation of a source topic to the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Missing,
+    /// The target has a topic of that name that never had records.
+    Empty,
+    Copying,
+    CutOver,
+}
+
+/// A selected topic of the source.
+#[derive(Debug)]
+pub(super) struct Topic {
+    pub(super) source: TopicDescription,
+    target: Option<TopicDescription>,
+    pub(super) state: State,
+    pub(super) replication_factor: usize,
+    /// The overrides that the target should have, without the migration's own.
+    pub(super) configs: Configs,
+    changes: Vec<ConfigChange>,
+    is_compacted: bool,
+}
+
+/// A partition that is being copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Pair {
+    pub(super) source: Partition,
+    pub(super) target: Partition,
+    pub(super) is_compacted: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) topics: Vec<Topic>,
+    /// Descriptions of the topics and configs that are not copied.
+    pub(super) omitted: BTreeSet<String>,
+    /// Whether a partition of the source's `__consumer_offsets` is offline, which hides its groups.
+    pub(super) has_offline_groups: bool,
+    source_cluster: String,
+}
+
+/// Makes plans.
+pub(super) struct Planner {
+    /// Names, or prefixes that end in `*`. If there are none, all topics are included.
+    pub(super) included: Vec<String>,
+    pub(super) excluded: Vec<String>,
+    pub(super) replication_factor: Option<usize>,
+    /// The target's objection, if any, to each config key and value tried so far.
+    pub(super) objections: BTreeMap<(String, String), Option<ApiError>>,
+}
+
+pub(super) fn partitions_of(topic: &TopicDescription) -> Vec<Partition> {
+    let first = Partition { topic: topic.name.as_str().into(), topic_id: topic.id, index: 0 };
+    topic.partitions.iter().map(|it| Partition { index: it.index, ..first.clone() }).collect()
+}
+
+fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
+    entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
+}
+
+fn change(name: &str, value: Option<&str>) -> ConfigChange {
+    ConfigChange {
+        name: name.to_owned(),
+        operation: if value.is_some() { SET_OPERATION } else { DELETE_OPERATION },
+        value: value.map(str::to_owned),
+    }
+}
+
+/// Builds a request that only validates a topic with these configs.
+fn validation(configs: Vec<(String, String)>) -> corelog_client::call::Call {
+    let name = format!("corelog-migrate-{:x}", corelog_client::driver::random_id());
+    admin::create_topics(vec![NewTopic { name, partitions: Some(1), replication_factor: Some(1), configs }], true)
+}
+
+/// Returns the configs that a new topic of the target has.
+fn defaults(target: &mut Remote) -> Result<Configs> {
+    let defaults: Configs = target.call_checked(validation(Vec::new()), |response| {
+        let topic = response.decode::<CreateTopicsResponse<'_>>()?.topics.first().unwrap_or_default();
+        let configs = topic.configs.unwrap_or_default().into_iter();
+        let configs = configs.map(|it| (it.name.to_owned(), it.value.unwrap_or_default().to_owned())).collect();
+        let rejection = ApiError { error: topic.error_code, message: topic.error_message.map(str::to_owned) };
+        Ok(if topic.error_code.is_none() { Ok(configs) } else { Err(rejection) })
+    })?;
+    match defaults.contains_key(ACTIVE_CONFIG) {
+        true => Ok(defaults),
+        false => Err(target.fatal("it must be Corelog 0.2 or later, and allow DescribeConfigs on all topics")),
+    }
+}
+
+impl Planner {
+    fn is_selected(&self, topic: &TopicDescription) -> bool {
+        let name = topic.name.as_str();
+        let matches = |pattern: &String| pattern.strip_suffix('*').map_or(name == pattern, |it| name.starts_with(it));
+        (self.included.is_empty() || self.included.iter().any(matches))
+            && !(topic.is_internal || BROKER_TOPICS.contains(&name) || self.excluded.iter().any(matches))
+    }
+
+    /// Compares the clusters.
+    ///
+    /// # Errors
+    /// Fatal if a target topic has other records, or cannot be created.
+    pub(super) fn plan(&mut self, source: &mut Remote, target: &mut Remote) -> Result<Plan> {
+        let source_cluster = source.describe()?.id;
+        // A broker that is down must not lower the replication factor.
+        let target_cluster =
+            target.call_checked(admin::describe_cluster_with_fenced(), admin::decode_describe_cluster)?;
+        if source_cluster == target_cluster.id {
+            return Err(Error::Fatal(format!("the source and the target have the same cluster id, {source_cluster}")));
+        }
+        let defaults = defaults(target)?;
+        let mut sources = source.call(admin::describe_topics(None), admin::decode_describe_topics)?;
+        let offsets = sources.iter().filter(|topic| topic.name == "__consumer_offsets");
+        let has_offline_groups = offsets.flat_map(|topic| &topic.partitions).any(|it| it.leader.is_none());
+        sources.retain(|topic| self.is_selected(topic));
+        sources.iter().try_for_each(|topic| source.check(&topic.name, topic.error))?;
+        let targets = target.call(admin::describe_topics(None), admin::decode_describe_topics)?;
+        let mut targets: BTreeMap<_, _> =
+            targets.into_iter().filter(|it| self.is_selected(it)).map(|it| (it.name.clone(), it)).collect();
+        let source_configs = source.configs(TOPIC_RESOURCE, &sources.iter().map(|it| &*it.name).collect::<Vec<_>>())?;
+        let target_configs = target.configs(TOPIC_RESOURCE, &targets.keys().map(|it| &**it).collect::<Vec<_>>())?;
+
+        let (mut plan, mut conflicts) = (Plan { source_cluster, has_offline_groups, ..Plan::default() }, Vec::new());
+        for source in sources {
+            let (entries, existing) = (&source_configs[&source.name], targets.remove(&source.name));
+            let current = target_configs.get(&source.name).map_or(&[][..], Vec::as_slice);
+            let state = match &existing {
+                None => State::Missing,
+                Some(_) if value_of(current, SOURCE_CONFIG) != plan.identity(&source) => State::Empty,
+                Some(_) if value_of(current, ACTIVE_CONFIG) == "true" => State::Copying,
+                Some(_) => State::CutOver,
+            };
+            if let Some(existing) = existing.as_ref().filter(|_| state != State::CutOver) {
+                if state == State::Empty && target.bounds(&partitions_of(existing))?.iter().any(|it| it.end > 0) {
+                    conflicts.push(match value_of(current, SOURCE_CONFIG) {
+                        "" => format!("{} is not empty", source.name),
+                        _ => format!("{} is not empty: it is the copy of another or a deleted topic", source.name),
+                    });
+                } else if existing.partitions.len() > source.partitions.len() {
+                    conflicts.push(format!("{} has more partitions than in the source", source.name));
+                }
+            }
+            let configs = self.wanted_configs(target, &source.name, entries, &defaults, &mut plan.omitted)?;
+            let replicas = |topic: &TopicDescription| topic.partitions.iter().map(|it| it.replicas.len()).min();
+            let possible = replicas(&source).unwrap_or(1).min(target_cluster.brokers.len());
+            plan.topics.push(Topic {
+                replication_factor: existing
+                    .as_ref()
+                    .and_then(replicas)
+                    .or(self.replication_factor)
+                    .unwrap_or(possible),
+                changes: config_changes(current, &configs),
+                is_compacted: value_of(entries, "cleanup.policy").contains("compact"),
+                source,
+                target: existing,
+                state,
+                configs,
+            });
+        }
+        if !conflicts.is_empty() {
+            let remedy = "delete these topics from the target, or leave them out with --exclude";
+            return Err(target.fatal(format_args!("topic {}; {remedy}", conflicts.join("; topic "))));
+        }
+        for name in targets.keys() {
+            let value = |key| value_of(&target_configs[name], key);
+            if value(ACTIVE_CONFIG) == "true" && value(SOURCE_CONFIG).starts_with(&plan.source_cluster) {
+                plan.omitted.insert(format!("the deletion of topic {name}, whose copy stays read-only"));
+            }
+        }
+        plan.create_topics(target, true)?;
+        Ok(plan)
+    }
+
+    fn wanted_configs(
+        &mut self,
+        target: &mut Remote,
+        topic: &str,
+        entries: &[ConfigEntry],
+        defaults: &Configs,
+        omitted: &mut BTreeSet<String>,
+    ) -> Result<Configs> {
+        let mut configs = Configs::new();
+        for ConfigEntry { name, value, source, .. } in entries {
+            let Some(value) = value else { continue };
+            let is_inherited = INHERITED_KEYS.contains(&name.as_str()) && defaults.get(name) != Some(value);
+            if *source != TOPIC_SOURCE && !is_inherited || name == ACTIVE_CONFIG || name == SOURCE_CONFIG {
+                continue;
+            }
+            if name.ends_with(".throttled.replicas") {
+                omitted.insert(format!("{name} of topic {topic}, which names brokers of the source"));
+                continue;
+            }
+            let config = (name.clone(), value.clone());
+            if !self.objections.contains_key(&config) {
+                let validated = target.call(validation(vec![config.clone()]), admin::decode_create_topics)?;
+                let objection = validated.into_iter().find_map(|topic| topic.result.err());
+                if let Some(other) = objection.as_ref().filter(|it| it.error != ErrorCode::INVALID_CONFIG) {
+                    return Err(target.rejected(name, other));
+                }
+                self.objections.insert(config.clone(), objection);
+            }
+            match &self.objections[&config] {
+                Some(objection) => drop(omitted.insert(format!("{name}={value} of topic {topic}: {objection}"))),
+                None => configs.extend([config]),
+            }
+        }
+        Ok(configs)
+    }
+}
+
+/// Returns the changes that give a topic the `wanted` overrides. Corelog's own are never removed.
+fn config_changes(current: &[ConfigEntry], wanted: &Configs) -> Vec<ConfigChange> {
+    let overrides = || current.iter().filter(|entry| entry.source == TOPIC_SOURCE);
+    let is_set = |name: &str, value: &str| overrides().any(|it| it.name == name && it.value.as_deref() == Some(value));
+    // A throttle belongs to a reassignment in the target.
+    let is_local = |name: &str| name.starts_with("corelog.") || name.ends_with(".throttled.replicas");
+    let removed = overrides().filter(|entry| !wanted.contains_key(&entry.name) && !is_local(&entry.name));
+    let set = wanted.iter().filter(|(name, value)| !is_set(name, value)).map(|(name, value)| change(name, Some(value)));
+    set.chain(removed.map(|entry| change(&entry.name, None))).collect()
+}
+
+impl Topic {
+    fn lacks_partitions(&self) -> bool {
+        let has_fewer = |target: &TopicDescription| target.partitions.len() < self.source.partitions.len();
+        self.state != State::CutOver && self.target.as_ref().is_some_and(has_fewer)
+    }
+}
+
+impl Plan {
+    fn identity(&self, source: &TopicDescription) -> String {
+        format!("{}:{}", self.source_cluster, source.id)
+    }
+
+    fn migration_configs(&self, topic: &Topic) -> [(String, String); 2] {
+        [(ACTIVE_CONFIG.to_owned(), "true".to_owned()), (SOURCE_CONFIG.to_owned(), self.identity(&topic.source))]
+    }
+
+    fn in_state(&self, state: State) -> impl Iterator<Item = &Topic> {
+        self.topics.iter().filter(move |topic| topic.state == state)
+    }
+
+    /// Returns whether every partition existed on the target when the plan was made.
+    pub(super) fn is_prepared(&self) -> bool {
+        self.topics.iter().all(|it| matches!(it.state, State::Copying | State::CutOver) && !it.lacks_partitions())
+    }
+
+    /// Returns whether there are topics, and all were cut over.
+    pub(super) fn is_finished(&self) -> bool {
+        !self.topics.is_empty() && self.topics.iter().all(|topic| topic.state == State::CutOver)
+    }
+
+    /// Returns the partitions that were ready for imports when the plan was made.
+    pub(super) fn pairs(&self) -> Vec<Pair> {
+        let topics = self.in_state(State::Copying).filter_map(|topic| Some((topic, topic.target.as_ref()?)));
+        let pairs = topics.flat_map(|(topic, target)| {
+            let partitions = partitions_of(&topic.source).into_iter().zip(partitions_of(target));
+            partitions.map(|(source, target)| Pair { source, target, is_compacted: topic.is_compacted })
+        });
+        pairs.collect()
+    }
+
+    /// Creates the topics and partitions, makes them read-only, and sets their configs.
+    pub(super) fn apply(&self, target: &mut Remote) -> Result<()> {
+        let updated = self.in_state(State::Copying).map(|topic| (topic, topic.changes.clone()));
+        let adopted = self.in_state(State::Empty).map(|topic| {
+            let own = self.migration_configs(topic).map(|(name, value)| change(&name, Some(&value)));
+            (topic, [&topic.changes[..], &own].concat())
+        });
+        alter_configs(target, updated.chain(adopted))?;
+        self.create_topics(target, false)?;
+        for Topic { source, .. } in self.topics.iter().filter(|topic| topic.lacks_partitions()) {
+            let call = admin::create_partitions(vec![(source.name.clone(), source.partitions.len() as i32)], false);
+            for outcome in target.call(call, admin::decode_create_partitions)? {
+                outcome.result.map_err(|rejection| match rejection.error {
+                    // The plan was made from outdated metadata.
+                    ErrorCode::INVALID_PARTITIONS => target.transient(rejection),
+                    _ => target.rejected(&source.name, &rejection),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn create_topics(&self, target: &mut Remote, validate_only: bool) -> Result<()> {
+        let new = self.in_state(State::Missing).map(|topic| NewTopic {
+            name: topic.source.name.clone(),
+            partitions: Some(topic.source.partitions.len() as i32),
+            replication_factor: Some(topic.replication_factor as i16),
+            configs: topic.configs.clone().into_iter().chain(self.migration_configs(topic)).collect(),
+        });
+        // One at a time, because a request may create only a limited number of partitions.
+        for topic in new {
+            for created in target.call(admin::create_topics(vec![topic], validate_only), admin::decode_create_topics)? {
+                created.result.map_err(|rejection| match rejection.error {
+                    ErrorCode::TOPIC_ALREADY_EXISTS => target.transient(rejection),
+                    _ => target.rejected(format_args!("cannot create topic {}", created.name), &rejection),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the topics writable. Returns their number.
+    pub(super) fn cut_over(&self, target: &mut Remote) -> Result<usize> {
+        alter_configs(target, self.in_state(State::Copying).map(|topic| (topic, vec![change(ACTIVE_CONFIG, None)])))?;
+        Ok(self.in_state(State::Copying).count())
+    }
+}
+
+fn alter_configs<'a>(target: &mut Remote, changes: impl Iterator<Item = (&'a Topic, Vec<ConfigChange>)>) -> Result<()> {
+    let resource = |topic: &Topic| Resource { kind: TOPIC_RESOURCE, name: topic.source.name.clone() };
+    let changes: Vec<_> = changes.filter(|(_, it)| !it.is_empty()).map(|(topic, it)| (resource(topic), it)).collect();
+    for changes in changes.chunks(RESOURCES_PER_REQUEST) {
+        for (resource, result) in
+            target.call(admin::alter_configs(changes.to_vec(), false), admin::decode_alter_configs)?
+        {
+            result.map_err(|rejection| target.rejected(format_args!("configs of {}", resource.name), &rejection))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,286 @@
+//! Verification: reads both logs as a `read_committed` consumer and compares them.
+//!
+//! Batches must be identical apart from the leader epoch and the imported producer id, and agree on being aborted. The
+//! source may have compacted a topic since it was copied, and its replicas compact independently. There, a record may be
+//! missing from one log if it is a tombstone or has a successor with the same key.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corelog_client::limits::DECOMPRESSED_BATCH_BYTES_MAX;
+use corelog_client::log_copy::{self, Chunk, FetchOptions, Partition};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::import::prepare;
+use corelog_wire::record_batch::{Record, RecordBatch};
+
+use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, warn_if_lasting};
+use super::topics::Pair;
+use crate::output::Progress;
+use crate::size;
+
+const OPTIONS: FetchOptions = FetchOptions { max_bytes: 4 << 20, max_wait_ms: 0, read_committed: true };
+/// The number of keys per partition and log whose successors are awaited. Further keys are not checked.
+const UNMATCHED_KEYS_MAX: usize = 1 << 24;
+/// After failing for this long, a reader gives up, so that a new plan can show whether its topic still exists.
+const FAILURE_DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// A batch, and whether it has aborted records.
+type Batch = (Bytes, bool);
+
+fn view(bytes: &[u8]) -> RecordBatch<'_> {
+    RecordBatch::split_from(bytes).expect("the batch is complete").0
+}
+
+/// Compares each partition below the given offset, on `jobs` threads. Returns the number of bytes compared.
+pub(super) fn verify(source: &Remote, target: &Remote, partitions: &[(&Pair, i64)], jobs: usize) -> Result<u64> {
+    let (next, bytes, mut progress) = (AtomicUsize::new(0), AtomicU64::new(0), Progress::new(true));
+    let work = |mut remotes: [Remote; 2]| {
+        remotes[0].track(partitions.iter().map(|(pair, _)| &pair.source));
+        remotes[1].track(partitions.iter().map(|(pair, _)| &pair.target));
+        while let Some((pair, end)) = partitions.get(next.fetch_add(1, Ordering::Relaxed)) {
+            verify_partition(&mut remotes, pair, *end, &bytes)
+                .inspect_err(|_| next.store(partitions.len(), Ordering::Relaxed))?;
+        }
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let remotes = (0..jobs.min(partitions.len())).map(|_| [source.duplicate(), target.duplicate()]);
+        let threads: Vec<_> = remotes.map(|remotes| scope.spawn(|| work(remotes))).collect();
+        while !threads.iter().all(|thread| thread.is_finished()) {
+            progress.show(|_| format!("verifying: {} compared", size::show(bytes.load(Ordering::Relaxed))));
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        progress.clear();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("a panic aborts the command"))
+    })?;
+    Ok(bytes.into_inner())
+}
+
+fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &AtomicU64) -> Result<()> {
+    let differs = |reason: String| {
+        let remedy = "delete the topic from the target and start again";
+        Error::Fatal(format!("verification of {} failed: {reason}; {remedy}", pair.source))
+    };
+    let [source, target] = remotes;
+    let mut readers = [Reader::new(source, &pair.source, end), Reader::new(target, &pair.target, end)];
+    let mut comparison = Comparison { is_compacted: pair.is_compacted, ..Comparison::default() };
+    loop {
+        let offsets = [readers[0].peek()?, readers[1].peek()?];
+        let start = readers[0].log_start.max(readers[1].log_start);
+        if readers.iter().any(|reader| reader.is_out_of_range) {
+            // Retention has deleted the position, and with it all earlier records.
+            readers.iter_mut().for_each(|reader| reader.seek(start));
+            comparison = Comparison { is_compacted: pair.is_compacted, from: start, ..Comparison::default() };
+            continue;
+        }
+        let Some(lowest) = offsets.into_iter().flatten().min() else { break };
+        let batches = [0, 1].map(|side| readers[side].next.take_if(|_| offsets[side] == Some(lowest)));
+        bytes.fetch_add(batches[0].as_ref().map_or(0, |(batch, _)| batch.len() as u64), Ordering::Relaxed);
+        comparison.compare(&batches).map_err(differs)?;
+    }
+    // Otherwise the successor of a record may lie beyond the compared range.
+    if readers[0].chunk.last_stable <= end { comparison.finish().map_err(differs) } else { Ok(()) }
+}
+
+/// Reads the batches of a log below `end`.
+struct Reader<'a> {
+    remote: &'a mut Remote,
+    partition: &'a Partition,
+    end: i64,
+    /// The offset after the last batch taken from `chunk`.
+    offset: i64,
+    chunk: Chunk,
+    next: Option<Batch>,
+    /// Whether `offset` was deleted. `log_start` is then the lowest offset that remains.
+    is_out_of_range: bool,
+    log_start: i64,
+}
+
+impl<'a> Reader<'a> {
+    fn new(remote: &'a mut Remote, partition: &'a Partition, end: i64) -> Self {
+        Self {
+            remote,
+            partition,
+            end,
+            offset: 0,
+            chunk: Chunk::default(),
+            next: None,
+            is_out_of_range: false,
+            log_start: 0,
+        }
+    }
+
+    fn seek(&mut self, offset: i64) {
+        (self.offset, self.chunk.records, self.next, self.is_out_of_range) = (offset, Bytes::new(), None, false);
+    }
+
+    /// Returns the base offset of the next batch.
+    fn peek(&mut self) -> Result<Option<i64>> {
+        let mut failing_since = None;
+        while self.next.is_none() && self.offset < self.end && !self.is_out_of_range {
+            let taken = self.chunk.take_batch();
+            match taken.map_err(|error| self.remote.fatal(format_args!("{}: {error}", self.partition)))? {
+                Some(batch) => {
+                    self.offset = view(&batch.0).next_offset();
+                    self.next = Some(batch).filter(|(batch, _)| view(batch).base_offset() < self.end);
+                }
+                None => match self.fetch() {
+                    Err(Error::Transient(message))
+                        if failing_since.get_or_insert_with(Instant::now).elapsed() < FAILURE_DURATION_MAX =>
+                    {
+                        warn_if_lasting(failing_since.expect("set above"), &message);
+                        self.remote.pause(RETRY_AFTER);
+                    }
+                    result => result?,
+                },
+            }
+        }
+        Ok(self.next.as_ref().map(|(batch, _)| view(batch).base_offset()))
+    }
+
+    fn fetch(&mut self) -> Result<()> {
+        let entries = vec![(self.partition.clone(), self.offset)];
+        let mut results =
+            self.remote.scatter(entries, (|_| 0, 0), |it| log_copy::fetch(it, OPTIONS), log_copy::decode_fetch);
+        match results.pop().expect("one result per partition") {
+            Ok(chunk) if !chunk.records.is_empty() => self.chunk = chunk,
+            Ok(chunk) if chunk.last_stable < self.end => {
+                return Err(self
+                    .remote
+                    .transient(format_args!("{} is not readable at {}", self.partition, self.offset)));
+            }
+            // The rest is a gap.
+            Ok(chunk) => (self.chunk, self.offset) = (chunk, self.end),
+            Err(PartitionError { code: ErrorCode::OFFSET_OUT_OF_RANGE, error }) => {
+                self.log_start = self.remote.bounds(std::slice::from_ref(self.partition))?[0].start;
+                self.is_out_of_range = Some(true).filter(|_| self.log_start > self.offset).ok_or(error)?;
+            }
+            Err(PartitionError { error, .. }) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// The comparison of one partition. Index 0 is the source and 1 the target.
+#[derive(Default)]
+struct Comparison {
+    is_compacted: bool,
+    /// Records below this offset are deleted.
+    from: i64,
+    /// Hashes of the keys whose latest record so far has a value and is only in that log.
+    unmatched: [HashSet<u64>; 2],
+    hasher: RandomState,
+}
+
+impl Comparison {
+    /// Compares the batches at one base offset.
+    fn compare(&mut self, batches: &[Option<Batch>; 2]) -> std::result::Result<(), String> {
+        let views = batches.each_ref().map(|it| it.as_ref().map(|(bytes, is_aborted)| (view(bytes), *is_aborted)));
+        let offset = views.iter().flatten().next().map_or(0, |(batch, _)| batch.base_offset());
+        let difference = match views {
+            [Some((a, _)), Some((b, _))] if prepare(&a, 0) != prepare(&b, 0) || a.payload() != b.payload() => "differs",
+            [Some((batch, a)), Some((_, b))] if a != b && batch.record_count() > 0 => "is aborted in only one log",
+            [Some(_), Some(_)] if self.unmatched.iter().all(HashSet::is_empty) => return Ok(()),
+            [Some(_), Some(_)] => "",
+            [Some(_), None] => "is missing from the target",
+            // The target starts a leader epoch with an empty batch if a gap follows.
+            [None, Some((batch, _))] if batch.record_count() == 0 => return Ok(()),
+            [None, _] => "is missing from the source",
+        };
+        if !self.is_compacted {
+            return Err(format!("the batch at offset {offset} {difference}"));
+        }
+        let unreadable = |error| format!("the batch at offset {offset} is unreadable: {error}");
+        let mut payloads = Vec::new();
+        for (side, view) in views.into_iter().enumerate() {
+            if let Some((batch, false)) = view.filter(|(batch, _)| !batch.attributes().is_control()) {
+                payloads.push((
+                    side,
+                    batch,
+                    batch.decompressed_payload(DECOMPRESSED_BATCH_BYTES_MAX).map_err(unreadable)?,
+                ));
+            }
+        }
+        let mut records: Vec<(usize, Record<'_>)> = Vec::new();
+        for (side, batch, payload) in &payloads {
+            for record in batch.records(payload) {
+                records.push((*side, record.map_err(unreadable)?));
+            }
+        }
+        records.retain(|(_, record)| record.offset >= self.from);
+        records.sort_by_key(|(_, record)| record.offset);
+        for same_offset in records.chunk_by(|(_, a), (_, b)| a.offset == b.offset) {
+            let (side, record) = same_offset[0];
+            let key = self.hasher.hash_one(record.key);
+            match same_offset.get(1) {
+                Some((_, other)) if *other != record => {
+                    return Err(format!("the record at offset {} differs", record.offset));
+                }
+                Some(_) => self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key)),
+                // Compaction also removes records without a key.
+                None if record.value.is_none() || record.key.is_none() => _ = self.unmatched[side].remove(&key),
+                None if self.unmatched[side].len() < UNMATCHED_KEYS_MAX => _ = self.unmatched[side].insert(key),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&self) -> std::result::Result<(), String> {
+        match self.unmatched.each_ref().map(HashSet::len) {
+            [0, 0] => Ok(()),
+            [0, keys] => Err(format!(
+                "the target has values for {keys} keys that the source has deleted, probably because the copy was \
+                 interrupted for longer than delete.retention.ms"
+            )),
+            [keys, _] => Err(format!("the latest values of {keys} keys are missing from the target")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+
+    /// Returns a batch with one record. An empty value is a tombstone.
+    fn batch(offset: i64, key: &str, value: &str) -> Option<Batch> {
+        let mut builder = BatchBuilder::new().base_offset(offset).producer(3, 0, 0);
+        let value = Some(value.as_bytes()).filter(|value| !value.is_empty());
+        builder.append(&NewRecord { timestamp: 1, key: Some(key.as_bytes()), value, headers: &[] });
+        Some((builder.build().into(), false))
+    }
+
+    fn run(is_compacted: bool, logs: &[[Option<Batch>; 2]]) -> String {
+        let mut comparison = Comparison { is_compacted, ..Comparison::default() };
+        let result = logs.iter().try_for_each(|batches| comparison.compare(batches)).and_then(|()| comparison.finish());
+        result.err().unwrap_or_default()
+    }
+
+    #[test]
+    fn detects_every_difference() {
+        let (a, b) = (batch(0, "k", "a"), batch(0, "k", "b"));
+        let imported = a.as_ref().map(|(it, _)| ([&prepare(&view(it), 9), view(it).payload()].concat().into(), false));
+        let aborted = a.clone().map(|(bytes, _)| (bytes, true));
+        for is_compacted in [false, true] {
+            assert_eq!(run(is_compacted, &[[a.clone(), imported.clone()]]), "");
+            assert!(run(is_compacted, &[[a.clone(), b.clone()]]).contains("offset 0 differs"));
+            assert!(run(is_compacted, &[[a.clone(), None]]).contains("missing from the target"));
+            assert_ne!(run(is_compacted, &[[None, a.clone()]]), "");
+            assert_ne!(run(is_compacted, &[[aborted.clone(), a.clone()]]), "");
+        }
+    }
+
+    #[test]
+    fn allows_only_the_effects_of_compaction() {
+        let (old, new, tombstone) = (batch(0, "k", "a"), batch(1, "k", "b"), batch(1, "k", ""));
+        assert_eq!(run(true, &[[None, old.clone()], [new.clone(), new.clone()]]), "");
+        assert_eq!(run(true, &[[old.clone(), None], [new.clone(), new]]), "");
+        assert_eq!(run(true, &[[None, old.clone()], [None, tombstone]]), "");
+        let other = batch(2, "other", "c");
+        assert!(run(true, &[[None, old], [other.clone(), other]]).contains("delete.retention.ms"));
+    }
+}

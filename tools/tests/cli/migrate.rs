@@ -1,0 +1,127 @@
+//! `corelog migrate` between Corelog clusters. `tests/clients/migration.sh` migrates from Apache Kafka.
+
+use super::*;
+use corelog_harness::cluster::Cluster as Nodes;
+use corelog_harness::wait_until;
+
+/// Kills the process on drop.
+struct Running(std::process::Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+fn migrate(source: &Cluster, target: &Cluster, options: &str) -> CommandOutput {
+    target.run(&words(&format!("migrate --from {} {options}", source.bootstrap)))
+}
+
+fn produce(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) {
+    let lines: String = numbers.map(|number| format!("{number}\n")).collect();
+    let result = cluster.run_with(&["produce", topic], lines.as_bytes());
+    assert_eq!(result.status, 0, "{}", result.err);
+}
+
+fn records(cluster: &Cluster, topic: &str) -> Vec<String> {
+    let read = cluster.run(&["consume", topic, "--exit", "--format", "%p %o %T %s\n"]);
+    let mut lines: Vec<_> = read.out.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn refusals_change_nothing() {
+    let authorizer = "--set authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
+                      --set super.users=User:ANONYMOUS";
+    let (source, target) = (Cluster::spawn(&words(authorizer)), Cluster::spawn(&[]));
+    for topic in ["empty", "new", "used"] {
+        produce(&source, topic, 0..3);
+    }
+    source.run_ok(&words("acl add --principal alice --producer --topic new"));
+    target.run_ok(&words("topic create empty"));
+    produce(&target, "used", 0..1);
+    let before = target.json(&words("topic describe empty used"));
+    for (from, options, expected) in [
+        (&source, "--cutover --skip-acls", "topic used is not empty"),
+        (&source, "--cutover --exclude used", "the target has no authorizer"),
+        (&source, "--cutover --skip-acls --topic absent", "topic absent does not exist"),
+        (&source, "--cutover --skip-acls --topic new,empty --replication-factor 2", "cannot create topic new"),
+        (&target, "--cutover", "the same cluster id"),
+    ] {
+        let result = migrate(from, &target, options);
+        assert!(result.status == 1 && result.err.contains(expected), "{options}: {}", result.err);
+    }
+    assert_eq!(target.json(&words("topic describe empty used")), before);
+    assert_eq!(target.run_ok(&words("topic list")).lines().count(), 2);
+
+    let result = migrate(&source, &target, "--cutover --idle 10ms --skip-acls --exclude u*");
+    assert!(result.status == 0 && result.out.contains("cut over 2 topics"), "{}{}", result.out, result.err);
+    assert_eq!(records(&target, "empty"), records(&source, "empty"));
+}
+
+#[test]
+fn detects_a_source_that_lost_or_replaced_records() {
+    let (mut source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    produce(&source, "t", 0..3);
+    let (dir, backup) = (source.kill(), tempfile::tempdir().unwrap());
+    corelog_harness::broker::copy_dir(&dir.path().join("data"), &backup.path().join("data")).unwrap();
+    source.restart(dir, &[]);
+    produce(&source, "t", 3..5);
+    assert_eq!(migrate(&source, &target, "--verify").status, 0);
+    source.kill();
+    source.restart(backup, &[]);
+    let assert_fails = |expected: &str| {
+        let result = migrate(&source, &target, "--cutover --idle 10ms");
+        assert!(result.status == 1 && result.err.contains(expected), "{}", result.err);
+    };
+    assert_fails("t-0 ends at offset 3, but its copy at 5");
+    produce(&source, "t", 8..10);
+    assert_fails("verification of t-0 failed: the batch at offset 3");
+    source.run_ok(&words("topic delete t"));
+    produce(&source, "t", 0..9);
+    assert_fails("the copy of another or a deleted topic");
+    assert!(target.run_with(&["produce", "t"], b"early\n").err.contains("read-only"));
+}
+
+#[test]
+fn survives_failures_of_both_clusters() {
+    let mut source = Cluster::spawn(&[]);
+    let mut nodes = Nodes::start_with(3, Nodes::small().set("broker.session.timeout.ms", "30000"));
+    let target = Cluster { bootstrap: nodes.bootstrap(), broker: None };
+    source.run_ok(&words("topic create t --partitions 6"));
+    let produce_everywhere = |source: &Cluster, lines: &[u8]| {
+        (0..6).for_each(|partition| {
+            drop(source.run_ok_with(&words(&format!("produce t --partition {partition}")), lines))
+        });
+    };
+    produce_everywhere(&source, b"a\nb\n");
+    source.run_ok(&words("group reset-offsets readers --topic t --to 1 --execute"));
+    let mut command = target.command(&["migrate", "--from", &source.bootstrap, "--replication-factor", "3"]);
+    wait_until("three brokers", || migrate(&source, &target, "--dry-run --replication-factor 3").status == 0);
+    let mut follower = Running(command.stdout(Stdio::null()).spawn().unwrap());
+    wait_until("the copy", || records(&target, "t").len() == 12);
+
+    nodes.node_mut(1).kill();
+    let dir = source.kill();
+    source.restart(dir, &[]);
+    produce_everywhere(&source, b"c\n");
+    wait_until("the copy", || records(&target, "t").len() == 18);
+    nodes.restart(1);
+    // A consumer that has moved early is ahead of the source's offsets.
+    let moved = target.run(&words("consume t --group readers --count 12"));
+    assert_eq!((moved.status, moved.out.matches('a').count()), (0, 0), "{}", moved.err);
+
+    let result = migrate(&source, &target, "--cutover --idle 10ms");
+    assert!(result.status == 0 && result.err.contains("group readers is already in use"), "{}", result.err);
+    wait_until("the follower's exit", || follower.0.try_wait().unwrap().is_some());
+    assert!(follower.0.wait().unwrap().success());
+    assert_eq!(records(&target, "t"), records(&source, "t"));
+    produce(&target, "t", 7..8);
+    assert_eq!(target.run(&words("consume t --group readers --count 1")).out, "7\n");
+    assert!(migrate(&source, &target, "--cutover").out.ends_with("all topics are cut over\n"));
+}
