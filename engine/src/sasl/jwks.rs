@@ -35,7 +35,7 @@ impl Provider {
         let options = config.module.iter().flat_map(|module| &module.options).collect();
         let http = corelog_tls::http::Client::new(&config.jwks_url, &options).map_err(SaslError::Jwks)?;
         if config.jwks_url.starts_with("http:") {
-            tracing::warn!("the JWKS is loaded without TLS: whoever can alter that traffic can log in as any user");
+            tracing::warn!("the JWKS is loaded without TLS: a man-in-the-middle can authenticate as any user");
         }
         let source = Arc::new(Source { config, http, keys: Mutex::default() });
         let result = match source.load() {

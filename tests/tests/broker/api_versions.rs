@@ -3,10 +3,12 @@
 //! Bodies are generated from the message schemas, independently of the broker's encoder.
 
 use std::io::ErrorKind;
+use std::ops::RangeInclusive;
 
 use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::by_tier;
-use corelog_tests::harness::client::Client;
+use corelog_tests::harness::client::{Client, decode};
+use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api_key::ApiKey;
 
 use corelog_wire_testing::{Entry, entries, generate};
@@ -148,4 +150,42 @@ fn every_api_version_responds_or_closes() {
     drop(client);
     assert!(broker.stop().success(), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
+}
+
+/// The features of Kafka 4.4.0 with static voters, from its ApiVersions v4 response: name, supported levels and
+/// finalized level.
+const KAFKA_FEATURES: [(&str, RangeInclusive<i16>, Option<i16>); 7] = [
+    ("eligible.leader.replicas.version", 0..=1, Some(1)),
+    ("group.version", 0..=1, Some(1)),
+    ("kraft.version", 0..=1, None),
+    ("metadata.version", 7..=33, Some(33)),
+    ("share.version", 0..=2, Some(2)),
+    ("streams.version", 0..=1, Some(1)),
+    ("transaction.version", 0..=2, Some(2)),
+];
+
+/// The features that differ must be exactly those in the document's table.
+#[test]
+fn feature_differences_from_kafka_4_4_0_are_documented() {
+    let broker = Options::new().start();
+    let request = ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
+    let reply = Client::connect(broker.address()).unwrap().exchange(4, &request).unwrap();
+    let (_, ours) = decode::<ApiVersionsRequest<'_>>(&reply, 4).unwrap();
+
+    let text = |levels: RangeInclusive<i16>, finalized: Option<i16>| {
+        let finalized = finalized.map_or("not finalized".into(), |level| format!("at {level}"));
+        format!("{}-{}, {finalized}", levels.start(), levels.end())
+    };
+    assert!(ours.supported_features.iter().all(|it| KAFKA_FEATURES.iter().any(|(name, ..)| *name == it.name)));
+    let differences = KAFKA_FEATURES.into_iter().filter_map(|(name, levels, finalized)| {
+        let level = ours.finalized_features.iter().find(|it| it.name == name).map(|it| it.max_version_level);
+        let supported = ours.supported_features.iter().find(|it| it.name == name);
+        let own = supported.map_or("absent".into(), |it| text(it.min_version..=it.max_version, level));
+        let kafka = text(levels, finalized);
+        (own != kafka).then(|| format!("| `{name}` | {kafka} | {own}"))
+    });
+    let document = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compatibility.md")).unwrap();
+    let rows = document.lines().skip_while(|line| !line.starts_with("| feature |")).skip(2);
+    let rows = rows.map_while(|row| row.strip_suffix(". |")?.rsplit_once(" | ")).map(|(levels, _reason)| levels);
+    assert_eq!(differences.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
 }

@@ -60,7 +60,7 @@ enum Side {
     Server(UnbufferedServerConnection),
 }
 
-/// What to do once all complete records have been processed.
+/// The action to take once all complete records have been processed.
 enum Intent<'a> {
     Read,
     Encrypt(&'a [u8], &'a mut [u8]),

@@ -34,10 +34,8 @@ pub(crate) enum Resource<'a> {
     Group(&'a str),
     TransactionalId(&'a str),
     /// By token id.
-    #[allow(dead_code, reason = "used by the delegation token APIs")]
     DelegationToken(&'a str),
     /// By principal, such as `User:alice`.
-    #[allow(dead_code, reason = "used by the delegation token APIs")]
     User(&'a str),
 }
 

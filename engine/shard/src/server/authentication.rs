@@ -30,7 +30,7 @@ use crate::security::AuditEvent;
 use crate::security::sasl::{Exchange, Failure, Login, Realm, Step};
 use crate::types::{ConnectionId, Instant, Micros, Principal, Session};
 
-/// What the server does after an input to the [`Authenticator`].
+/// The server's next step after an input to the [`Authenticator`].
 #[derive(Debug)]
 pub(super) enum Progress {
     /// Send this response.

@@ -76,7 +76,7 @@ enum Misbehaviour {
     IgnoresLifetime,
 }
 
-/// What the checker knows about a connection.
+/// The checker's state for a connection.
 #[derive(Default)]
 struct Observed {
     /// API, version and arrival time by correlation id.

@@ -50,6 +50,16 @@ pub(super) const fn field(
     ConfigKey { name, kind, default, synonyms: &[], doc, effect: Effect::Field(set) }
 }
 
+/// Defines a key that is looked up when it is needed.
+pub(super) const fn looked_up(
+    name: &'static str,
+    kind: Kind,
+    default: Option<&'static str>,
+    doc: &'static str,
+) -> ConfigKey<BrokerConfig> {
+    field(name, kind, default, doc, |_, _| Ok(()))
+}
+
 /// The implemented broker keys of Kafka 4.4, plus Corelog's own, except those for membership and replication.
 pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     field(

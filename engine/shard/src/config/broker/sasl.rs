@@ -10,9 +10,9 @@ use corelog_wire::sasl::scram::ScramHash;
 use corelog_wire::sasl::{Mechanism, SecretBytes};
 
 use super::BrokerConfig;
-use super::keys::field;
+use super::keys::{field, looked_up};
 use crate::config::Kind::{Boolean, Class, Int, List, Long, Password, Text};
-use crate::config::{ConfigError, ConfigKey, Kind, Value};
+use crate::config::{ConfigError, ConfigKey, Value};
 use crate::types::{ListenerId, Micros};
 
 /// The key that names a JAAS file. The engine passes the file's text to [`SaslConfig::set_jaas_file`].
@@ -243,16 +243,6 @@ impl MechanismSettings<'_> {
     }
 }
 
-/// Defines a key that is looked up when it is needed.
-const fn looked_up(
-    name: &'static str,
-    kind: Kind,
-    default: Option<&'static str>,
-    doc: &'static str,
-) -> ConfigKey<BrokerConfig> {
-    field(name, kind, default, doc, |_, _| Ok(()))
-}
-
 /// Defines keys from `name, type => default, documentation;` entries. `, field = |value| expression` adds a setter.
 macro_rules! keys {
     ($($name:expr, $kind:expr => $default:expr, $doc:literal $(, $field:ident = $convert:expr)?;)*) => {
@@ -262,9 +252,7 @@ macro_rules! keys {
     (@row $name:expr, $kind:expr, $default:expr, $doc:literal, $field:ident, $convert:expr) => {
         field($name, $kind, $default, $doc, |config, value| {
             let convert: fn(&Value) -> _ = $convert;
-            #[allow(clippy::redundant_closure_call, reason = "the binding gives the closure its type")]
-            let converted = convert(value);
-            config.sasl.$field = converted;
+            config.sasl.$field = convert(value);
             Ok(())
         })
     };

@@ -1,6 +1,6 @@
 //! The `ssl.*` keys, and the listeners that use TLS. The engine reads the stores.
 
-use super::keys::field;
+use super::keys::looked_up as key;
 use super::{BrokerConfig, SecurityProtocol};
 use crate::config::Kind::{self, Choice, Class, List, Password, Text};
 use crate::config::{ConfigError, ConfigKey};
@@ -140,16 +140,6 @@ impl BrokerConfig {
         );
         Err(ConfigError::new("corelog.peer.secret", message))
     }
-}
-
-/// Defines a key that is read through [`BrokerConfig::tls_listeners`].
-const fn key(
-    name: &'static str,
-    kind: Kind,
-    default: Option<&'static str>,
-    doc: &'static str,
-) -> ConfigKey<BrokerConfig> {
-    field(name, kind, default, doc, |_, _| Ok(()))
 }
 
 /// The broker keys for TLS.

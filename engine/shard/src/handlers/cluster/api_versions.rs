@@ -115,52 +115,7 @@ fn is_software_name(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    extern crate std;
-
     use super::*;
-
-    /// The features of Kafka 4.4.0 with static voters, from its ApiVersions v4 response: name, supported levels and
-    /// finalized level.
-    const KAFKA_FEATURES: [(&str, RangeInclusive<i16>, Option<i16>); 7] = [
-        ("eligible.leader.replicas.version", 0..=1, Some(1)),
-        ("group.version", 0..=1, Some(1)),
-        ("kraft.version", 0..=1, None),
-        ("metadata.version", 7..=33, Some(33)),
-        ("share.version", 0..=2, Some(2)),
-        ("streams.version", 0..=1, Some(1)),
-        ("transaction.version", 0..=2, Some(2)),
-    ];
-
-    /// The API versions must equal Kafka's. The features that differ must be exactly those in the document's table.
-    #[test]
-    fn differences_from_kafka_4_4_0_are_documented() {
-        let mut host = crate::server::testing::TestBroker::new();
-        let id = host.open(1);
-        let request =
-            ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
-        let reply = host.round_trip(id, 4, &request);
-        let ours: ApiVersionsResponse<'_> = crate::server::testing::decode(ApiKey::ApiVersions, 4, &reply);
-        let versions: Vec<_> = ours.api_keys.iter().map(|it| (it.api_key, it.min_version, it.max_version)).collect();
-        assert_eq!(versions, crate::handlers::EXPECTED_VERSIONS);
-
-        let text = |levels: RangeInclusive<i16>, finalized: Option<i16>| {
-            let finalized = finalized.map_or("not finalized".into(), |level| alloc::format!("at {level}"));
-            alloc::format!("{}-{}, {finalized}", levels.start(), levels.end())
-        };
-        assert!(ours.supported_features.iter().all(|it| KAFKA_FEATURES.iter().any(|(name, ..)| *name == it.name)));
-        let differences = KAFKA_FEATURES.into_iter().filter_map(|(name, levels, finalized)| {
-            let level = ours.finalized_features.iter().find(|it| it.name == name).map(|it| it.max_version_level);
-            let supported = ours.supported_features.iter().find(|it| it.name == name);
-            let own = supported.map_or("absent".into(), |it| text(it.min_version..=it.max_version, level));
-            let kafka = text(levels, finalized);
-            (own != kafka).then(|| alloc::format!("| `{name}` | {kafka} | {own}"))
-        });
-        let document =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md")).unwrap();
-        let rows = document.lines().skip_while(|line| !line.starts_with("| feature |")).skip(2);
-        let rows = rows.map_while(|row| row.strip_suffix(". |")?.rsplit_once(" | ")).map(|(levels, _reason)| levels);
-        assert_eq!(differences.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
-    }
 
     #[test]
     fn validates_software_names() {

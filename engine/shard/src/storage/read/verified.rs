@@ -199,7 +199,7 @@ mod tests {
     const KEY: SegmentKey = (PartitionId(0), Offset(0));
 
     proptest! {
-        /// Whatever was verified in whichever order, a result is the verified prefix of what a read would return.
+        /// For any verified ranges in any order, an extent is a verified prefix of the result of a read.
         #[test]
         fn extents_are_verified_and_within_limits(
             lengths in prop::collection::vec(prop_oneof![0_usize..50, 0_usize..2_000], 1..40),

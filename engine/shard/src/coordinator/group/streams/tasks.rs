@@ -15,7 +15,7 @@ pub(crate) struct TaskId {
     pub(crate) partition: i32,
 }
 
-/// What a member does with a task.
+/// The role in which a member holds a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
     /// Processes the input.
