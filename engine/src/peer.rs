@@ -232,29 +232,19 @@ impl Shared {
     }
 
     async fn accept_loop(self: Arc<Self>, listener: TcpListener) {
-        // Oldest first.
-        let mut handshakes: Vec<(IpAddr, AbortHandle)> = Vec::new();
+        let mut handshakes = InboundHandshakes::default();
         loop {
             // Let accepted connections proceed before a burst can evict them.
             tokio::task::yield_now().await;
             match listener.accept().await {
                 Ok((stream, address)) => {
-                    handshakes.retain(|(_, task)| !task.is_finished());
-                    if handshakes.len() >= HANDSHAKES_MAX {
-                        let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
-                        for (ip, _) in &handshakes {
-                            *counts.entry(*ip).or_default() += 1;
-                        }
-                        let victim = (0..handshakes.len()).min_by_key(|at| Reverse(counts[&handshakes[*at].0]));
-                        handshakes.remove(victim.expect("the list is full")).1.abort();
-                    }
                     let shared = Arc::clone(&self);
                     let task = tokio::spawn(async move {
                         if let Err(error) = with_timeout(shared.respond(stream)).await {
                             shared.report(&format!("from {}", address.ip().to_canonical()), &error);
                         }
                     });
-                    handshakes.push((address.ip(), task.abort_handle()));
+                    handshakes.push(address.ip(), task.abort_handle());
                 }
                 Err(error) => {
                     self.warn(format!("cannot accept peer connections, retrying shortly: {error}"));
@@ -389,6 +379,27 @@ impl Shared {
     }
 }
 
+/// The inbound handshakes in progress, oldest first.
+#[derive(Default)]
+struct InboundHandshakes(Vec<(IpAddr, AbortHandle)>);
+
+impl InboundHandshakes {
+    /// Adds a handshake, and aborts another if there are [`HANDSHAKES_MAX`].
+    fn push(&mut self, ip: IpAddr, task: AbortHandle) {
+        let Self(handshakes) = self;
+        handshakes.retain(|(_, task)| !task.is_finished());
+        if handshakes.len() >= HANDSHAKES_MAX {
+            let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+            for (ip, _) in handshakes.iter() {
+                *counts.entry(*ip).or_default() += 1;
+            }
+            let victim = (0..handshakes.len()).min_by_key(|at| Reverse(counts[&handshakes[*at].0]));
+            handshakes.remove(victim.expect("the list is full")).1.abort();
+        }
+        handshakes.push((ip, task));
+    }
+}
+
 async fn with_timeout<T>(work: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
     tokio::time::timeout(CONNECT_TIMEOUT, work).await.unwrap_or(Err(HandshakeError::Io(ErrorKind::TimedOut.into())))
 }
@@ -422,4 +433,27 @@ fn detach(
     setsockopt(&stream, sockopt::TcpKeepInterval, &KEEP_ALIVE_SECONDS)?;
     setsockopt(&stream, sockopt::TcpUserTimeout, &UNACKNOWLEDGED_MS_MAX)?;
     Ok(PeerConnection { address: stream.peer_addr()?, stream, attempt, peer, session })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_evicts_only_its_own_oldest_handshakes() {
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+            let (mut handshakes, mut tasks) = (InboundHandshakes::default(), Vec::new());
+            let finished = tokio::spawn(async {});
+            handshakes.push([10, 0, 0, 3].into(), finished.abort_handle());
+            finished.await.unwrap();
+            for number in 0..HANDSHAKES_MAX + 3 {
+                let task = tokio::spawn(std::future::pending::<()>());
+                handshakes.push([10, 0, 0, if number == 0 { 1 } else { 2 }].into(), task.abort_handle());
+                tasks.push(task);
+            }
+            // Tasks run in order, so the aborted ones have ended before this one.
+            tokio::spawn(async {}).await.unwrap();
+            assert_eq!((0..tasks.len()).filter(|at| tasks[*at].is_finished()).collect::<Vec<_>>(), [1, 2, 3]);
+        });
+    }
 }
