@@ -34,7 +34,7 @@ use crate::partition::calls::{CallId, CallOutput};
 use crate::partition::replica;
 use crate::partition::share_state::StateKey;
 use crate::storage::{LogEvents, LogStore, PartitionId, ReadId, Slices};
-use crate::types::{ConnectionId, Instant, Micros, Offset, RequestId};
+use crate::types::{ConnectionId, Instant, Micros, Offset, Principal, RequestId};
 
 /// Bounds on the size of a disk read.
 const READ_AHEAD_BYTES: (usize, usize) = (64 << 10, 1 << 20);
@@ -44,7 +44,15 @@ const READ_AHEAD_BYTES: (usize, usize) = (64 << 10, 1 << 20);
 pub(crate) struct Holder {
     pub(crate) group: Arc<str>,
     pub(crate) member: Arc<str>,
+    pub(crate) principal: Principal,
     pub(crate) connection: ConnectionId,
+}
+
+impl Holder {
+    /// Whether both are sessions of one member. Another principal can use the same member id through another shard.
+    fn is_same_member(&self, other: &Self) -> bool {
+        self.member == other.member && self.principal == other.principal
+    }
 }
 
 /// The type of an acknowledgement.
@@ -246,14 +254,14 @@ impl SharePartitions {
             Request::Unwatch => self.unwatch(id),
             Request::Acknowledge(holder, entry, partition, acknowledgements) => {
                 let result = key_of(cx, partition, &holder).and_then(|key| {
-                    let partition = self.table.touch(&key).ok_or(ErrorCode::INVALID_RECORD_STATE)?;
+                    let partition = self.table.touch(&key).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
                     partition.acknowledge(cx, &mut self.shared, (id, entry), &holder, &acknowledgements)
                 });
                 if let Err(error) = result {
                     self.shared.replies.push_back((id, Reply::Confirmed(entry, Write::Acknowledgement, error)));
                 }
             }
-            Request::Close(left) => self.release(cx, &left.group, |holder| holder.member == left.member),
+            Request::Close(left) => self.release(cx, &left.group, |holder| holder.is_same_member(&left)),
             Request::Disconnect(left) => self.release(cx, &left.group, |holder| *holder == *left),
         }
     }

@@ -265,7 +265,7 @@ impl SharePartition {
         self.used_at = cx.now.monotonic;
         self.refresh(cx);
         let start = self.window.start();
-        self.window.acknowledge(&holder.member, acknowledgements, cx.now.monotonic, &self.settings)?;
+        self.window.acknowledge(holder, acknowledgements, cx.now.monotonic, &self.settings)?;
         for &Acknowledgement { first, end, outcome } in acknowledgements {
             let counter = match outcome {
                 Outcome::Gap => continue,

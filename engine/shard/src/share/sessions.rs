@@ -1,7 +1,8 @@
 //! Share sessions: the partitions that a member fetches from this broker, and the order of its requests (KIP-932).
 //!
 //! A session belongs to the shard of the connection that opened it, and ends with that connection. Only its
-//! principal can continue, replace or close it.
+//! principal can continue, replace or close it. If the sessions of a shard have too many partitions, the largest one is
+//! dropped in favour of a smaller one. Its member keeps its locks and opens a new session.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -33,7 +34,6 @@ pub(crate) struct SessionRequest<'a> {
 #[derive(Debug)]
 struct Session {
     holder: Arc<Holder>,
-    principal: Principal,
     next_epoch: i32,
     partitions: BTreeSet<TopicPartition>,
 }
@@ -60,7 +60,7 @@ impl ShareSessions {
         let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
         let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
         match (epoch, known) {
-            (_, Some(known)) if known.principal != *principal => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
+            (_, Some(known)) if known.holder.principal != *principal => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
             (OPEN_EPOCH, None) if self.count >= sessions_max => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
             (OPEN_EPOCH, _) | (CLOSE_EPOCH, Some(_)) => {}
             (_, None) => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
@@ -69,7 +69,7 @@ impl ShareSessions {
         }
         let kept = known.filter(|_| epoch != OPEN_EPOCH).map_or(0, |known| known.partitions.len());
         let is_too_large = kept + new > limits::REQUEST_ENTRIES_MAX;
-        if epoch != CLOSE_EPOCH && (is_too_large || self.partitions + new > limits::FETCH_SESSIONS_PARTITIONS_MAX) {
+        if epoch != CLOSE_EPOCH && (is_too_large || !self.make_room(new, kept + new)) {
             return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
         }
         if epoch == OPEN_EPOCH || epoch == CLOSE_EPOCH {
@@ -77,14 +77,14 @@ impl ShareSessions {
             if let Some(holder) = closed.filter(|_| epoch == CLOSE_EPOCH) {
                 return Ok((holder, Vec::new()));
             }
-            let holder = Arc::new(Holder { group: group.into(), member: member.into(), connection });
-            let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
-            of_member.push(Session {
-                holder,
+            let holder = Arc::new(Holder {
+                group: group.into(),
+                member: member.into(),
                 principal: principal.clone(),
-                next_epoch: OPEN_EPOCH,
-                partitions: BTreeSet::new(),
+                connection,
             });
+            let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
+            of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
             self.count += 1;
         }
         let session =
@@ -96,6 +96,16 @@ impl ShareSessions {
         forgotten.iter().for_each(|partition| _ = session.partitions.remove(partition));
         self.partitions += session.partitions.len();
         Ok((Arc::clone(&session.holder), session.partitions.iter().copied().collect()))
+    }
+
+    /// Returns whether `new` partitions fit, if necessary after dropping a session that has more than `size`.
+    fn make_room(&mut self, new: usize, size: usize) -> bool {
+        if self.partitions + new <= limits::FETCH_SESSIONS_PARTITIONS_MAX {
+            return true;
+        }
+        let largest = self.sessions.values().flatten().max_by_key(|it| it.partitions.len());
+        let victim = largest.filter(|it| it.partitions.len() > size).map(|it| Arc::clone(&it.holder));
+        victim.map(|victim| self.remove(|holder| *holder == *victim)).is_some()
     }
 
     /// Ends the sessions whose holder matches, and returns the holders.
@@ -114,5 +124,27 @@ impl ShareSessions {
 
     pub(crate) fn len(&self) -> usize {
         self.count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_sessions_do_not_lock_out_small_ones() {
+        let partitions: Vec<_> = (0..100_000).map(|index| (TopicId::ZERO, index)).collect();
+        let mut sessions = ShareSessions::default();
+        let mut update = |member, epoch, count: usize| {
+            let (connection, principal, added) = (ConnectionId(1), &Principal::Anonymous, &partitions[..count]);
+            let request = SessionRequest { group: "g", member, connection, principal, epoch, added, forgotten: &[] };
+            sessions.update(&request, 100).map(|(_, partitions)| partitions.len())
+        };
+        ["a", "b", "c", "d", "e"].into_iter().for_each(|member| assert_eq!(update(member, 0, 100_000), Ok(100_000)));
+        assert_eq!(update("f", 0, 100_000), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
+        assert_eq!(update("small", 0, 10), Ok(10));
+        assert_eq!(update("e", 1, 0), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
+        assert_eq!(update("e", 0, 100_000), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
+        assert_eq!(update("small", 1, 20), Ok(20));
     }
 }

@@ -183,7 +183,7 @@ impl Window {
     /// the window.
     pub(super) fn acknowledge(
         &mut self,
-        member: &str,
+        member: &Holder,
         acknowledgements: &[Acknowledgement],
         now: Instant,
         settings: &Settings,
@@ -196,7 +196,8 @@ impl Window {
             }
             let from = self.spans.partition_point(|span| span.end <= first);
             let mut spans = self.spans[from..].iter().take_while(|span| span.first < end);
-            let is_held = |it: &Span| matches!(&it.state, State::Acquired { holder, .. } if *holder.member == *member);
+            let is_held =
+                |it: &Span| matches!(&it.state, State::Acquired { holder, .. } if holder.is_same_member(member));
             if end > self.end() || !spans.all(is_held) || outcome == Outcome::Renew && !settings.may_renew {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }

@@ -255,6 +255,7 @@ fn invalid_requests_change_nothing() {
         Request { member_epoch: 2, ..join("a") },
         Request { warmup_tasks: None, ..owning("a", 2, ALL, &[]) },
         owning("a", 2, &[-1], &[]),
+        owning("a", 2, &[4], &[]),
     ] {
         assert_eq!(send(&mut it, &request).error_code, ErrorCode::INVALID_REQUEST, "{request:?}");
     }

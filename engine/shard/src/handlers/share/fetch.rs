@@ -130,7 +130,7 @@ pub(crate) fn handle(
     let quota_bytes_max = cx.quotas.fetch_bytes_max(request_cx.to.client).unwrap_or(usize::MAX);
     let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
     let budget = Budget {
-        records: request.max_records.into(),
+        records: if request.max_bytes == 0 { 0 } else { request.max_records.into() },
         bytes,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(bytes as u64),
         is_strict: request.share_acquire_mode == RECORD_LIMIT,
@@ -206,8 +206,10 @@ fn begin(
     let mut remaining = ACKNOWLEDGEMENTS_MAX;
     for (partition, batches) in &request.partitions {
         let slot = acknowledged.entry(*partition).or_insert(Ok(Vec::new()));
-        if slot.as_mut().is_ok_and(|all| parse(*batches, request.is_renew, all, &mut remaining).is_none()) {
-            *slot = Err(ErrorCode::INVALID_REQUEST);
+        if let Ok(all) = slot
+            && let Err(error) = parse(*batches, request.is_renew, all, &mut remaining)
+        {
+            *slot = Err(error);
         }
     }
     let mut all: Vec<_> = fetched.iter().chain(acknowledged.keys()).copied().collect();
@@ -288,18 +290,23 @@ fn locate(
     }
 }
 
-/// Appends `batches` to `parsed` as ranges of equal outcomes. Returns `None` if they are invalid or exceed `remaining`.
+/// Appends `batches` to `parsed` as ranges of equal outcomes. Fails if they are invalid or exceed `remaining`.
 fn parse(
     batches: Array<'_, AcknowledgementBatch<'_>>,
     may_renew: bool,
     parsed: &mut Vec<Acknowledgement>,
     remaining: &mut usize,
-) -> Option<()> {
+) -> Result<(), ErrorCode> {
+    const INVALID: ErrorCode = ErrorCode::INVALID_REQUEST;
     for AcknowledgementBatch { first_offset, last_offset, acknowledge_types: types } in batches {
-        let mut first =
-            Some(Offset(first_offset)).filter(|first| *first >= parsed.last().map_or(Offset(0), |it| it.end))?;
-        let count = last_offset.checked_add(1).filter(|end| *end > first_offset)? - first_offset;
-        let step = if types.len() == 1 { count } else { (types.len() as i64 == count).then_some(1)? };
+        let mut first = Offset(first_offset);
+        if first < parsed.last().map_or(Offset(0), |it| it.end) {
+            // Kafka 4.4.0 accepts a range that starts at the previous one's last offset, and then finds that unlocked.
+            let repeats_last = parsed.last().is_some_and(|it| first + 1 == it.end);
+            return Err(if repeats_last { ErrorCode::INVALID_RECORD_STATE } else { INVALID });
+        }
+        let count = last_offset.checked_add(1).filter(|end| *end > first_offset).ok_or(INVALID)? - first_offset;
+        let step = if types.len() == 1 { count } else { (types.len() as i64 == count).then_some(1).ok_or(INVALID)? };
         for code in types {
             let outcome = match code {
                 GAP => Outcome::Gap,
@@ -307,19 +314,19 @@ fn parse(
                 RELEASE => Outcome::Release,
                 REJECT => Outcome::Reject,
                 RENEW if may_renew => Outcome::Renew,
-                _ => return None,
+                _ => return Err(INVALID),
             };
             match parsed.last_mut().filter(|last| last.end == first && last.outcome == outcome) {
                 Some(last) => last.end = first + step,
                 None => {
-                    *remaining = remaining.checked_sub(1)?;
+                    *remaining = remaining.checked_sub(1).ok_or(INVALID)?;
                     parsed.push(Acknowledgement { first, end: first + step, outcome });
                 }
             }
             first = first + step;
         }
     }
-    Some(())
+    Ok(())
 }
 
 impl DelayedShareFetch {

@@ -28,6 +28,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "{ let end = if MUTANT { self.end() } else { self.start } + 1; (self.end(), end, end, true) }",
     },
     Mutant {
+        name: "expired-lock-archived",
+        breaks: "a record whose lock expires is skipped instead of delivered again",
+        file: WINDOW,
+        original: "span.fail(now, settings, false);",
+        mutated: "if MUTANT { span.set(State::Archived) } else { span.fail(now, settings, false) }",
+    },
+    Mutant {
         name: "share-update-lost",
         breaks: "loading ignores the batches of update records",
         file: "engine/shard/src/coordinator/share/records.rs",

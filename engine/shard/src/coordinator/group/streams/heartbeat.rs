@@ -1,5 +1,6 @@
 //! The parts of a heartbeat that only streams groups have: topology, task offsets, statuses and endpoint information.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -124,8 +125,16 @@ impl StreamsGroup {
                 invalid("The topology differs from the group's. Delete the group in order to change it.".into())
             }
             (Some(topology), _) => {
+                let sets = self.protocol.tasks.iter().flatten().flatten();
+                let counts: BTreeMap<_, _> = sets.map(|set| (&set.subtopology, set.count)).collect();
+                // A member may still hold the task of a source topic that was recreated with fewer partitions.
+                let is_out_of_range = |id: &TaskId| {
+                    let is_beyond = |count: &usize| id.partition as usize >= *count;
+                    id.partition < 0
+                        || counts.get(&id.subtopology).is_some_and(is_beyond) && !self.protocol.claims.contains_key(id)
+                };
                 let mut owned = common.owned.iter().flatten().map(|task| &task.id);
-                match owned.find(|id| id.partition < 0 || !topology.inputs.contains_key(&id.subtopology)) {
+                match owned.find(|id| is_out_of_range(id) || !topology.inputs.contains_key(&id.subtopology)) {
                     Some(id) => {
                         invalid(format!("Task {:.300}_{} is not in the topology.", id.subtopology, id.partition))
                     }

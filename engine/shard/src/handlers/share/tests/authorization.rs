@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 
 use super::*;
+use crate::server::testing::on_shard;
 use crate::types::{ListenerId, Principal, Session};
 
 fn log_in(fixture: &mut Fixture, user: &str) -> ConnectionId {
@@ -58,5 +59,22 @@ fn session_belongs_to_its_principal() {
         other.request.share_session_epoch = epoch;
         assert_eq!(fixture.try_fetch(&mut other, &[]).error, ErrorCode::SHARE_SESSION_NOT_FOUND);
     }
+    assert_eq!(fixture.acknowledge(&mut owner, &[(0, 1, &[ACCEPT])]), ErrorCode::NONE);
+}
+
+#[test]
+fn locks_belong_to_their_principal_on_every_shard() {
+    let mut fixture = Fixture::without_state(2, 1, &[], &[]);
+    assert_eq!(fixture.alter(&[(0, 0)]), ErrorCode::NONE);
+    fixture.produce(2);
+    let mut owner = fixture.member("a");
+    let request = owner.request;
+    assert_eq!(fixture.fetch(&mut owner, &[]), [(0, 1, 1)]);
+    fixture.connections = on_shard(1, 0);
+    let mut other = Member { connection: log_in(&mut fixture, "bob"), request };
+    assert_eq!(fixture.fetch(&mut other, &[]), []);
+    assert_eq!(fixture.acknowledge(&mut other, &[(0, 0, &[RELEASE])]), ErrorCode::INVALID_RECORD_STATE);
+    other.request.share_session_epoch = CLOSE_EPOCH;
+    assert_eq!(fixture.fetch(&mut other, &[]), []);
     assert_eq!(fixture.acknowledge(&mut owner, &[(0, 1, &[ACCEPT])]), ErrorCode::NONE);
 }

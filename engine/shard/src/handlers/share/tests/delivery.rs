@@ -192,11 +192,12 @@ fn invalid_acknowledgements_change_nothing() {
     assert_eq!(f.acknowledge(&mut a, &[(0, 1, &[ACCEPT]), (5, 5, &[ACCEPT])]), ErrorCode::NONE);
     assert_eq!(f.acknowledge(&mut a, &[(0, 1, &[ACCEPT])]), ErrorCode::NONE);
     assert_eq!(f.acknowledge(&mut b, &[(2, 2, &[ACCEPT])]), ErrorCode::INVALID_RECORD_STATE);
-    let cases: [(Ack<'_>, ErrorCode); 10] = [
+    let cases: [(Ack<'_>, ErrorCode); 11] = [
         ((5, 5, &[ACCEPT]), ErrorCode::INVALID_RECORD_STATE),
         ((20, 21, &[ACCEPT]), ErrorCode::INVALID_RECORD_STATE),
         ((9, 10, &[ACCEPT]), ErrorCode::INVALID_REQUEST),
-        ((2, 3, &[ACCEPT]), ErrorCode::INVALID_REQUEST),
+        ((2, 3, &[ACCEPT]), ErrorCode::INVALID_RECORD_STATE),
+        ((1, 3, &[ACCEPT]), ErrorCode::INVALID_REQUEST),
         ((7, 6, &[ACCEPT]), ErrorCode::INVALID_REQUEST),
         ((6, i64::MAX, &[ACCEPT]), ErrorCode::INVALID_REQUEST),
         ((6, 8, &[ACCEPT, ACCEPT]), ErrorCode::INVALID_REQUEST),
@@ -389,4 +390,17 @@ fn dead_letters_match_kafka() {
         assert_eq!(f.dead_letters(topic, 0), if is_usable { &expected[..] } else { &[] });
         assert_eq!(f.host.messages.iter().any(|(_, line)| line.contains("not writing dead letters")), !is_usable);
     }
+}
+
+/// Kafka 4.4.0.
+#[test]
+fn nothing_is_acquired_without_bytes_or_acknowledged_before_a_fetch() {
+    let mut f = Fixture::new(&[]);
+    f.produce(2);
+    let mut a = f.member("a");
+    a.request.max_bytes = 0;
+    assert_eq!(f.fetch(&mut a, &[]), []);
+    assert_eq!(f.acknowledge(&mut a, &[(0, 0, &[ACCEPT])]), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    a.request.max_bytes = 1;
+    assert_eq!(f.fetch(&mut a, &[]), [(0, 1, 1)]);
 }
