@@ -146,6 +146,12 @@ impl Offsets {
         self.pending.get(topic).is_some_and(|of_topic| of_topic.contains_key(&partition))
     }
 
+    /// Like [`Self::is_pending`], but ignores offsets for an earlier topic of that name.
+    pub(crate) fn is_unstable(&self, topic: &str, id: TopicId, partition: i32) -> bool {
+        let pending = self.pending.get(topic).and_then(|of_topic| of_topic.get(&partition));
+        pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))
+    }
+
     /// Iterates over the partitions that have pending offsets.
     pub(crate) fn pending_partitions(&self) -> impl Iterator<Item = (&Arc<str>, i32)> {
         self.pending.iter().flat_map(|(topic, of_topic)| of_topic.keys().map(move |partition| (topic, *partition)))

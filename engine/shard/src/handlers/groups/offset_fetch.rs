@@ -369,7 +369,7 @@ fn all_offsets(cx: &Context<'_>, by_id: bool, offsets: &Offsets) -> Vec<Topic> {
 impl Topic {
     fn hide_unstable(&mut self, offsets: &Offsets) {
         let visible = self.partitions.iter_mut().filter(|it| it.error != ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-        for partition in visible.filter(|it| offsets.is_pending(&self.name, it.index)) {
+        for partition in visible.filter(|it| offsets.is_unstable(&self.name, self.id, it.index)) {
             *partition = Partition::none(partition.index, ErrorCode::UNSTABLE_OFFSET_COMMIT);
         }
     }
