@@ -510,6 +510,10 @@ impl StateMachine for Machine {
         Machine::next_deadline(self).map(|at| at.0)
     }
 
+    fn unsent_bytes(&self) -> usize {
+        Machine::unsent_bytes(self)
+    }
+
     fn measures_time(&self) -> bool {
         Machine::measures_time(self)
     }

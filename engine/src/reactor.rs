@@ -65,6 +65,10 @@ pub trait StateMachine {
     fn poll(&mut self, now: Now, actions: &mut Vec<Action>);
     /// Monotonic time at which the next [`Event::Tick`] is due.
     fn next_deadline_us(&self) -> Option<u64>;
+    /// Bytes of memory that unsent responses withhold from other clients.
+    fn unsent_bytes(&self) -> usize {
+        0
+    }
     /// Whether the reactor should time each call, for request quotas.
     fn measures_time(&self) -> bool {
         false
@@ -402,6 +406,7 @@ impl<D: StateMachine> Reactor<D> {
         }
         self.flush_messages();
         self.connections.flush(&mut self.ring, now_us);
+        self.connections.set_charged_bytes(self.machine.unsent_bytes(), now_us);
         self.advance_scrape();
         if let Mode::MultiShard { inbox, .. } = &self.mode {
             inbox.report(self.connections_received, self.connections_received - self.connections.clients() as u64);

@@ -61,6 +61,12 @@ impl Machine {
         }
     }
 
+    /// See [`Shard::unsent_bytes`].
+    #[inline]
+    pub fn unsent_bytes(&self) -> usize {
+        self.as_shard().map_or(0, Shard::unsent_bytes)
+    }
+
     /// See [`Shard::measures_time`].
     #[inline]
     pub fn measures_time(&self) -> bool {

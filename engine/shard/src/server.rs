@@ -334,6 +334,11 @@ impl KafkaServer {
         self.purgatory.is_empty() && !self.scheduler.has_suspended()
     }
 
+    /// Returns the read memory that unsent responses hold, in bytes.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.memory.counted_unsent_bytes()
+    }
+
     /// Returns the per-API request metrics.
     pub(crate) fn requests(&self) -> &RequestStats {
         &self.requests

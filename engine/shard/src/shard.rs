@@ -414,6 +414,7 @@ impl Shard {
             if let Some(records) = replicas.poll(&mut cx) {
                 env.services.outbox.send(env.cx.topology.control_id(), Body::Submit(records), env.cx.actions);
             }
+            env.cx.replicas.send_checks(env.cx.logs, env.cx.calls);
             announce_role_changes(server, &mut env);
         }
     }

@@ -39,6 +39,9 @@ pub(crate) const CONNECTIONS_MAX: usize = 1 << KEY_BITS;
 const SERIAL_BITS: u32 = 28;
 /// Interval between timeout checks while any connection has a timeout.
 const CHECK_INTERVAL_US: u64 = 500_000;
+/// Stall timeout for a response in memory while such responses take twice [`ConnectionLimits::unsent_pressure_bytes`],
+/// which is the shard's read memory. It ends a stall before other readers run out of their reserve.
+const EXHAUSTED_STALL_US: u64 = 200_000;
 /// A reactor's cap on peer frame memory, which one frame at a time may exceed. It is only a safeguard: followers request
 /// no more than they can store.
 const PEER_MEMORY_BYTES: usize = 256 << 20;
@@ -180,6 +183,8 @@ pub(crate) struct Connections {
     to_send: Vec<u32>,
     /// Bytes of unfinished small frames.
     partial_bytes: usize,
+    /// Bytes of unsent responses in the shard's accounting, which includes their parts in socket buffers.
+    charged_bytes: usize,
     /// Connections delayed by a creation rate limit.
     delayed: DelayQueue<(TcpStream, Client)>,
     /// Name and number of registered connections of each listener.
@@ -219,6 +224,7 @@ impl Connections {
             events: VecDeque::new(),
             to_send: Vec::new(),
             partial_bytes: 0,
+            charged_bytes: 0,
             delayed: DelayQueue::new(),
             per_listener: listeners.iter().map(|name| (name.clone(), 0)).collect(),
             unauthenticated_bytes_max: sasl.frame_bytes_max.clone(),
@@ -534,6 +540,18 @@ impl Connections {
         [self.check_at_us, self.delayed.next_us()].into_iter().flatten().min()
     }
 
+    /// Records the shard's count of unsent bytes. While they exhaust its read memory, timeouts are checked more often.
+    pub(crate) fn set_charged_bytes(&mut self, bytes: usize, now_us: u64) {
+        self.charged_bytes = bytes;
+        if self.is_read_memory_exhausted() {
+            self.check_at_us = Some(self.check_at_us.unwrap_or(u64::MAX).min(now_us + EXHAUSTED_STALL_US / 4));
+        }
+    }
+
+    fn is_read_memory_exhausted(&self) -> bool {
+        self.charged_bytes / 2 >= self.limits.unsent_pressure_bytes
+    }
+
     /// Registers the delayed connections that are due and enforces timeouts.
     pub(crate) fn handle_timers(&mut self, ring: &mut Ring, now_us: u64) {
         while let Some((stream, client)) = self.delayed.take(now_us) {
@@ -560,7 +578,7 @@ impl Connections {
         let unsent = clients.map(|(_, connection)| connection.unsent_memory());
         let (total, largest) = unsent.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));
         let counted = if largest > OVERSIZED_BYTES { total - largest } else { total };
-        let (output_us, idle_us) = match counted >= limits.unsent_pressure_bytes {
+        let (output_us, idle_us) = match counted.max(self.charged_bytes) >= limits.unsent_pressure_bytes {
             true => (limits.pressure_stall_us.min(limits.output_stall_us), 0),
             false => (limits.output_stall_us, limits.idle_us),
         };
@@ -574,6 +592,9 @@ impl Connections {
             let input_us = if connection.is_unauthenticated() { login_input_us } else { input_us };
             let (input_us, output_us) = match connection.is_peer() {
                 true => (limits.input_stall_us, limits.output_stall_us),
+                false if self.is_read_memory_exhausted() && connection.unsent_memory() > 0 => {
+                    (input_us, output_us.min(EXHAUSTED_STALL_US))
+                }
                 false if connection.is_open() => (input_us, output_us.max(idle_us)),
                 false => (input_us, output_us),
             };

@@ -46,6 +46,7 @@ pub(crate) struct Echo {
     ops: u64,
     stopping: bool,
     closed: u64,
+    unsent_bytes: usize,
     free: u64,
 }
 
@@ -91,6 +92,11 @@ impl Echo {
                 Self::reply(actions, connection, vec![frame]);
                 actions.push(Action::PauseInput(connection));
                 self.paused.insert(connection, now.monotonic.0 + 10_000);
+            }
+            // Echo, and report the given number of unsent bytes from now on.
+            b'U' => {
+                self.unsent_bytes = u32::from_be_bytes(frame[HEAD..HEAD + 4].try_into().unwrap()) as usize;
+                Self::reply(actions, connection, vec![frame]);
             }
             // Echo at shutdown.
             b'H' => self.held.push((connection, frame)),
@@ -198,6 +204,10 @@ impl StateMachine for Echo {
         if self.stopping && self.writes.is_empty() {
             actions.push(Action::Stopped);
         }
+    }
+
+    fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
     }
 
     fn next_deadline_us(&self) -> Option<u64> {

@@ -240,6 +240,24 @@ fn stalled_reader_times_out() {
 }
 
 #[test]
+fn stalled_reader_is_evicted_once_the_read_memory_is_exhausted() {
+    on_each_backend(|| {
+        let never = 3_600_000_000;
+        let connections = ConnectionLimits { pressure_stall_us: never, output_stall_us: never, ..Default::default() };
+        let server = EchoServer::start(ReactorConfig { connections, ..ReactorConfig::default() });
+        let with_size = |kind, bytes: usize| [request(kind, HEAD), (bytes as u32).to_be_bytes().into()].concat();
+        let [mut other, mut stalled] = [server.connect(), server.connect()];
+        stalled.send(&with_size(b'B', 64 * MIB));
+        other.call(&with_size(b'U', 2 * connections.unsent_pressure_bytes - 1));
+        sleep_until(std::time::Instant::now(), 1_500);
+        other.await_counts(|[open, closed, _]| (open, closed) == (2, 0));
+        other.call(&with_size(b'U', 2 * connections.unsent_pressure_bytes));
+        other.await_counts(|[open, closed, _]| (open, closed) == (1, 1));
+        assert_eq!(server.stop().connections.faulty, 1);
+    });
+}
+
+#[test]
 fn slow_reader_is_not_closed() {
     on_each_backend(|| {
         let server = EchoServer::start(long_timeouts());

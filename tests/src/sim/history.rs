@@ -160,8 +160,8 @@ pub struct History {
     pub retiring: Option<BrokerId>,
     /// That broker has been told to stop for good.
     pub has_retired: bool,
-    /// The node and partition directory of an injected corruption.
-    pub corrupt_replica: Option<(BrokerId, String)>,
+    /// The node and path of each injected corruption.
+    pub corrupt_segments: Vec<(BrokerId, String)>,
     /// The disk corrupts data silently, so only integrity violations count.
     pub allows_data_loss: bool,
     has_been_lossy: bool,
@@ -573,7 +573,8 @@ impl History {
 
     /// Checks that topic deletion or injected corruption explains a fetch error.
     pub fn unreadable(&mut self, topic: &str, partition: i32, reason: &str) {
-        let is_corrupt = self.corrupt_replica.as_ref().is_some_and(|(_, dir)| *dir == partition_dir(topic, partition));
+        let is_corrupt =
+            self.corrupt_segments.iter().any(|(_, path)| path.starts_with(&(partition_dir(topic, partition) + "/")));
         self.check(self.may_be_deleted(topic) || is_corrupt, || {
             format!("{topic}-{partition} cannot be read: {reason}")
         });

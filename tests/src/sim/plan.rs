@@ -179,6 +179,8 @@ pub enum Fault {
     Wipe(Duration),
     /// Corrupts a sealed segment.
     Corrupt,
+    /// Asserts that all three replicas still have their corrupt segments, and then repairs that of the target.
+    RestoreSegment,
     /// Starts a node that is not yet a member.
     Join,
     /// Drains, stops and unregisters a broker.
@@ -192,7 +194,7 @@ impl Fault {
     pub const SINGLE_NODE_KINDS: usize = 12;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 19] = [
+    pub const KINDS: [&str; 20] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -212,6 +214,7 @@ impl Fault {
         "fault: node added",
         "fault: node removed",
         "availability check",
+        "segment restored",
     ];
 
     /// Returns the report label.
@@ -234,6 +237,7 @@ impl Fault {
             Self::Join => 16,
             Self::Retire => 17,
             Self::ExpectCommits(_) => 18,
+            Self::RestoreSegment => 19,
         }]
     }
 }

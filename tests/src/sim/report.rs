@@ -24,8 +24,12 @@ pub(super) fn queues(stats: &ServerStats) -> [(&'static str, u64); 3] {
 /// Counter label for a connection paused by a quota or the in-flight request limit.
 pub(super) const INPUT_PAUSED: &str = "backpressure: connection paused";
 
+/// Counter label for a zero-copy send to a follower.
+pub(super) const FOLLOWER_SPLICED: &str = "replication: file range sent";
+
 /// Fragments of broker log lines that show that a run reached a rare path, with their counter labels.
-const LOGGED_EVENTS: [(&str, &str); 5] = [
+const LOGGED_EVENTS: [(&str, &str); 6] = [
+    ("the scrubber found that ", "scrub: corruption found"),
     ("truncating ", "replication: diverged log truncated"),
     (" again from offset ", "replication: log reset"),
     (" from the ISR of ", "replication: lagging follower removed"),
@@ -110,7 +114,7 @@ impl Report {
     pub fn missing(&self, is_cluster: bool) -> Vec<String> {
         if is_cluster {
             let faults = Fault::KINDS.into_iter().filter(|label| label.starts_with("fault"));
-            let labels = faults.chain(LOGGED_EVENTS.map(|(_, label)| label));
+            let labels = faults.chain(LOGGED_EVENTS.map(|(_, label)| label)).chain([FOLLOWER_SPLICED]);
             return labels.filter(|label| !self.counters.contains_key(*label)).map(str::to_owned).collect();
         }
         let waits = queues(&ServerStats::default()).map(|(label, _)| label);

@@ -23,8 +23,7 @@ const METADATA_VERSION: i16 = 9;
 const MEMORY_MIB: u32 = 64;
 /// `--memory` plus the fixed process overhead.
 const RESIDENT_MAX: u64 = (2 * MEMORY_MIB as u64 + 128) << 20;
-/// Latency bound for a well-behaved client. Generous because stalled readers release their memory only on eviction, a
-/// few at a time, after two seconds without progress.
+/// Latency bound for a well-behaved client. Generous, because the machine may be loaded.
 const LATENCY_MAX: Duration = Duration::from_secs(20);
 
 /// Options with the minimum memory budget.

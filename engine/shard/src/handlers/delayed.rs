@@ -83,6 +83,8 @@ pub(crate) struct ReadBudget {
     pub(crate) limit_bytes: usize,
     /// The connection has unsent responses in memory.
     pub(crate) is_sending: bool,
+    /// The client has already sent its next fetch, so it may not be reading. It is held to the soft limit.
+    pub(crate) is_pipelining: bool,
     /// The connection has an unsent zero-copy response.
     pub(crate) is_splicing: bool,
 }
@@ -97,7 +99,7 @@ impl ReadBudget {
     pub(crate) fn grant(self, held_bytes: usize) -> Option<usize> {
         if self.used_bytes < self.limit_bytes {
             Some(self.fair_bytes())
-        } else if !self.is_sending && self.used_bytes < self.limit_bytes.saturating_mul(2) {
+        } else if !self.is_sending && !self.is_pipelining && self.used_bytes < self.limit_bytes.saturating_mul(2) {
             // Stalled consumers must not starve the others.
             Some(limits::SMALL_READ_BYTES)
         } else if !self.is_sending && held_bytes > 0 {

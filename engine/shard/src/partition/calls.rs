@@ -1,5 +1,6 @@
 //! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
-//! write markers, and share groups to reach the share coordinator and dead-letter topics.
+//! write markers, and share groups to reach the share coordinator and dead-letter topics. Only the call that precedes
+//! a repair may go to a follower.
 //!
 //! Invariants:
 //! - Every call gets exactly one result, within [`CALL_TIMEOUT`]. Nothing is retried here.
@@ -20,7 +21,7 @@ use super::protocol::{self, ENTRIES_MAX, MessageKind};
 use super::replica::{LeaderShard, ReplicaContext};
 use super::share_state::{ShareState, StateKey, StateOperation};
 use crate::io::{Action, ConnectId, Pieces};
-use crate::storage::Marker;
+use crate::storage::{Marker, PartitionId};
 use crate::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, ShardId};
 
 const CALL_TIMEOUT: Micros = Micros::from_secs(5);
@@ -50,6 +51,9 @@ pub(crate) enum Call {
     LogBounds,
     /// Appends a batch to a dead-letter topic. Succeeds once it is below the high watermark.
     AppendDeadLetters { batch: Vec<u8> },
+    /// To the replica on `broker`. Succeeds if that is in sync and has just verified all its segments. Fails with
+    /// `OFFSET_NOT_AVAILABLE` while it is doing so, and with `CORRUPT_MESSAGE` if one is unreadable.
+    CheckReplica { broker: i32 },
 }
 
 impl Call {
@@ -101,6 +105,8 @@ pub(crate) enum CallOwner {
     ShareGroups,
     /// See [`super::high_watermarks`].
     Metrics,
+    /// A corrupt replica, and the broker that checks its own copy.
+    Repair(PartitionId, BrokerId),
 }
 
 /// Identifies a received call, for [`Calls::respond`].
@@ -362,7 +368,11 @@ impl Calls {
         let Some(partition) = cx.image.partition(topic_id, PartitionIndex(envelope.partition)) else {
             return self.results.push_back((owner, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
-        let Some(leader) = LeaderShard::of(cx.image, topic_id, partition) else {
+        let destination = match envelope.call {
+            Call::CheckReplica { broker } => LeaderShard::on(cx.image, BrokerId(broker), topic_id, partition),
+            _ => LeaderShard::of(cx.image, topic_id, partition),
+        };
+        let Some(leader) = destination else {
             return self.results.push_back((owner, id, ErrorCode::NOT_LEADER_OR_FOLLOWER));
         };
         envelope.leader_epoch = partition.leader_epoch.0;

@@ -99,7 +99,17 @@ pub(super) struct LeaderShard {
 impl LeaderShard {
     /// Returns `None` if the partition has no leader.
     pub(super) fn of(image: &MetadataImage, topic_id: TopicId, partition: &PartitionAssignment) -> Option<Self> {
-        let broker = image.brokers().get(&partition.leader?)?;
+        Self::on(image, partition.leader?, topic_id, partition)
+    }
+
+    /// Returns the shard of `broker` that owns the partition, whether or not it leads.
+    pub(super) fn on(
+        image: &MetadataImage,
+        broker: BrokerId,
+        topic_id: TopicId,
+        partition: &PartitionAssignment,
+    ) -> Option<Self> {
+        let broker = image.brokers().get(&broker)?;
         let topology = ShardTopology { shard_count: broker.shard_count, ..ShardTopology::SINGLE };
         Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
     }

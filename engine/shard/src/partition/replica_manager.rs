@@ -4,6 +4,8 @@
 //! - A replica neither leads nor follows before this process is registered, so a restarted broker never leads in its
 //!   previous epoch.
 //! - A replica is offline while its log is truncated, emptied or dropped.
+//! - A corrupt replica is emptied only after another in-sync replica has verified all its segments. So if all replicas are
+//!   corrupt, each keeps the records that the others may lack.
 //! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
 
 use alloc::collections::BTreeMap;
@@ -14,14 +16,17 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use super::calls::{Call, CallOwner, Calls};
 use super::fetcher::Fetchers;
 use super::follower_sessions::FollowerSessions;
 use super::leader::Leader;
 use super::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
 use crate::io::{ConnectError, ConnectId, LogLevel};
 use crate::metrics::ReplicationStats;
+use crate::storage::scrub::Integrity;
 use crate::storage::{LogEvents, LogStore, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, Micros, Offset};
 
@@ -34,14 +39,25 @@ const RESETS_PER_SUBMISSION_MAX: usize = 256;
 /// Lag checks per `replica.lag.time.max.ms`.
 const CHECKS_PER_LAG_TIME: u64 = 8;
 
+/// The progress of a corrupt replica's repair.
+#[derive(Debug, Default)]
+struct Repair {
+    /// The identity of the corrupt replica, once the repair has begun.
+    assigned_at: Option<u64>,
+    /// An in-sync replica that was found intact since then.
+    source: Option<BrokerId>,
+    has_warned: bool,
+}
+
 /// The replicas of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
     table: ReplicaTable,
     sessions: FollowerSessions,
     fetchers: Fetchers,
-    /// Corrupt replicas, each with its identity once the reset was requested.
-    corrupt: BTreeMap<PartitionId, Option<u64>>,
+    corrupt: BTreeMap<PartitionId, Repair>,
+    /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
+    unsent_checks: Vec<(PartitionId, BrokerId)>,
     /// The next check of all partitions for lag. `None` in a standalone broker.
     check_at: Option<Instant>,
     /// The earliest time for the next submission.
@@ -136,11 +152,63 @@ impl Replicas {
         candidates.max_by_key(|follower| follower.durable_end).map(|follower| follower.broker)
     }
 
-    /// Asks the controller to empty a replica and have it fetched again. That waits for another in-sync replica.
+    /// Asks the controller to empty a replica and have it fetched again. That waits for an intact in-sync replica.
     fn report_corruption(&mut self, id: PartitionId) {
         if self.is_clustered() && !self.corrupt.contains_key(&id) {
-            self.corrupt.insert(id, None);
+            self.corrupt.insert(id, Repair::default());
             self.resubmit_at = Some(Instant::ZERO);
+        }
+    }
+
+    pub(crate) fn corrupt_replicas(&self) -> usize {
+        self.corrupt.len()
+    }
+
+    /// Sends the calls that [`Self::poll`] has prepared.
+    pub(crate) fn send_checks(&mut self, logs: &LogStore, calls: &mut Calls) {
+        while let Some((id, broker)) = self.unsent_checks.pop() {
+            let (log, call) = (logs.partition(id), Call::CheckReplica { broker: broker.0 });
+            calls.send(CallOwner::Repair(id, broker), log.topic_id, log.index, call);
+        }
+    }
+
+    /// Runs [`Call::CheckReplica`].
+    pub(crate) fn check_replica(&self, cx: &mut ReplicaContext<'_>, id: PartitionId) -> Result<(), ErrorCode> {
+        let log = cx.logs.partition(id);
+        let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+        let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&BrokerId(cx.config.node_id)));
+        let may_be_emptied = self.corrupt.get(&id).is_some_and(|repair| repair.source.is_some());
+        if !is_in_sync || may_be_emptied || !self.is_online(id) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        match cx.logs.check_integrity(cx.now.monotonic, id) {
+            Integrity::Unknown => Err(ErrorCode::OFFSET_NOT_AVAILABLE),
+            Integrity::Corrupt => Err(ErrorCode::CORRUPT_MESSAGE),
+            Integrity::Intact => Ok(()),
+        }
+    }
+
+    /// Handles the result of [`Call::CheckReplica`].
+    pub(crate) fn handle_replica_checked(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        broker: BrokerId,
+        code: ErrorCode,
+    ) {
+        let Some(repair) = self.corrupt.get_mut(&id).filter(|it| it.source.is_none() && cx.logs.exists(id)) else {
+            return;
+        };
+        let name = format!("{}-{}", cx.logs.partition(id).topic, cx.logs.partition(id).index);
+        if code.is_none() {
+            (repair.source, self.resubmit_at) = (Some(broker), Some(Instant::ZERO));
+            cx.log(
+                LogLevel::Warn,
+                format!("{name} is corrupt: repairing it, since broker {broker} has an intact copy"),
+            );
+        } else if code == ErrorCode::CORRUPT_MESSAGE && !core::mem::replace(&mut repair.has_warned, true) {
+            let message = format!("{name} is also corrupt on broker {broker}: keeping it until a replica is intact");
+            cx.log(LogLevel::Error, message);
         }
     }
 
@@ -449,22 +517,22 @@ impl Replicas {
         (!records.is_empty()).then_some(records)
     }
 
-    /// Requests the reset of each corrupt replica that has another in-sync copy.
+    /// Requests the reset of each corrupt replica that has an intact in-sync copy, and looks for one for the others.
     fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
         let broker_id = BrokerId(cx.config.node_id);
-        self.corrupt.retain(|id, identity| {
+        self.corrupt.retain(|id, repair| {
             let Some(log) = cx.logs.exists(*id).then(|| cx.logs.partition(*id)) else { return false };
-            let (topic_id, partition, is_new) = (log.topic_id, PartitionIndex(log.index), identity.is_none());
-            let assigned_at = *identity.get_or_insert(log.assigned_at);
+            let (topic_id, partition) = (log.topic_id, PartitionIndex(log.index));
+            let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at);
             let Some(state) = cx.image.partition(topic_id, partition) else { return false };
             if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
                 return false;
             }
-            if is_new {
-                let message = format!("{}-{partition} is corrupt: repairing it from another replica", log.topic);
-                cx.log(LogLevel::Warn, message);
-            }
-            if state.isr.iter().any(|other| *other != broker_id) && records.len() < RESETS_PER_SUBMISSION_MAX {
+            repair.source.take_if(|source| !state.isr.contains(source));
+            if repair.source.is_none() {
+                let others = state.isr.iter().filter(|other| **other != broker_id);
+                self.unsent_checks.extend(others.map(|other| (*id, *other)));
+            } else if records.len() < RESETS_PER_SUBMISSION_MAX {
                 records.push(MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at });
             }
             true

@@ -211,6 +211,11 @@ impl Connection {
         !self.backlog.is_empty()
     }
 
+    /// Whether the next request in the backlog is a Fetch.
+    pub(crate) fn has_queued_fetch(&self) -> bool {
+        self.backlog.front().is_some_and(|(frame, _)| frame.starts_with(&ApiKey::Fetch.key().to_be_bytes()))
+    }
+
     /// Reserves a response slot for the frame taken last and returns its request number.
     pub(crate) fn begin(&mut self) -> u64 {
         let number = self.first + self.slots.len() as u64;

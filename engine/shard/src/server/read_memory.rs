@@ -13,6 +13,8 @@ use crate::types::{ConnectionId, RequestId};
 pub(super) struct ReadMemory {
     /// Bytes of disk reads in flight, of records held by delayed operations, and of large unsent responses.
     pub(super) used_bytes: usize,
+    /// The part of `used_bytes` that belongs to unsent responses.
+    unsent_bytes: usize,
     /// The part of `used_bytes` of each connection whose unsent responses exceed [`limits::OVERSIZED_BYTES`].
     oversized: BTreeMap<ConnectionId, usize>,
     /// Number of connections with a zero-copy response in progress.
@@ -24,7 +26,9 @@ pub(super) struct ReadMemory {
 impl ReadMemory {
     /// Charges a response that was passed to the reactor.
     pub(super) fn charge_unsent(&mut self, id: ConnectionId, connection: &mut Connection, pieces: &[Piece]) {
-        self.used_bytes += connection.charge_unsent(pieces);
+        let bytes = connection.charge_unsent(pieces);
+        self.used_bytes += bytes;
+        self.unsent_bytes += bytes;
         self.splicing += usize::from(connection.begin_splice(pieces));
         if connection.sending_bytes() > limits::OVERSIZED_BYTES {
             self.oversized.insert(id, connection.sending_bytes());
@@ -35,6 +39,7 @@ impl ReadMemory {
     pub(super) fn release_sent(&mut self, id: ConnectionId, connection: &mut Connection) {
         let bytes = connection.release_sent();
         self.used_bytes -= bytes;
+        self.unsent_bytes -= bytes;
         self.splicing -= usize::from(connection.end_splice());
         if bytes > limits::OVERSIZED_BYTES {
             self.oversized.remove(&id);
@@ -48,6 +53,11 @@ impl ReadMemory {
             true => self.used_bytes,
             false => self.used_bytes - self.oversized.values().max().unwrap_or(&0),
         }
+    }
+
+    /// Returns the part of [`Self::counted_bytes`] that only clients can release, by reading their responses.
+    pub(super) fn counted_unsent_bytes(&self) -> usize {
+        self.unsent_bytes - (self.used_bytes - self.counted_bytes())
     }
 
     /// Whether connections with unsent responses must drain them before their next request.
@@ -66,6 +76,7 @@ impl ReadMemory {
             used_bytes: self.counted_bytes(),
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
+            is_pipelining: connection.is_some_and(Connection::has_queued_fetch),
             is_splicing: connection.is_some_and(Connection::is_splicing),
         }
     }

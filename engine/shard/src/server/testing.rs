@@ -24,8 +24,8 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use super::KafkaServer;
 use crate::config::{BrokerConfig, ConnectionBounds};
 use crate::io::{
-    Action, DirEntry, Disk, EIO, ENOENT, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces, Step,
-    Steps,
+    Action, DirEntry, Disk, EIO, ENOENT, ENOSPC, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
+    Step, Steps,
 };
 use crate::shard::Event;
 use crate::types::{Instant, ListenerId, Micros, Principal, Session};
@@ -469,6 +469,12 @@ impl TestBroker {
         self.next_deadline().is_some_and(|at| at <= self.now.monotonic)
     }
 
+    /// Removes all free disk space.
+    pub(crate) fn fill_disk(&mut self) {
+        self.disk.is_full = true;
+        self.event(Event::FreeSpace { bytes: 0, total_bytes: 1 << 40 });
+    }
+
     /// Like [`Self::commit`], but all reads fail.
     pub(crate) fn fail_reads(&mut self) {
         self.disk.reads_fail = true;
@@ -615,6 +621,8 @@ pub(crate) struct MemoryDisk {
     open: BTreeMap<FileId, String>,
     leases: BTreeMap<FileId, Bytes>,
     reads_fail: bool,
+    /// No file can be opened for its creation, which every write-back and journal preparation needs.
+    is_full: bool,
     segment_bytes_read: usize,
     synced_segment_files: usize,
 }
@@ -649,6 +657,9 @@ impl Disk for MemoryDisk {
         let fail = |errno, what: &str| Err(IoError { step: 0, errno, what: what.to_string() });
         match step {
             Step::Open { file, path, mode: OpenMode { create, .. } } => {
+                if create && self.is_full {
+                    return fail(ENOSPC, &path);
+                }
                 if !self.files.contains_key(&path) {
                     if !create {
                         return fail(ENOENT, &path);

@@ -51,6 +51,10 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
             CallOwner::ShareRequest(request, entry) => {
                 server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
             }
+            CallOwner::Repair(log, broker) => {
+                let (replicas, mut cx) = env.cx.replication();
+                replicas.handle_replica_checked(&mut cx, log, broker, code);
+            }
             CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
         }
     }
@@ -66,8 +70,10 @@ fn send(env: &mut Env<'_>) {
 }
 
 fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), ErrorCode> {
+    let needs_leader = !matches!(envelope.call, Call::CheckReplica { .. });
     let log = (cx.logs.find(TopicId(envelope.topic_id), envelope.partition))
-        .filter(|log| cx.replicas.is_leader(*log) && cx.logs.leader_epoch(*log).0 == envelope.leader_epoch)
+        .filter(|log| cx.replicas.is_leader(*log) || !needs_leader)
+        .filter(|log| cx.logs.leader_epoch(*log).0 == envelope.leader_epoch)
         .filter(|_| !cx.logs.is_stopping())
         .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     let is_migrating = cx.logs.partition(log).config.is_migrating;
@@ -78,6 +84,11 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
         }
         Call::UnloadShare { group } => {
             services.shares.unload(&(log, group.into()));
+            cx.calls.respond(ticket, ErrorCode::NONE);
+        }
+        Call::CheckReplica { .. } => {
+            let (replicas, mut replica_cx) = cx.replication();
+            replicas.check_replica(&mut replica_cx, log)?;
             cx.calls.respond(ticket, ErrorCode::NONE);
         }
         Call::LogBounds if cx.replicas.is_high_watermark_stale(cx.logs, log) => {

@@ -81,6 +81,17 @@ impl Shard {
         metrics
     }
 
+    /// Returns the bytes of unsent responses that count against the read memory. Each counts in full until its
+    /// connection has drained, so the reactor must close stalled connections when they approach the limit.
+    pub fn unsent_bytes(&self) -> usize {
+        self.server.unsent_bytes()
+    }
+
+    /// Returns the number of corrupt replicas that wait for their repair.
+    pub fn corrupt_replicas(&self) -> usize {
+        self.replicas.corrupt_replicas()
+    }
+
     /// Returns the connection and request gauges.
     pub fn server_stats(&self) -> ServerStats {
         self.server.stats()

@@ -23,7 +23,7 @@ mod read;
 mod removal;
 pub mod repair_marker;
 mod retention;
-mod scrub;
+pub(crate) mod scrub;
 mod store;
 mod submit;
 pub mod superblock;

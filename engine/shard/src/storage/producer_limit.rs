@@ -43,9 +43,17 @@ impl ProducerLimit {
     /// Returns whether another transaction may be opened.
     pub(super) fn can_open(&mut self, partitions: &Partitions) -> bool {
         if self.open >= self.limit / 2 {
-            self.open = partitions.iter().map(|p| p.producers.open_transactions()).sum();
+            self.count_open(partitions);
         }
         self.open < self.limit / 2
+    }
+
+    /// Returns the number of open transactions, counting each partition.
+    pub(super) fn count_open(&mut self, partitions: &Partitions) -> usize {
+        if self.open > 0 {
+            self.open = partitions.iter().map(|p| p.producers.open_transactions()).sum();
+        }
+        self.open
     }
 
     /// Evicts producers if the limit is exceeded.

@@ -2,9 +2,12 @@
 //!
 //! A pass visits every replica, from one chosen at random. It applies the checks of a fetch to each batch, using direct
 //! I/O, and then verifies the segment's transaction index. Invariants:
-//! - One throttled operation is in flight at a time.
+//! - One operation is in flight at a time.
 //! - Corruption is reported only after two reads in a row have failed, neither of which overlapped a change of the files.
-//! - A pass ends: it skips what is flushed to a partition after it got there.
+//! - A pass ends: it skips the data that is flushed to a partition after it got there.
+//!
+//! A *check* is an unthrottled pass over one replica, for another broker that is about to discard its own copy. It
+//! interrupts the regular pass.
 
 use crate::config::ScrubConfig;
 use crate::io::{FileId, IoResult, LogLevel, StorageTask, is_data_error};
@@ -18,6 +21,7 @@ use crate::storage::read::{check_batch, on_disk_len};
 use crate::storage::submit::opened_files;
 use crate::storage::throttle::Throttle;
 use crate::types::{Instant, Micros, Offset};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -33,6 +37,20 @@ const FIRST_PASS_DELAY: Micros = Micros::from_secs(600);
 const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// Partitions and segments that one poll may skip.
 const SKIPS_MAX: usize = 256;
+/// The least time for which the result of a check is kept.
+const VERDICT_LIFETIME: Micros = Micros::from_secs(10);
+/// A failed check is not repeated for this many times its duration.
+const FAILED_CHECK_PAUSE: u64 = 10;
+
+/// The state of a replica's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Integrity {
+    /// The check is queued or running.
+    Unknown,
+    Intact,
+    /// A segment is corrupt or unreadable.
+    Corrupt,
+}
 
 #[derive(Debug)]
 pub(super) struct Scrubber {
@@ -41,7 +59,13 @@ pub(super) struct Scrubber {
     throttle: Throttle,
     /// `None` before the first poll, and while a read is in flight.
     wake_at: Option<Instant>,
+    /// The start of the next pass. `None` before the first poll.
+    pass_at: Option<Instant>,
     pass: Option<Pass>,
+    /// The running check, the queued ones, and the state of each with its expiry.
+    check: Option<(PartitionId, Pass)>,
+    queued: VecDeque<PartitionId>,
+    verdicts: BTreeMap<PartitionId, (Integrity, Instant)>,
     in_flight: Option<InFlight>,
     pub(super) stats: ScrubStats,
 }
@@ -54,6 +78,13 @@ struct Pass {
     visited: usize,
     cursor: Option<Cursor>,
     corrupt_files: u64,
+    has_unreadable_segment: bool,
+}
+
+impl Pass {
+    fn new(started_at: Instant, ids: usize, cursor: Option<Cursor>) -> Self {
+        Self { started_at, ids, visited: 0, cursor, corrupt_files: 0, has_unreadable_segment: false }
+    }
 }
 
 /// The progress within a partition.
@@ -136,8 +167,36 @@ impl Cursor {
 
 impl Scrubber {
     pub(super) fn new(config: ScrubConfig, seed: u64) -> Self {
-        let (throttle, stats) = Default::default();
-        Self { config, seed, throttle, wake_at: None, pass: None, in_flight: None, stats }
+        let (throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats) = Default::default();
+        Self { config, seed, throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats }
+    }
+
+    /// Returns the result of a replica's check, and starts one if there is none. `Intact` is returned once per check.
+    pub(super) fn check(&mut self, now: Instant, id: PartitionId) -> Integrity {
+        match self.verdicts.get(&id).filter(|(_, expires_at)| now < *expires_at) {
+            Some((Integrity::Intact, _)) => {
+                self.verdicts.remove(&id);
+                Integrity::Intact
+            }
+            Some((integrity, _)) => *integrity,
+            None => {
+                self.verdicts.insert(id, (Integrity::Unknown, Instant::MAX));
+                self.queued.push_back(id);
+                self.wake_at = self.is_idle().then_some(now);
+                Integrity::Unknown
+            }
+        }
+    }
+
+    fn finish_check(&mut self, now: Instant) {
+        let (id, pass) = self.check.take().expect("a check is running");
+        let pause = Micros(now.saturating_duration_since(pass.started_at).0.saturating_mul(FAILED_CHECK_PAUSE));
+        let verdict = match pass.has_unreadable_segment {
+            true => (Integrity::Corrupt, now.saturating_add(pause.max(VERDICT_LIFETIME))),
+            false => (Integrity::Intact, now + VERDICT_LIFETIME),
+        };
+        self.verdicts.retain(|_, (_, expires_at)| now < *expires_at);
+        self.verdicts.insert(id, verdict);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -157,27 +216,41 @@ impl Scrubber {
     /// Starts the next read, or a pass, or ends one. Call this only if [`Self::is_due`].
     pub(super) fn poll(&mut self, now: Instant, cx: &mut RepairContext<'_>) {
         let interval = Micros(self.config.interval_ms.saturating_mul(1_000));
-        if cx.slots.is_stopping || self.config.bytes_per_second == 0 {
+        if cx.slots.is_stopping {
             self.wake_at = Some(Instant::MAX);
             return;
         }
-        if self.wake_at.replace(now).is_none() {
-            self.wake_at = Some(now.saturating_add(interval.min(FIRST_PASS_DELAY)));
-            return;
+        let pass_at = *self.pass_at.get_or_insert(match self.config.bytes_per_second {
+            0 => Instant::MAX,
+            _ => now.saturating_add(interval.min(FIRST_PASS_DELAY)),
+        });
+        let first = |id, cx: &RepairContext<'_>| {
+            cx.partitions.get(id).and_then(|p| Cursor::first(p, Offset::NONE, p.flushed.offset))
+        };
+        if let Some(id) = self.queued.pop_front_if(|_| self.check.is_none()) {
+            self.check = Some((id, Pass::new(now, 0, first(id, cx))));
         }
-        let new = Pass { started_at: now, ids: cx.partitions.id_count(), visited: 0, cursor: None, corrupt_files: 0 };
-        let pass = self.pass.get_or_insert(new);
+        let is_check = self.check.is_some();
+        self.wake_at = Some(if is_check { now } else { now.max(pass_at) });
+        let pass = match &mut self.check {
+            Some((_, check)) => check,
+            None if now < pass_at => return,
+            None => self.pass.get_or_insert(Pass::new(now, cx.partitions.id_count(), None)),
+        };
         for _ in 0..SKIPS_MAX {
+            if is_check && (pass.cursor.is_none() || pass.has_unreadable_segment) {
+                return self.finish_check(now);
+            }
             let Some(cursor) = &mut pass.cursor else {
                 if pass.visited == pass.ids {
                     (self.stats.passes, self.stats.corrupt_files) = (self.stats.passes + 1, pass.corrupt_files);
-                    self.wake_at = Some(pass.started_at.saturating_add(interval));
+                    self.pass_at = Some(pass.started_at.saturating_add(interval));
                     self.pass = None;
                     return;
                 }
                 let id = PartitionId((((self.seed >> 32) as usize + pass.visited) % pass.ids) as u32);
                 pass.visited += 1;
-                pass.cursor = cx.partitions.get(id).and_then(|p| Cursor::first(p, Offset::NONE, p.flushed.offset));
+                pass.cursor = first(id, cx);
                 continue;
             };
             let Some(p) = cx.partitions.get(cursor.id) else {
@@ -206,7 +279,9 @@ impl Scrubber {
                 ([file].into(), end - cursor.position)
             };
             self.stats.bytes += bytes;
-            self.throttle.charge(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
+            if !is_check {
+                self.throttle.charge(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
+            }
             self.in_flight =
                 Some(InFlight { opened, file_generation, end, aborted: cursor.is_log_done.then_some(aborted) });
             self.wake_at = None;
@@ -219,8 +294,10 @@ impl Scrubber {
         if result.is_err() {
             cx.io.close(opened);
         }
-        self.wake_at = Some(self.throttle.wait_until(now).unwrap_or(now));
-        let pass = self.pass.as_mut().expect("a pass outlives its reads");
+        let is_throttled = self.check.is_none() && self.queued.is_empty();
+        self.wake_at = Some(self.throttle.wait_until(now).filter(|_| is_throttled).unwrap_or(now));
+        let check = self.check.as_mut().map(|(_, check)| check);
+        let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
         let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
         let is_unchanged = |p: &&PartitionLog| {
             p.compaction.file_generation == file_generation && !p.is_truncating && cursor.is_current(p)
@@ -234,6 +311,7 @@ impl Scrubber {
         let outcome = match (result.map(|mut read| read.pop().unwrap_or_default()), aborted) {
             (Err(error), _) if !is_data_error(&error) => {
                 cx.io.log(LogLevel::Warn, format!("the scrubber skips {path}: {error}"));
+                pass.has_unreadable_segment |= aborted.is_none();
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 return;
             }
@@ -261,6 +339,7 @@ impl Scrubber {
                 if aborted.is_some() {
                     cx.reads.corrupt_aborted.push((p.id, base_offset));
                 } else {
+                    pass.has_unreadable_segment = true;
                     cx.reads.set_suspect((p.id, base_offset));
                     cx.events.corrupt.push(p.id);
                 }

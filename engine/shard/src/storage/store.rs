@@ -22,7 +22,7 @@ use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
 use crate::storage::removal::Removals;
 use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
-use crate::storage::scrub::Scrubber;
+use crate::storage::scrub::{Integrity, Scrubber};
 use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::truncation::{Change, TruncationContext, Truncations};
@@ -39,6 +39,9 @@ use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{RecordBatch, Validated};
+
+/// Journal commits that ending a transaction may take: a prepare record and a marker, each with a closing commit.
+const COMMITS_PER_OPEN_TRANSACTION: usize = 4;
 
 /// Owns the journal, the partition logs and their background tasks.
 ///
@@ -215,6 +218,7 @@ impl LogStore {
         // A failed write overrides the measurement, which does not reflect disk quotas.
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
         self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
+        self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * self.producer_limit.count_open(&self.partitions));
     }
 
     #[cfg(test)]
@@ -555,6 +559,11 @@ impl LogStore {
             self.reads.counts.zero_copy_bytes += result.as_ref().map_or(0, |it| it.len() - it.memory()) as u64;
             self.partitions[id].counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
         }
+    }
+
+    /// Verifies all segments of a partition in the background. Call this again until the result is known.
+    pub(crate) fn check_integrity(&mut self, now: Instant, id: PartitionId) -> Integrity {
+        self.scrubber.check(now, id)
     }
 
     /// Finds a record by timestamp below offset `end`.

@@ -8,6 +8,7 @@ mod groups;
 mod journal;
 mod log;
 mod queues;
+mod reads;
 mod recovery;
 mod replication;
 mod requests;
@@ -28,9 +29,12 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 11] = [
+const LISTS: [(&[Mutant], &[&str]); 14] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
+    (reads::MUTANTS, &[]),
+    (reads::CLUSTER_MUTANTS, &["--cluster"]),
+    (reads::REPAIR_MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),
     (groups::MUTANTS, &[]),

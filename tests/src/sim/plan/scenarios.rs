@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use corelog_shard::config::SegmentReads;
+
 use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
 use super::super::random::Random;
 use super::super::workload::{Operation, TopicSpec};
@@ -31,6 +33,8 @@ pub enum Scenario {
     PowerLoss,
     /// The leader returns with an empty disk
     EmptyDisk,
+    /// Each replica has another corrupt segment, until one of them is restored
+    AllReplicasCorrupt,
     /// The nodes are restarted one after another
     RollingRestart,
     /// Transactions on a cluster with random faults
@@ -116,6 +120,10 @@ impl Scenario {
             ],
             Self::PowerLoss => vec![(2_000, ALL, restart(PowerCut, 500, 0)), (6_000, ALL, restart(PowerCut, 500, 200))],
             Self::EmptyDisk => vec![(2_000, Target::Leader, Fault::Wipe(ms(50)))],
+            Self::AllReplicasCorrupt => {
+                let corrupt = (0..3).map(|n| (8_000, broker(n), Fault::Corrupt));
+                corrupt.chain([(14_000, broker(1), Fault::RestoreSegment)]).collect()
+            }
             Self::RollingRestart => {
                 (0..6).map(|n| (1_000 + 1_500 * n, Target::Node(n as usize), restart(Stopped, 200, 0))).collect()
             }
@@ -155,6 +163,9 @@ impl Plan {
             let replication = &mut node.config.replication;
             (replication.session_timeout_ms, replication.replica_lag_time_max_ms) = (1_000, 500);
             replication.leader_imbalance_check_ms = 1_000;
+            if scenario == Scenario::AllReplicasCorrupt {
+                (node.config.segment_reads, node.config.scrub.interval_ms) = (SegmentReads::Direct, 1_000);
+            }
         }
         let configs: &[_] = match scenario {
             Scenario::LastReplicaStanding | Scenario::UnsyncedLoss => {

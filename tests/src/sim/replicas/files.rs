@@ -21,12 +21,12 @@ type Contents = BTreeMap<Vec<u8>, (i64, i32, Vec<u8>)>;
 impl ReplicaChecker {
     /// Checks that all replicas of each partition have the same contents from the highest log start offset on.
     ///
-    /// `corrupt` is a partition directory with injected corruption, which is not compared on that node.
+    /// `corrupt` lists the segments with injected corruption. Their partitions are not compared on those nodes.
     pub(in super::super) fn compare_files<'a>(
         &self,
         image: &MetadataImage,
         disk: impl Fn(BrokerId) -> &'a FaultDisk,
-        corrupt: Option<&(BrokerId, String)>,
+        corrupt: &[(BrokerId, String)],
     ) -> Result<(), String> {
         for topic in image.topics() {
             let is_compacted = topic.configs().get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
@@ -37,7 +37,10 @@ impl ReplicaChecker {
                 for id in assignment.replicas.iter() {
                     match read(disk(*id), &dir, from, is_compacted) {
                         Ok(contents) => replicas.push((id, contents)),
-                        Err(_) if corrupt.is_some_and(|(node, path)| node == id && *path == dir) => {}
+                        Err(_)
+                            if corrupt
+                                .iter()
+                                .any(|(node, path)| node == id && path.starts_with(&format!("{dir}/"))) => {}
                         Err(message) => return Err(format!("node {id}: {message}")),
                     }
                 }

@@ -14,7 +14,7 @@ use super::super::history::ShutdownKind;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
-use super::super::report::{INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
+use super::super::report::{FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
 use super::super::trace::{self, Level};
 use super::{SimEvent, World, host};
 
@@ -433,10 +433,10 @@ impl World {
                 ("read: read ahead", stats.reads.read_ahead_hits),
                 ("read: page cache bypassed", stats.reads.page_cache_bypasses),
                 ("scrub: pass completed", stats.scrub.passes),
-                ("scrub: corruption found", stats.scrub.errors),
             ];
             counts.iter().filter(|(_, count)| *count > 0).for_each(|(label, _)| self.report.increment(label));
-            if stats.scrub.errors > 0 && self.plan.disk == DiskPlan::Healthy && self.history.corrupt_replica.is_none() {
+            if stats.scrub.errors > 0 && self.plan.disk == DiskPlan::Healthy && self.history.corrupt_segments.is_empty()
+            {
                 self.history.fail(format!("the scrubber of node {node} reported an intact file"));
             }
             if logs.tail_memory() > tail_bytes_max {
@@ -466,6 +466,9 @@ impl World {
     }
 
     fn reply(&mut self, node: usize, connection: ConnectionId, pieces: Pieces) {
+        if pieces.iter().any(|piece| matches!(piece, Piece::File(_))) && self.peers.has_connection(connection) {
+            self.report.increment(FOLLOWER_SPLICED);
+        }
         let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
         let bytes = |piece| match piece {
             Piece::Memory(bytes) => Some(bytes),

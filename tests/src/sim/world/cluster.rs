@@ -132,17 +132,29 @@ impl World {
 
     /// Describes an injected corruption that the scrubber should have had repaired.
     fn unrepaired_replica(&self) -> Option<String> {
-        let (id, dir) = self.history.corrupt_replica.as_ref()?;
+        let mut shards = self.nodes.iter().flat_map(|node| &node.process).flat_map(|process| process.shards());
+        if shards.any(|shard| shard.corrupt_replicas() > 0) {
+            return Some("a corrupt replica waits for its repair".to_owned());
+        }
+        self.history.corrupt_segments.iter().find_map(|(id, _)| self.unrepaired_segment(*id))
+    }
+
+    fn unrepaired_segment(&self, id: BrokerId) -> Option<String> {
+        let dir = &paths::partition_dir(TARGET_TOPIC, 0);
         let (node, topic) = (&self.nodes[id.0 as usize], self.history.metadata.topic_by_name(TARGET_TOPIC)?);
         let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
         let log = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0))?;
         let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
         let live = log.segments.iter().filter(|it| is_scrubbed && it.next_offset > log.log_start);
         let sealed = live.filter(|it| it.base_offset < log.flushed.segment && it.len > 0);
-        let is_corrupt = |bytes: Vec<u8>| batches_of(&bytes).first().is_some_and(|batch| !batch.has_valid_crc());
         let mut paths = sealed.map(|it| paths::file(dir, it.base_offset, "log"));
-        let path = paths.find(|path| node.disk.as_ref().and_then(|disk| disk.bytes(path)).is_some_and(is_corrupt))?;
+        let path = paths.find(|path| self.is_corrupt(id, path))?;
         Some(format!("{path} of node {id} is still corrupt"))
+    }
+
+    fn is_corrupt(&self, id: BrokerId, path: &str) -> bool {
+        let bytes = self.nodes[id.0 as usize].disk.as_ref().and_then(|disk| disk.bytes(path));
+        bytes.is_some_and(|bytes| batches_of(&bytes).first().is_some_and(|batch| !batch.has_valid_crc()))
     }
 
     /// Describes a log that its node should have dropped.
@@ -169,7 +181,7 @@ impl World {
         });
         let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
         if self.history.violation().is_none()
-            && let Err(message) = self.checker.compare_files(&image, disk, self.history.corrupt_replica.as_ref())
+            && let Err(message) = self.checker.compare_files(&image, disk, &self.history.corrupt_segments)
         {
             self.history.fail(message);
         }
@@ -290,7 +302,7 @@ impl World {
         self.end(node, ShutdownKind::Killed);
     }
 
-    /// Flips a bit in a sealed segment of the target partition that all replicas have.
+    /// Flips a bit in a sealed segment of the target partition that all replicas have, and that is intact on the others.
     pub(super) fn corrupt_segment(&mut self, node: usize) {
         let Some(topic) = self.history.metadata.topic_by_name(TARGET_TOPIC) else { return };
         let replicated = self.checker.replicated(topic.id(), &topic.partitions()[0]);
@@ -299,19 +311,35 @@ impl World {
         let Some(log) = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0)) else { return };
         let sealed =
             log.segments.iter().filter(|it| it.next_offset <= replicated && it.base_offset < log.flushed.segment);
-        let sealed: Vec<_> = sealed.filter(|it| it.len > 0).map(|it| it.base_offset).collect();
+        let dir = paths::partition_dir(TARGET_TOPIC, 0);
+        let mut sealed: Vec<_> =
+            sealed.filter(|it| it.len > 0).map(|it| paths::file(&dir, it.base_offset, "log")).collect();
+        sealed.retain(|path| self.history.corrupt_segments.iter().all(|(_, corrupt)| corrupt != path));
         drop(logs);
         if sealed.is_empty() {
             return;
         }
-        let dir = paths::partition_dir(TARGET_TOPIC, 0);
-        let path = paths::file(&dir, *self.random.one_of(&sealed), "log");
+        let path = self.random.one_of(&sealed).clone();
         trace::record(self.now_us, || format!("node {node}: {path} is corrupt"));
         self.report.increment("segment corrupted");
-        machine.disk.as_mut().expect("a process has a disk").corrupt(&path, |bytes| {
+        self.flip_bit(node, &path);
+        self.history.corrupt_segments.push((BrokerId(node as i32), path));
+    }
+
+    /// Checks that no replica was discarded while all three were corrupt, and reverts the corruption on one node.
+    pub(super) fn restore_segment(&mut self, node: usize) {
+        let kept = self.history.corrupt_segments.iter().filter(|(id, path)| self.is_corrupt(*id, path)).count();
+        if kept != 3 {
+            return self.history.fail(format!("{kept} of 3 corrupt replicas were kept, although none was intact"));
+        }
+        let own = self.history.corrupt_segments.iter().find(|(id, _)| id.0 as usize == node);
+        self.flip_bit(node, &own.expect("all replicas are corrupt").1.clone());
+    }
+
+    fn flip_bit(&mut self, node: usize, path: &str) {
+        self.nodes[node].disk.as_mut().expect("a process has a disk").corrupt(path, |bytes| {
             let last = batches_of(bytes)[0].size() - 1;
             bytes[last] ^= 1;
         });
-        self.history.corrupt_replica = Some((BrokerId(node as i32), dir));
     }
 }

@@ -93,6 +93,7 @@ impl World {
             }
             Fault::Wipe(downtime) => self.wipe(node, downtime),
             Fault::Corrupt => self.corrupt_segment(node),
+            Fault::RestoreSegment => self.restore_segment(node),
             Fault::Retire => {
                 self.history.retiring = Some(BrokerId(node as i32));
                 self.retire_if_drained(node);

@@ -21,7 +21,7 @@ use super::*;
 use crate::coordinator::OFFSETS_TOPIC;
 use crate::server::testing::{TestBroker, decode, on_shard};
 use crate::storage::Marker;
-use crate::types::{ConnectionId, Offset};
+use crate::types::{ConnectionId, Offset, ProducerEpoch};
 
 const TIMEOUT_MS: u64 = 5_000;
 
@@ -439,6 +439,59 @@ fn only_open_transactions_use_the_last_reserve() {
     f.host.logs().set_capacity(0);
     assert_eq!(abort(&mut f, "b", Producer::new(b.id, 1)), ErrorCode::NOT_COORDINATOR);
     assert_eq!(abort(&mut f, "a", a), ErrorCode::NONE);
+}
+
+#[test]
+fn the_reserve_grows_with_the_open_transactions() {
+    let mut f = Fixture::new(1);
+    let (log, ids) = (f.host.partition(f.topic, 0), 0..1_000);
+    for id in ids.clone() {
+        let mut builder = BatchBuilder::new().producer(id, 0, 0).transactional(true);
+        builder.append(&NewRecord::default());
+        let (bytes, now) = (builder.build(), f.host.now);
+        let (batch, _) = corelog_wire::record_batch::RecordBatch::split_from(&bytes).unwrap();
+        f.host.logs().append(now, log, &batch, &crate::coordinator::validated(&batch)).unwrap();
+    }
+    f.host.event(crate::io::Event::FreeSpace { bytes: 1 << 40, total_bytes: 1 << 40 });
+    f.host.commit();
+    f.host.fill_disk();
+    // Each marker gets its own commit and a closing commit, 8 MB in all. A journal file has 1 MiB.
+    for producer_id in ids {
+        let (producer_epoch, now) = (ProducerEpoch(0), f.host.now);
+        let marker =
+            Marker { producer_id, producer_epoch, coordinator_epoch: 0, is_commit: true, transaction_version: 0 };
+        assert_eq!(f.host.logs().append_marker(now, log, marker).err(), None, "marker {producer_id}");
+        f.advance_ms(0);
+        f.advance_ms(200);
+    }
+    assert_eq!(f.host.logs().durable_end_offset(log), Offset(2_000));
+}
+
+#[test]
+fn pending_offsets_of_a_deleted_topic_are_not_unstable() {
+    let mut f = Fixture::new(1);
+    let producer = f.init("a").unwrap();
+    assert_eq!(f.commit_offset(5, producer, 1), ErrorCode::NONE);
+    let stable = |f: &mut Fixture| {
+        let topics = [OffsetFetchRequestTopic { name: "t", partition_indexes: (&[0]).into() }];
+        let topics = Some((&topics).into());
+        f.host.send(
+            f.client,
+            7,
+            &OffsetFetchRequest { group_id: "g", topics, require_stable: true, ..Default::default() },
+        );
+        let reply = f.reply();
+        let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, 7, &reply);
+        response.topics.first().unwrap().partitions.first().map(|it| (it.error_code, it.committed_offset)).unwrap()
+    };
+    assert_eq!(stable(&mut f), (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1));
+    f.host.delete_topic("t");
+    f.host.create_topic("takes-the-old-id", 1, &[]);
+    assert_ne!(f.host.create_topic("t", 1, &[]), f.topic);
+    assert_eq!(stable(&mut f), (ErrorCode::NONE, -1));
+    f.commit("a", producer);
+    f.host.commit();
+    assert_eq!(stable(&mut f), (ErrorCode::NONE, -1));
 }
 
 #[test]

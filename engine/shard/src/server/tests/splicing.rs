@@ -7,6 +7,7 @@ use corelog_wire::record_batch;
 
 use super::*;
 use crate::metrics::LogStats;
+use crate::storage::scrub::Integrity;
 
 /// Starts a broker whose topic has five sealed single-batch segments and an active one.
 fn host(settings: &[(&str, &str)]) -> TestBroker {
@@ -228,6 +229,29 @@ fn stalled_readers_hold_no_read_memory() {
 }
 
 #[test]
+fn pipelining_readers_leave_the_reserve_to_others() {
+    let mut host = large_host(1, 1, &[DIRECT]);
+    host.config().memory.reads = 1 << 20;
+    let stalled: Vec<_> = (2..100).map(|number| host.open(number)).collect();
+    for id in &stalled {
+        // The socket buffer takes the first responses.
+        host.slow.insert(*id);
+        for _ in 0..30 {
+            fetch(&mut host, *id, "t", 0, 1, 0);
+        }
+        host.commit();
+        host.drain(*id);
+        host.commit();
+    }
+    let unsent = host.shard().unsent_bytes();
+    assert!((1 << 20..3 << 19).contains(&unsent), "{unsent} bytes are unsent");
+    read_to_end(&mut host, 0);
+    stalled.into_iter().for_each(|id| host.disconnect(id));
+    host.commit();
+    assert_eq!(host.shard().unsent_bytes(), 0);
+}
+
+#[test]
 fn topic_deletion_closes_files() {
     let mut host = host(&[]);
     let id = host.open(1);
@@ -329,4 +353,28 @@ fn scrubber_can_be_disabled() {
     let mut host = host(&[("corelog.scrub.interval.ms", "1"), ("corelog.scrub.bytes.per.second", "0")]);
     (0..10).for_each(|_| host.advance_ms(1_000));
     assert_eq!(stats(&mut host).scrub, Default::default());
+}
+
+#[test]
+fn integrity_check_reads_the_replica_although_the_scrubber_is_disabled() {
+    let mut host = host(&[("corelog.scrub.bytes.per.second", "0")]);
+    let (path, log) = (segment_path(&host, 3), host.logs().iter().next().unwrap().id);
+    let check = |host: &mut TestBroker| {
+        let now = host.now.monotonic;
+        let integrity = host.logs().check_integrity(now, log);
+        for _ in 0..3 {
+            host.advance_ms(100);
+            host.commit();
+        }
+        integrity
+    };
+    assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Intact]);
+    host.file(&path)[100] ^= 1;
+    assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Corrupt]);
+    assert_reported(&host, &path);
+    host.file(&path)[100] ^= 1;
+    assert_eq!(check(&mut host), Integrity::Corrupt, "a failed check is not repeated at once");
+    host.advance_ms(10_000);
+    assert_eq!([check(&mut host), check(&mut host)], [Integrity::Unknown, Integrity::Intact]);
+    assert_eq!(stats(&mut host).scrub.passes, 0);
 }

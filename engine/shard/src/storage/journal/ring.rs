@@ -67,6 +67,9 @@ pub(super) struct Ring {
     may_grow: bool,
     /// Number of free files, besides the reserve, that a fragmented batch waits for.
     requested: usize,
+    /// Files in addition to `files_max` that extend the reserve, and the number that is wanted. It never shrinks.
+    extra_reserve: usize,
+    pub(super) extra_reserve_wanted: usize,
 }
 
 impl Ring {
@@ -87,6 +90,8 @@ impl Ring {
             prepare_retry_at: Instant::ZERO,
             may_grow: true,
             requested: 0,
+            extra_reserve: 0,
+            extra_reserve_wanted: 0,
         }
     }
 
@@ -99,10 +104,12 @@ impl Ring {
         self.free.len()
     }
 
-    /// Returns the number of files that are free, or will be once a commit in a later file is durable.
+    /// Returns the number of files that are free, or will be once a commit in a later file is durable, without the extra
+    /// reserve.
     pub(super) fn spare(&self) -> usize {
         let last = self.in_use.len().saturating_sub(1);
-        self.free.len() + self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count()
+        let released = self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count();
+        (self.free.len() + released).saturating_sub(self.extra_reserve)
     }
 
     /// Returns whether `files` can be used now without taking the reserve.
@@ -125,8 +132,9 @@ impl Ring {
         self.requested > 0 && !self.has_free(self.requested)
     }
 
+    /// Returns the number of prepared files, without the extra reserve.
     fn ready(&self) -> usize {
-        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count()
+        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() - self.extra_reserve
     }
 
     /// The files in use, by ordinal.
@@ -184,11 +192,16 @@ impl Ring {
         if !self.awaits_files() {
             self.requested = 0;
         }
+        while self.extra_reserve < self.extra_reserve_wanted && self.ready() > ROTATION_FILES_MIN && self.spare() > 1 {
+            self.extra_reserve += 1;
+        }
+        let extends_reserve =
+            self.extra_reserve < self.extra_reserve_wanted && self.may_grow && self.ready() <= self.geometry.files_max;
         let has_enough = self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard;
-        if self.preparing.is_some() || has_enough || now < self.prepare_retry_at {
+        if self.preparing.is_some() || has_enough && !extends_reserve || now < self.prepare_retry_at {
             return;
         }
-        let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
+        let is_requested = self.ready() < self.requested + 2 && self.requested > 0 || extends_reserve;
         if !is_requested && (self.ready() >= self.geometry.files_max || !self.may_prepare()) {
             return;
         }
@@ -207,7 +220,7 @@ impl Ring {
     /// Returns the disk space needed to grow to `files_max`.
     pub(super) fn growth_bytes(&self) -> u64 {
         let existing = self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing)).count();
-        self.geometry.files_max.saturating_sub(existing) as u64 * self.geometry.file_len
+        (self.geometry.files_max + self.extra_reserve).saturating_sub(existing) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.

@@ -272,6 +272,12 @@ impl Journal {
         self.ring.is_stuck()
     }
 
+    /// Extends the reserve, as disk space permits, until it has room for `commits` of one block and half a file besides.
+    pub(crate) fn request_reserve(&mut self, commits: usize) {
+        let per_file = self.geometry.file_len as usize / self.geometry.block - 2;
+        self.ring.extra_reserve_wanted = commits.saturating_sub(per_file / 2).div_ceil(per_file);
+    }
+
     /// Allows or forbids creating files. Allowed by default.
     pub fn set_may_grow(&mut self, may_grow: bool) {
         self.ring.set_may_grow(may_grow);
