@@ -24,8 +24,18 @@ const SIMULATOR: &str = "tests/src/bin/sim";
 const SHARD: &str = "engine/shard";
 
 /// The workspace members that the simulator needs.
-const CRATES: [&str; 9] =
-    ["wire", "wire/testing", "wire/tls", "replication", SHARD, "engine", "tools/client", "tests", "tests/harness"];
+const CRATES: [&str; 10] = [
+    "wire",
+    "wire/testing",
+    "wire/tls",
+    "replication",
+    SHARD,
+    "engine",
+    "engine/console",
+    "tools/client",
+    "tests",
+    "tests/harness",
+];
 
 /// Source of the switch module added to the replication crate, which the shard crate re-exports.
 const SWITCHES: &str = "\
@@ -69,7 +79,9 @@ pub(crate) fn workspace() -> PathBuf {
 /// If a pattern does not match or I/O fails.
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
-    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"].map(PathBuf::from).to_vec();
+    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "engine/console/templates"]
+        .map(PathBuf::from)
+        .to_vec();
     for dir in CRATES.map(Path::new) {
         paths.extend([dir.join("Cargo.toml"), dir.join("src")]);
     }
