@@ -164,3 +164,6 @@ fn append_batch(cx: &mut Context<'_>, id: PartitionId, batch: &RecordBatch<'_>) 
         rejected(code, &error.to_string())
     })
 }
+
+#[cfg(test)]
+mod tests;
