@@ -46,6 +46,7 @@ use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
 use crate::sasl::{Sasl, SaslError};
+use crate::systemd;
 use crate::tls::{TlsError, TlsService};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
@@ -184,14 +185,15 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let (mut peers, mut known_cluster) = (None, None);
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
         collector.iter().for_each(MetricsCollector::begin_discovery);
+        systemd::report(Phase::Discovering);
         let node = BrokerId(options.config.node_id);
         let found = stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls))?;
         (peers, known_cluster) = (Some(found.0), found.1);
         enter(Phase::Recovering);
     }
     let started = Instant::now();
-    let recovered = stop.run_interruptible(|| recover(&options, &directory, &advertised, cores, known_cluster));
-    let (machines, report, files) = recovered?;
+    let run_recovery = || recover(&options, &directory, &advertised, cores, known_cluster);
+    let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
     let recovery = started.elapsed();
     log_recovery(&report, recovery, &files, &directory);
     // Dynamic settings apply from the first client on.
@@ -210,6 +212,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let peer_address = peers.as_ref().map(|peers| peers.address());
     let on_ready = |address| {
         enter(Phase::Serving);
+        systemd::report(Phase::Serving);
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
         let summary = Ready { address, peer_address, listeners, metrics, console, cores, io_backend, report, recovery };
@@ -222,6 +225,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let (cluster_id, directory_id) = membership::directory_ids(&directory)?.expect("recovery wrote the superblock");
     peers.set_identity(cluster_id, directory_id);
     enter(Phase::Joining);
+    systemd::report(Phase::Joining);
     let address = sockets.first().map_or(peers.address(), Listener::address);
     node::run_in_cluster(config, sockets, specs, &peers, stop, || on_ready(address)).map_err(BrokerError::Reactor)
 }

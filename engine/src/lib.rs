@@ -16,4 +16,5 @@ pub mod reactor;
 pub mod runtime;
 pub mod sasl;
 mod stats;
+mod systemd;
 pub mod tls;

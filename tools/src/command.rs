@@ -11,6 +11,7 @@ pub(crate) mod dev;
 pub(crate) mod dump;
 pub(crate) mod group;
 pub(crate) mod migrate;
+pub(crate) mod man;
 pub(crate) mod produce;
 pub(crate) mod start;
 pub(crate) mod topic;

@@ -80,6 +80,8 @@ enum Command {
     Bench(Box<command::bench::Bench>),
     /// Generate a shell completion script
     Completions(command::completions::Completions),
+    /// Generate manual pages
+    Man(command::man::Man),
 }
 
 impl Command {
@@ -101,6 +103,7 @@ impl Command {
             Self::Migrate(migrate) => migrate.run(),
             Self::Bench(bench) => bench.run(),
             Self::Completions(completions) => completions.run(Cli::command()),
+            Self::Man(man) => man.run(Cli::command()),
         }
     }
 }

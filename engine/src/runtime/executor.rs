@@ -28,7 +28,9 @@ pub(crate) fn run<T>(
 ) -> io::Result<T> {
     /// Keeps other shards from taking locked memory between the check and its use.
     static SETUP: Mutex<()> = Mutex::new(());
-    let placement = cpu.filter(|&cpu| pin(cpu)).map_or(Placement::Unbound, Placement::Fixed);
+    // For a fixed placement, glommio panics without sysfs, as in a chroot. The thread is pinned either way.
+    let has_sysfs = || std::path::Path::new("/sys/devices/system/cpu/online").exists();
+    let placement = cpu.filter(|&cpu| pin(cpu) && has_sysfs()).map_or(Placement::Unbound, Placement::Fixed);
     let builder = LocalExecutorBuilder::new(placement)
         .ring_depth(RING_DEPTH)
         .io_memory(IO_MEMORY_BYTES)

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::{SigSet, Signal, raise};
 
+use crate::metrics::Phase;
+use crate::systemd;
+
 /// Signals within this interval count as one. `timeout`, for example, signals both the process and its group.
 pub const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(100);
 
@@ -134,6 +137,7 @@ fn signal_loop(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
         }
         if signals.first.is_none() {
             signals.first = Some(signal);
+            systemd::report(Phase::Stopping);
             stop.stop();
         }
     }

@@ -1,10 +1,11 @@
-//! Broker startup: I/O backend selection, the epoll fallback and the data directory lock.
+//! Broker startup: I/O backend selection, the epoll fallback, the data directory lock and notifications to systemd.
 
 use std::fs::File;
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use corelog_harness::broker::{ANY_PORT, Broker, Options, http_get, new_work_dir};
-use corelog_harness::{poll, without_io_uring};
+use corelog_harness::{WAIT_MAX, poll, without_io_uring};
 use serde_json::Value;
 
 use crate::broker::{corelog, text};
@@ -96,4 +97,37 @@ fn new_directory_is_not_written_while_locked() {
         assert!(written.is_none(), "{written:?}");
         assert!(lock.try_lock().is_err(), "a running broker holds the lock");
     });
+}
+
+#[test]
+fn lifecycle_is_reported_to_systemd() {
+    let (recovery, serving) =
+        ("STATUS=Recovering the data directory\nEXTEND_TIMEOUT_USEC=300000000\n", "READY=1\nSTATUS=Serving\n");
+    let (seeds, joining) =
+        ("STATUS=Waiting for the seeds to respond\n", "STATUS=Waiting to register with the active controller\n");
+    for (argument, expected) in [
+        ("--node-id=1", [recovery, serving].concat()),
+        ("--peer-listen=127.0.0.1:0", [seeds, recovery, joining, serving].concat()),
+    ] {
+        let dir = new_work_dir();
+        let path = dir.path().join("notify");
+        let socket = UnixDatagram::bind(&path).unwrap();
+        socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
+        let receive_until = |last: &str| {
+            let (mut messages, mut buffer) = (Vec::<String>::new(), [0; 256]);
+            while !messages.last().is_some_and(|message| message.contains(last)) {
+                let len = socket.recv(&mut buffer).unwrap();
+                messages.push(text(&buffer[..len]));
+            }
+            // A slow recovery repeats the extension.
+            messages.dedup();
+            messages.concat()
+        };
+        let options = options("auto").argument(argument).environment("NOTIFY_SOCKET", path.to_str().unwrap());
+        let mut broker = options.spawn(ANY_PORT);
+        assert_eq!(receive_until("READY=1"), expected);
+        broker.wait_ready();
+        assert!(broker.stop().success());
+        receive_until("STOPPING=1");
+    }
 }

@@ -1,0 +1,27 @@
+# From the repository root: docker build -f tools/packaging/Dockerfile -t corelog .
+
+FROM docker.io/library/rust:1.95.0-slim-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --locked --profile dist -p corelog && install -D --strip target/dist/corelog /out/corelog
+
+FROM docker.io/library/debian:bookworm-slim
+# For OAuth key sets and TLS without a trust store.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /out/corelog /usr/bin/
+RUN groupadd --gid 10001 corelog \
+    && useradd --uid 10001 --gid 10001 --no-log-init --home-dir /var/lib/corelog --shell /usr/sbin/nologin corelog \
+    && install -d -o corelog -g corelog -m 0750 /var/lib/corelog
+USER 10001:10001
+WORKDIR /var/lib/corelog
+VOLUME /var/lib/corelog
+# Without KAFKA_LISTENERS, the advertised ports are opened on all interfaces.
+ENV KAFKA_LOG_DIRS=/var/lib/corelog \
+    KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:9092
+# Clients, other nodes, admin HTTP.
+EXPOSE 9092 9093 9644
+# The image has no HTTP client.
+HEALTHCHECK --interval=5s --timeout=5s --start-period=5m \
+    CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9644 && printf 'GET /readyz HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && read -r _ status _ <&3 && [ $status = 200 ]"]
+ENTRYPOINT ["corelog"]
+CMD ["start", "--metrics", "0.0.0.0:9644"]
