@@ -313,6 +313,18 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn released_encodings_are_unchanged() {
+        let (founder, expected, target) = (Some(BrokerId(3)), Some(BrokerId(2)), Some(PeerTarget::Shard(ShardId(1))));
+        let initiator = Hello { versions: (1, 4), instance: 5, founder, expected, target, nonce: [6; 16], ..hello(1) };
+        let (_, sent) = replay(Role::Initiator, initiator, &hello(2).encode());
+        let (received, responded) = replay(Role::Responder, hello(2), &sent);
+        assert_eq!(received.unwrap(), initiator);
+        let probe = Hello { cluster_id: None, is_controller: false, target: None, ..hello(1) }.encode();
+        let samples = [("initiator", sent), ("responder", responded), ("probe", probe)];
+        corelog_harness::formats::assert_encodings_unchanged("handshake", samples);
+    }
+
+    #[test]
     fn kafka_request_gets_no_response() {
         let (result, output) = replay(Role::Responder, hello(1), &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 255, 255]);
         assert!(matches!(result, Err(HandshakeError::NotAPeer)) && output.is_empty());

@@ -1,5 +1,6 @@
 //! Model-based tests of replay, and tests of the record and snapshot formats.
 
+mod released;
 mod replicas;
 mod safety;
 mod scale;

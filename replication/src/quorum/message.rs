@@ -254,3 +254,48 @@ impl Reader<'_> {
         Ok(Chunk { meta, size, position, membership, data })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+
+    use super::*;
+
+    #[test]
+    fn released_encodings_are_unchanged() {
+        let (cluster, from, to, offset) =
+            (ClusterId(*b"0123456789abcdef"), BrokerId(1), BrokerId(2), MetadataOffset(3));
+        let membership = Membership::from_voters([from, to]).with_sole_voter(from);
+        let mut samples = Vec::new();
+        for (msg_type, reject) in RAFT_KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+            let (index, log_term, commit, commit_term, reject_hint) = (3, 4, 5, 6, 7);
+            let mut raft = eraftpb::Message {
+                msg_type,
+                index,
+                log_term,
+                commit,
+                commit_term,
+                reject,
+                reject_hint,
+                ..Default::default()
+            };
+            if msg_type == MessageType::MsgAppend {
+                raft.entries.push(raft_entry(4, 8, Bytes::new()));
+                raft.entries.push(raft_entry(5, 9, membership.to_bytes().into()));
+            }
+            samples.push((format!("{msg_type:?}, flag {reject}"), Body::Raft(raft)));
+        }
+        let (meta, data) = (SnapshotMeta { offset, term: 4 }, Bytes::from_static(b"abc"));
+        samples.push((
+            "snapshot chunk".into(),
+            Body::SnapshotChunk(Chunk { meta, size: 50, position: 6, membership, data }),
+        ));
+        samples.push(("snapshot ack".into(), Body::SnapshotAck { offset, position: 4 }));
+        let messages = samples.into_iter().map(|(label, body)| {
+            let bytes = Message { from, to, term: 9, body }.encode(cluster).bytes;
+            assert_eq!(Message::decode(&bytes, cluster, to).unwrap().encode(cluster).bytes, bytes, "{label}");
+            (label, bytes)
+        });
+        corelog_harness::formats::assert_encodings_unchanged("quorum-1", messages);
+    }
+}

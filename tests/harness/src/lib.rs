@@ -4,6 +4,7 @@
 
 pub mod broker;
 pub mod cluster;
+pub mod formats;
 
 use std::time::{Duration, Instant};
 

@@ -77,7 +77,7 @@ def load_services():
     """Validates the Compose file against the schema, and returns its services with anchors and variables resolved."""
     # Debian 12 has Compose 1.29, whose schema predates the project name.
     text = re.sub(r"^name: .*", "", (PACKAGING / "compose.yaml").read_text(), flags=re.MULTILINE)
-    config = run("docker-compose", "--project-directory", PACKAGING, "--file", "-", "config", input=text)
+    config = run("docker-compose", "--file", "-", "config", input=text, cwd=PACKAGING)
     return yaml.safe_load(config)["services"]
 
 

@@ -12,6 +12,7 @@ mod command_line;
 mod compare;
 mod console;
 mod dump;
+mod formats;
 mod groups;
 mod listeners;
 mod logging;
@@ -550,6 +551,18 @@ fn produce_fails_when_broker_dies() {
     assert!(reports_line(2) || reports_line(3), "{err}");
     assert!(err.contains("connection refused") || err.contains("closed the connection"), "{err}");
     assert!(err.contains("1 record was written") || err.contains("2 records were written"), "{err}");
+}
+
+#[test]
+fn manual_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(corelog(&["man", dir.path().join("new").to_str().unwrap()]).status.success());
+    let page = |name| std::fs::read_to_string(dir.path().join("new").join(name)).unwrap();
+    assert!(page("corelog.1").contains("corelog\\-start(1)"));
+    assert!(page("corelog-topic-create.1").contains("\\-\\-partitions"));
+    assert!(
+        text(&corelog(&["man", "/dev/null/pages"]).stderr).contains("cannot write manual pages to /dev/null/pages")
+    );
 }
 
 #[test]

@@ -32,7 +32,8 @@ pub(crate) struct Producer {
 
 impl Producer {
     pub(crate) fn new(cluster: &Cluster, topic: &str) -> Self {
-        let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+        let mut driver =
+            Driver::new(ClientConfig::new(cluster.bootstrap.split(',').map(|it| it.parse().unwrap()).collect()));
         let (id, coordinator): (Arc<str>, _) = (unique_name("txn").into(), std::cell::Cell::new(-1));
         let call = |broker| {
             coordinator.set(broker);

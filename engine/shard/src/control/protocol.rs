@@ -131,9 +131,12 @@ impl PeerMessage {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use proptest::prelude::*;
 
     use super::*;
+    use crate::metadata::MemberStatus;
 
     fn sample() -> PeerMessage {
         PeerMessage::Response { id: 7, outcome: Outcome::unknown() }
@@ -147,6 +150,87 @@ mod tests {
         let newer = PEER_VERSION_MAX + 1;
         assert_eq!(PeerMessage::decode(&sample().encode(newer)[4..]), Err(DecodeError::Version(newer)));
         assert_eq!(PeerMessage::decode(&frame[4..8]), Err(DecodeError::Malformed));
+    }
+
+    #[test]
+    fn released_encodings_are_unchanged() {
+        use PeerMessage as M;
+        let (host, directory_id) = (|| String::from("a long host name"), *b"0123456789abcdef");
+        let heartbeat = |flags: [bool; 5], registration| {
+            let [is_controller, was_member, is_healthy, is_fenced, is_stopping] = flags;
+            let (host, port, peer_version, incarnation, applied) = (host(), 1, 2, 3, 4);
+            M::Heartbeat(Heartbeat {
+                host,
+                port,
+                is_controller,
+                peer_version,
+                incarnation,
+                was_member,
+                applied,
+                is_healthy,
+                is_fenced,
+                is_stopping,
+                registration,
+            })
+        };
+        let member = MemberStatus {
+            node: 1,
+            directory_id,
+            is_voter: true,
+            replicated: 2,
+            last_seen_ms: 3,
+            last_caught_up_ms: 4,
+            endpoint: Some((host(), 5)),
+        };
+        let quorum = QuorumStatus { leader: 6, term: 7, committed: 8, members: vec![member] };
+        let request = |operation| M::Request { id: 9, operation };
+        let response = |outcome| M::Response { id: 9, outcome };
+        let samples = [
+            ("hello", M::Hello { registered_incarnation: Some(1) }),
+            ("ping", M::Ping),
+            ("raft", M::Raft(vec![1, 2, 3])),
+            // Together, these distinguish the positions of all flags.
+            ("heartbeat a", heartbeat([true, false, true, false, true], Some(vec![5, 6]))),
+            ("heartbeat b", heartbeat([false, true, true, false, false], None)),
+            ("heartbeat c", heartbeat([false, false, false, true, true], None)),
+            ("status", M::Status(Status { offset: 1, is_promoting: true })),
+            ("redirect", M::Redirect { leader: 1, host: "short".into(), port: 2 }),
+            ("refusal", M::Refusal("reason".into())),
+            ("propose", request(Operation::Propose(vec![1, 2, 3]))),
+            ("barrier", request(Operation::Barrier)),
+            ("describe quorum", request(Operation::DescribeQuorum)),
+            ("add voter", request(Operation::AddVoter { node: 1, directory_id })),
+            ("remove voter", request(Operation::RemoveVoter { node: 1, directory_id })),
+            ("unregister controller", request(Operation::UnregisterController { node: 1 })),
+            ("retry", response(Outcome::Retry)),
+            ("decided", response(Outcome::Decided { offset: 1, error: Some((2, "reason".into())) })),
+            ("described", response(Outcome::Described(quorum))),
+        ];
+        let frames = samples.map(|(label, message)| {
+            // A new variant needs a sample.
+            let (M::Hello { .. }
+            | M::Ping
+            | M::Raft(_)
+            | M::Heartbeat(_)
+            | M::Status(_)
+            | M::Redirect { .. }
+            | M::Refusal(_)
+            | M::Request {
+                operation:
+                    Operation::Propose(_)
+                    | Operation::Barrier
+                    | Operation::DescribeQuorum
+                    | Operation::AddVoter { .. }
+                    | Operation::RemoveVoter { .. }
+                    | Operation::UnregisterController { .. },
+                ..
+            }
+            | M::Response { outcome: Outcome::Retry | Outcome::Decided { .. } | Outcome::Described(_), .. }) = message;
+            let frame = message.encode(1);
+            assert_eq!(M::decode(&frame[4..]), Ok(message));
+            (label, frame)
+        });
+        corelog_harness::formats::assert_encodings_unchanged("control-1", frames);
     }
 
     proptest! {

@@ -421,3 +421,71 @@ impl Calls {
 fn message(connection: ConnectionId, calls: &PeerCalls) -> Action {
     Action::Reply { connection, pieces: Pieces::from_iter([protocol::header(MessageKind::Calls, calls, 0)]) }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::{format, vec};
+
+    use super::super::share_state::{DeliveryState, StateBatch};
+    use super::*;
+    use crate::io::Piece;
+
+    #[test]
+    fn released_encodings_are_unchanged() {
+        let (topic_id, producer_epoch, id) = (*b"0123456789abcdef", ProducerEpoch(1), CallId(2));
+        let request = |call| {
+            // A new variant needs a sample.
+            let (Call::AddPartitions(_)
+            | Call::WriteMarker { .. }
+            | Call::UnloadShare { .. }
+            | Call::LogBounds
+            | Call::AppendDeadLetters { .. }
+            | Call::ShareState {
+                operation:
+                    StateOperation::Create { .. }
+                    | StateOperation::Initialize { .. }
+                    | StateOperation::Read { .. }
+                    | StateOperation::Write(_)
+                    | StateOperation::Delete,
+                ..
+            }) = call;
+            let calls = vec![Envelope { id, topic_id, partition: 3, leader_epoch: 4, call }];
+            PeerCalls::Requests { broker_epoch: 5, shard: 6, calls }
+        };
+        let key = StateKey { topic_id, partition: 7, group: "group".into() };
+        let share = |operation| request(Call::ShareState { key: key.clone(), operation });
+        let states =
+            [DeliveryState::Available, DeliveryState::Acknowledged, DeliveryState::Archiving, DeliveryState::Archived];
+        let batches = states.map(|state| StateBatch { first: 8, last: 9, state, deliveries: 10 }).into();
+        let state = ShareState { state_epoch: 11, leader_epoch: 12, start_offset: 13, batches };
+        let (transactional_id, partitions) = ("a long transactional id".into(), vec![("topic".into(), 7)]);
+        let add = AddPartitions { transactional_id, producer_id: 8, producer_epoch, partitions, verify_only: true };
+        let marker =
+            Marker { producer_id: 7, producer_epoch, coordinator_epoch: 8, is_commit: true, transaction_version: 2 };
+        let samples = [
+            ("add partitions", request(Call::AddPartitions(add))),
+            ("write marker", request(Call::WriteMarker { marker })),
+            ("create share state", share(StateOperation::Create { start_offset: 8 })),
+            ("initialize share state", share(StateOperation::Initialize { state_epoch: 8, start_offset: 9 })),
+            ("read share state", share(StateOperation::Read { leader_epoch: 8 })),
+            ("write share state", share(StateOperation::Write(state.clone()))),
+            ("delete share state", share(StateOperation::Delete)),
+            ("unload share", request(Call::UnloadShare { group: "group".into() })),
+            ("log bounds", request(Call::LogBounds)),
+            ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),
+            ("responses", PeerCalls::Responses(vec![(id, 3)])),
+            ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
+            ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
+        ];
+        let frames = samples.map(|(label, calls)| {
+            let (PeerCalls::Requests { .. }
+            | PeerCalls::Responses(_)
+            | PeerCalls::Output(_, CallOutput::ShareState(_) | CallOutput::LogBounds { .. })) = calls;
+            let Piece::Memory(frame) = protocol::header(MessageKind::Calls, &calls, 0) else { panic!("a file range") };
+            let (decoded, _) = protocol::split_header::<PeerCalls>(&frame.slice(4..)).unwrap();
+            assert_eq!(format!("{decoded:?}"), format!("{calls:?}"));
+            (label, frame)
+        });
+        corelog_harness::formats::assert_encodings_unchanged("calls-1", frames);
+    }
+}

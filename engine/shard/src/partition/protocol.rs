@@ -279,6 +279,47 @@ mod tests {
     }
 
     #[test]
+    fn released_encodings_are_unchanged() {
+        let request = |is_ping: bool| {
+            let (is_disk_low, cancellations) = (!is_ping, vec![STREAM]);
+            let request = Request {
+                broker_epoch: 11,
+                throttle: Some(12),
+                is_ping,
+                is_disk_low,
+                cancellations,
+                ..sample_request()
+            };
+            let frame = frame(request.encode());
+            assert_eq!(Request::decode(&frame), Ok(request));
+            frame
+        };
+        let update = |kind| {
+            // A new variant needs a sample.
+            let (UpdateKind::Records { .. }
+            | UpdateKind::Diverged { .. }
+            | UpdateKind::Reset(_)
+            | UpdateKind::Retry
+            | UpdateKind::Oversized(_)) = kind;
+            let (mut response, update) = (Response::default(), Update { stream: STREAM, kind });
+            response.push(update, Fetched::Memory(core::iter::empty::<Bytes>().collect()));
+            let frame = frame(response.take());
+            assert_eq!(Response::decode(&frame), Ok(vec![(update, Bytes::new())]));
+            frame
+        };
+        let frames = [
+            ("request with ping", request(true)),
+            ("request with low disk", request(false)),
+            ("records", sample_response().0),
+            ("diverged", update(UpdateKind::Diverged { epoch: 4, end: Offset(5) })),
+            ("reset", update(UpdateKind::Reset(Offset(4)))),
+            ("retry", update(UpdateKind::Retry)),
+            ("oversized", update(UpdateKind::Oversized(4))),
+        ];
+        corelog_harness::formats::assert_encodings_unchanged("replication-1", frames);
+    }
+
+    #[test]
     fn missing_records_and_unknown_versions_are_rejected() {
         let (response, _) = sample_response();
         assert_eq!(Response::decode(&response.slice(..response.len() - 1)), Err(ProtocolError::Malformed));

@@ -46,6 +46,7 @@ impl RecoveryPoint {
             Ok(read) => read,
             Err(error @ ReadError::NoValidSlot(..)) => return Ok(Err(unusable(error))),
             Err(error @ ReadError::Io(_)) => return Err(unusable(error)),
+            Err(error @ ReadError::Unsupported { .. }) => return Err(start_error(error.to_string())),
         };
         let (generation, first_ordinal) = slot.as_ref().map_or((0, 1), |c| (c.generation, c.first_ordinal.max(1)));
         let incarnation = slot.as_ref().map_or(0, |c| c.incarnation);

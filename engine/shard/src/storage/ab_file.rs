@@ -56,6 +56,9 @@ pub(crate) enum ReadError {
     Io(#[from] IoError),
     #[error("{0}; {1}; neither copy is usable")]
     NoValidSlot(SlotError, SlotError),
+    /// An intact slot has an unknown version. The other slot may be older, so it must not be used instead.
+    #[error("{path}: {error}; use the Corelog version that wrote it, or a later one")]
+    Unsupported { path: String, error: DecodeError },
 }
 
 /// Name, magic number and format versions of a type of A/B file.
@@ -123,10 +126,6 @@ impl Kind {
         if bytes.len() < HEADER_BYTES || bytes[..4] != self.magic {
             return Err(DecodeError::Magic);
         }
-        let version = u16::from_le_bytes([bytes[8], bytes[9]]);
-        if !(self.oldest..=self.version).contains(&version) {
-            return Err(DecodeError::Version { found: version, current: self.version });
-        }
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let len = u64_at(24);
         let available = (bytes.len() - HEADER_BYTES) as u64;
@@ -137,6 +136,11 @@ impl Kind {
         let crc = u32::from_le_bytes(bytes[4..8].try_into().expect("four bytes"));
         if crc32c::crc32c(&bytes[8..end]) != crc {
             return Err(DecodeError::Checksum);
+        }
+        // After the checksum, which is the same in all versions, so that a corrupt slot is not taken for a newer one.
+        let version = u16::from_le_bytes([bytes[8], bytes[9]]);
+        if !(self.oldest..=self.version).contains(&version) {
+            return Err(DecodeError::Version { found: version, current: self.version });
         }
         if [u64_at(16), u64_at(32), u64_at(40)].into_iter().any(|count| count > COUNT_MAX) {
             return Err(DecodeError::OutOfRange);
@@ -207,6 +211,7 @@ impl Kind {
             match self.decode(&bytes) {
                 Ok(Some(slot)) if found.as_ref().is_none_or(|f| f.generation < slot.generation) => found = Some(slot),
                 Ok(_) => {}
+                Err(error @ DecodeError::Version { .. }) => return Err(ReadError::Unsupported { path, error }),
                 Err(error) => errors.push(SlotError::Corrupt { path, error }),
             }
         }
@@ -253,7 +258,8 @@ mod tests {
         for bit in 0..(HEADER_BYTES + 300) * 8 {
             let mut bad = bytes.to_vec();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(KIND.decode(&Bytes::from(bad)).is_err(), "bit {bit}");
+            let error = KIND.decode(&Bytes::from(bad)).expect_err("a flipped bit is detected");
+            assert!(!matches!(error, DecodeError::Version { .. }), "bit {bit}");
         }
         assert_eq!(KIND.decode(&Bytes::from_static(&[0; 4_096])), Ok(None));
         assert!(KIND.decode(&bytes.slice(..200)).is_err());
