@@ -440,6 +440,7 @@ mod tests {
             | Call::UnloadShare { .. }
             | Call::LogBounds
             | Call::AppendDeadLetters { .. }
+            | Call::CheckReplica { .. }
             | Call::ShareState {
                 operation:
                     StateOperation::Create { .. }
@@ -473,6 +474,7 @@ mod tests {
             ("unload share", request(Call::UnloadShare { group: "group".into() })),
             ("log bounds", request(Call::LogBounds)),
             ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),
+            ("check replica", request(Call::CheckReplica { broker: 7 })),
             ("responses", PeerCalls::Responses(vec![(id, 3)])),
             ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
             ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
