@@ -17,14 +17,14 @@ use corelog_perf::outcome::Outcome;
 use corelog_perf::server::Server;
 use corelog_perf::terminal;
 use corelog_perf::workload::options::{RecordedOptions, RunOptions};
-use corelog_perf::workload::{Bench, consume, outcome, produce};
+use corelog_perf::workload::{Bench, consume, outcome, produce, queue};
 use corelog_perf::{Error, Result};
 
 use crate::native::recorder::Recorder;
 use crate::native::{self, Client, PhaseConfig, RecordCounts};
 use crate::progress;
 
-/// Number of partitions, streams or queues.
+/// Number of producers and of consumers. Each has its own partition, stream or queue, except in [`Phase::Queue`].
 pub const QUEUES: usize = 4;
 /// Bytes of each record.
 pub const RECORD_BYTES: usize = 200;
@@ -32,6 +32,8 @@ pub const RECORD_BYTES: usize = 200;
 pub const BATCH_RECORDS: usize = 300;
 /// Maximum in-flight batches per producer.
 pub const IN_FLIGHT: usize = 5;
+/// Records that each share group reads in [`Phase::Queue`].
+const SHARE_GROUP_RECORDS: u64 = 2_000_000;
 
 /// Benchmark phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,11 +44,15 @@ pub enum Phase {
     Consume,
     /// Produce and consume at a fixed rate to measure latency.
     EndToEnd,
+    /// Drain one queue with competing consumers that acknowledge every record.
+    Queue,
 }
 
 impl Phase {
     /// All phases in execution order.
-    pub const ALL: [Self; 3] = [Self::Produce, Self::Consume, Self::EndToEnd];
+    pub const ALL: [Self; 4] = [Self::Produce, Self::Consume, Self::EndToEnd, Self::Queue];
+    /// The phases in which a queue has a single consumer.
+    pub const STREAMING: [Self; 3] = [Self::Produce, Self::Consume, Self::EndToEnd];
 
     /// Name used in output and file names.
     pub fn name(self) -> &'static str {
@@ -54,7 +60,27 @@ impl Phase {
             Self::Produce => "produce",
             Self::Consume => "consume",
             Self::EndToEnd => "end-to-end",
+            Self::Queue => "queue",
         }
+    }
+
+    /// Name of the topic, or prefix of the queues' names.
+    fn topic(self) -> &'static str {
+        match self {
+            Self::Produce | Self::Consume => "bulk",
+            Self::EndToEnd => "through",
+            Self::Queue => "work",
+        }
+    }
+
+    /// Number of partitions, streams or queues.
+    fn queues(self) -> usize {
+        if self == Self::Queue { 1 } else { QUEUES }
+    }
+
+    /// Whether the phase only reads records that were written before it.
+    pub fn reads_backlog(self) -> bool {
+        matches!(self, Self::Consume | Self::Queue)
     }
 }
 
@@ -94,18 +120,22 @@ pub struct Load<'a> {
 impl Load<'_> {
     /// Runs the phase as a `corelog bench` workload with the given topic configs.
     pub fn with_bench(&self, settings: &[(&str, &str)]) -> Result<Outcome> {
-        let mut line = self.run_options();
+        let mut line = self.run_options(self.plan.warm_up);
         let mut option = |name: &str, value: String| line.extend([format!("--{name}"), value]);
         option("record-size", RECORD_BYTES.to_string());
-        option("topic", if self.phase == Phase::EndToEnd { "through" } else { "bulk" }.to_owned());
+        option("topic", self.phase.topic().to_owned());
         if self.phase != Phase::Consume {
-            option("partitions", QUEUES.to_string());
+            option("partitions", self.phase.queues().to_string());
             settings.iter().for_each(|(key, value)| option("topic-config", format!("{key}={value}")));
         }
         match self.phase {
             Phase::Produce => line.push("--keep".to_owned()),
             Phase::Consume => line.push("--existing".to_owned()),
             Phase::EndToEnd => option("rate", self.plan.rate.to_string()),
+            Phase::Queue => {
+                option("consumers", QUEUES.to_string());
+                option("fill", SHARE_GROUP_RECORDS.to_string());
+            }
         }
         self.supervise(|stop, progress| {
             let bootstrap = vec![Address { host: "127.0.0.1".to_owned(), port: self.ports[0] }];
@@ -115,27 +145,42 @@ impl Load<'_> {
                 Phase::Produce => parse::<produce::Produce>(&line).run(&mut bench),
                 Phase::Consume => parse::<consume::Consume>(&line).run(&mut bench),
                 Phase::EndToEnd => parse::<produce::EndToEnd>(&line).run(&mut bench),
+                Phase::Queue => parse::<queue::Queue>(&line).run(&mut bench),
             }
         })
     }
 
     /// Runs the phase with a native-protocol client.
     pub fn with_native_client<C: Client>(&self, connect: impl AsyncFnOnce() -> Result<C> + Send) -> Result<Outcome> {
-        let run: RunOptions = parse(&self.run_options());
+        self.run_native(self.phase, connect)
+    }
+
+    /// Writes the backlog of [`Phase::Queue`] with a native-protocol client.
+    pub fn fill<C: Client>(&self, connect: impl AsyncFnOnce() -> Result<C> + Send) -> Result<()> {
+        self.run_native(Phase::Produce, connect)?.interrupted.map_or(Ok(()), |reason| Err(Error::Aborted(reason)))
+    }
+
+    /// Runs the clients of `phase` on the queues of [`Self::phase`].
+    fn run_native<C: Client>(&self, phase: Phase, connect: impl AsyncFnOnce() -> Result<C> + Send) -> Result<Outcome> {
+        // A warm-up would drain a queue that cannot be replayed.
+        let warm_up = if phase.reads_backlog() && !self.supports_replay { Duration::ZERO } else { self.plan.warm_up };
+        let run: RunOptions = parse(&self.run_options(warm_up));
         let timing = run.timing()?;
-        let (phase, rate, filled, supports_replay) = (self.phase, self.plan.rate, self.filled, self.supports_replay);
+        let (rate, filled, supports_replay) = (self.plan.rate, self.filled, self.supports_replay);
+        let queues = self.phase.queues();
+        let names = std::array::from_fn(|client| format!("{}-{}", self.phase.topic(), client % queues));
         self.supervise(|stop, progress| {
             let measured = worker_pool::run_threads(&timing, stop, progress, |clock, window, reports| {
                 let reports = reports.clone();
                 Ok(vec![move |abort: &AtomicBool| {
                     let recorder = Recorder::new(clock, window, reports);
                     let mut filled = filled.lock().expect("lock poisoned");
-                    let config = PhaseConfig { phase, rate, filled: *filled, supports_replay, abort };
+                    let config = PhaseConfig { phase, names, rate, filled: *filled, supports_replay, abort };
                     *filled = native::run_phase(&config, recorder, connect)?;
                     Ok(())
                 }])
             })?;
-            let shown = RecordedOptions::default().with("record-size", RECORD_BYTES).with("queues", QUEUES);
+            let shown = RecordedOptions::default().with("record-size", RECORD_BYTES).with("queues", queues);
             let mut outcome = outcome(self.phase.name(), &run, shown, measured);
             outcome.latencies.retain(|latency| C::STORES_RECORDS || latency.name != ACK);
             Ok(outcome)
@@ -143,10 +188,7 @@ impl Load<'_> {
     }
 
     /// Builds the command line for [`RunOptions`].
-    fn run_options(&self) -> Vec<String> {
-        // A warm-up would drain a queue that cannot be replayed.
-        let warm_up =
-            if self.phase == Phase::Consume && !self.supports_replay { Duration::ZERO } else { self.plan.warm_up };
+    fn run_options(&self, warm_up: Duration) -> Vec<String> {
         let options = [
             ("warm-up", warm_up.as_secs_f64().to_string()),
             ("duration", self.plan.duration.as_secs_f64().to_string()),

@@ -1,14 +1,14 @@
 //! Single-threaded load generator for brokers that do not speak the Kafka protocol.
 //!
 //! Each broker implements [`Client`], [`Sender`] and [`Receiver`]; scheduling and statistics are common. A queue stands
-//! for a Kafka partition and has one producer and at most one consumer. Each record starts with its scheduled send
-//! time, from which the consumer computes end-to-end latency.
+//! for a Kafka partition. Each record starts with its scheduled send time, from which the consumer computes end-to-end
+//! latency.
 
 mod producer;
 pub mod recorder;
 mod timer;
 
-use std::rc::Rc;
+use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub trait Client {
     /// Whether the broker stores and acknowledges records. If not, consumers run in every phase.
     const STORES_RECORDS: bool = true;
 
-    /// Creates a queue.
+    /// Creates a queue. In [`Phase::Queue`], this is called once for each producer.
     async fn create(&self, queue: &str) -> Result<()>;
 
     /// Opens a producer with its own connection.
@@ -54,13 +54,15 @@ pub trait Receiver {
     async fn receive(&mut self, on_record: &mut dyn FnMut(&[u8])) -> Result<()>;
 }
 
-/// Acknowledged record count of each queue.
+/// Acknowledged record count of each producer.
 pub type RecordCounts = [u64; QUEUES];
 
 /// Parameters of one phase.
 pub struct PhaseConfig<'a> {
     /// Phase to run.
     pub phase: Phase,
+    /// The queue of each producer and consumer.
+    pub names: [String; QUEUES],
     /// Records per second in [`Phase::EndToEnd`].
     pub rate: u64,
     /// Records written by [`Phase::Produce`].
@@ -79,7 +81,6 @@ pub fn run_phase<C: Client>(
 ) -> Result<RecordCounts> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::context("cannot start the async runtime", error))?;
-    let recorder = Rc::new(recorder);
     let result = runtime.block_on(async {
         tokio::select! {
             result = clients(config, &recorder, connect) => result,
@@ -94,32 +95,38 @@ pub fn run_phase<C: Client>(
 
 async fn clients<C: Client>(
     config: &PhaseConfig<'_>,
-    recorder: &Rc<Recorder>,
+    recorder: &Recorder,
     connect: impl AsyncFnOnce() -> Result<C>,
 ) -> Result<RecordCounts> {
     let client = connect().await?;
-    let name = |queue: usize| format!("{}-{queue}", if config.phase == Phase::EndToEnd { "through" } else { "bulk" });
-    let (mut producers, consumers) = (Vec::new(), FuturesUnordered::<LocalBoxFuture<'_, Result<()>>>::new());
-    for queue in 0..QUEUES {
-        if config.phase != Phase::Consume {
-            client.create(&name(queue)).await?;
+    let backlogs = match config.phase {
+        Phase::Queue => vec![Cell::new(config.filled.iter().sum())],
+        Phase::Produce | Phase::Consume | Phase::EndToEnd => config.filled.map(Cell::new).into(),
+    };
+    let (mut producers, mut consumers) = (Vec::new(), FuturesUnordered::<LocalBoxFuture<'_, Result<()>>>::new());
+    for (name, backlog) in config.names.iter().zip(backlogs.iter().cycle()) {
+        if !config.phase.reads_backlog() {
+            client.create(name).await?;
         }
         if config.phase != Phase::Produce || !C::STORES_RECORDS {
-            let receiver = client.receiver(&name(queue)).await?;
-            let again = config.filled[queue];
-            let (client, recorder, name) = (&client, recorder.clone(), name(queue));
+            let receiver = client.receiver(name).await?;
+            let client = &client;
             consumers.push(Box::pin(async move {
-                match config.phase {
-                    Phase::Consume => {
-                        consume_backlog(client, receiver, &name, again, config.supports_replay, &recorder).await
-                    }
-                    _ => consume_tail(receiver, &recorder).await,
+                match config.phase.reads_backlog() {
+                    true => consume_backlog(client, receiver, name, backlog, config.supports_replay, recorder).await,
+                    false => consume_tail(receiver, recorder).await,
                 }
             }));
         }
     }
-    for queue in (0..QUEUES).filter(|_| config.phase != Phase::Consume) {
-        let sender = client.sender(&name(queue)).await?;
+    match config.phase {
+        Phase::Consume => return all(consumers).await.map(|()| config.filled),
+        // The first consumer to finish has received the last record.
+        Phase::Queue => return consumers.next().await.unwrap_or(Ok(())).map(|()| config.filled),
+        Phase::Produce | Phase::EndToEnd => {}
+    }
+    for (queue, name) in config.names.iter().enumerate() {
+        let sender = client.sender(name).await?;
         let schedule = (config.phase == Phase::EndToEnd).then(|| Schedule {
             rate: config.rate,
             clients: QUEUES as u64,
@@ -139,9 +146,6 @@ async fn clients<C: Client>(
         })
         .collect();
     let mut filled = config.filled;
-    if config.phase == Phase::Consume {
-        return all(consumers).await.map(|()| filled);
-    }
     let sent = async {
         let mut producers = producers;
         while let Some(done) = producers.next().await {
@@ -177,30 +181,30 @@ async fn consume_tail(mut receiver: impl Receiver, recorder: &Recorder) -> Resul
     }
 }
 
-/// Consumes a queue of `records` records until the window ends, restarting if the broker supports replay.
+/// Consumes the `left` records of a queue until the window ends, restarting if the broker supports replay.
 async fn consume_backlog<C: Client>(
     client: &C,
     mut receiver: C::Receiver,
     queue: &str,
-    records: u64,
+    left: &Cell<u64>,
     supports_replay: bool,
     recorder: &Recorder,
 ) -> Result<()> {
-    let mut left = records;
-    while left > 0 && !recorder.is_over() {
+    let records = left.get();
+    while left.get() > 0 && !recorder.is_over() {
         // Bound the wait in case the consumer stalls.
         let until_end = Duration::from_nanos(recorder.left());
         let mut on_record = |record: &[u8]| {
             recorder.seen(record);
-            left = left.saturating_sub(1);
+            left.set(left.get().saturating_sub(1));
         };
         match timeout(until_end, receiver.receive(&mut on_record)).await {
             Ok(result) => result?,
             Err(_) => break,
         }
-        if left == 0 && supports_replay {
+        if left.get() == 0 && supports_replay {
             receiver = client.receiver(queue).await?;
-            left = records;
+            left.set(records);
         }
     }
     Ok(())

@@ -34,7 +34,7 @@ pub trait Peer {
 
     /// Supported phases.
     fn phases(&self) -> &'static [Phase] {
-        &Phase::ALL
+        &Phase::STREAMING
     }
 
     /// Whether consumed records can be read again.

@@ -19,7 +19,7 @@ const SATURATED_PERCENT: f64 = 90.0;
 /// Below this fraction of the target rate, the achieved rate is shown.
 const RATE_REACHED_FRACTION: f64 = 0.95;
 
-const HEADINGS: [&str; 10] = [
+const HEADINGS: [&str; 12] = [
     "",
     "acknowledged when",
     "in, records/s",
@@ -28,6 +28,8 @@ const HEADINGS: [&str; 10] = [
     "out, CPU-s/GB",
     "ack p50 / p99 / p99.9, ms",
     "end to end p50 / p99 / p99.9, ms",
+    "queue, records/s",
+    "queue, records/CPU-s",
     "memory, MB",
     "% of raw receive / write / send",
 ];
@@ -72,7 +74,7 @@ pub fn markdown(results: &Results, plan: &Plan, rounds: u32, started_ms: i64) ->
     Ok(text)
 }
 
-fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10]> {
+fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 12]> {
     let of = |phase: Phase| row.outcomes.iter().find(|(of, _)| *of == phase).map(|(_, outcome)| outcome);
     let (bulk, out, end_to_end) = (of(Phase::Produce), of(Phase::Consume), of(Phase::EndToEnd));
     let rate = |outcome: Option<&Outcome>| {
@@ -100,7 +102,14 @@ fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10]> {
         let times = end_to_end.as_ref().and_then(|run| run.latency(name)).map(percentiles_ms);
         times.map_or_else(missing, |[p50, p99, p999, _]| [p50, p99, p999].map(show).join(" / ") + &note)
     };
-    let peaks = row.outcomes.iter().filter_map(|(_, outcome)| outcome.cost).map(|cost| cost.resident_peak);
+    let queue = of(Phase::Queue);
+    let per_cpu_second = queue.and_then(|outcome| {
+        let (records, cost) = (outcome.output.records as f64, outcome.cost?);
+        let per = |seconds: f64| if seconds > 0.0 { show(records / seconds) } else { missing() };
+        Some(format!("{} / {}", per(cost.cpu_process), per(cost.cpu_machine)))
+    });
+    // Not all brokers have a queue phase.
+    let peaks = [bulk, out, of(Phase::EndToEnd)].into_iter().filter_map(|outcome| Some(outcome?.cost?.resident_peak));
     let peak = peaks.max().filter(|peak| *peak > 0);
     let percent = |outcome: Option<&Outcome>, prefix: &str| {
         let Some(outcome) = outcome else { return Ok(Vec::new()) };
@@ -119,6 +128,8 @@ fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10]> {
         cpu(out),
         times(ACK),
         times(END_TO_END),
+        rate(queue),
+        per_cpu_second.unwrap_or_else(missing),
         peak.map_or_else(missing, |peak| show((peak as f64 / 1e6).round())),
         if parts.is_empty() { missing() } else { parts.join(" / ") },
     ])

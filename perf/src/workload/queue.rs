@@ -72,7 +72,6 @@ impl Queue {
             self.fill.fill(bench, topic, &self.records)?;
             let (begin, end) = topic.range(&mut bench.driver)?;
             let total = end.iter().map(|(partition, end)| (end - begin[partition]) as u64).sum();
-            self.run.pin_thread()?;
             let (mut warm_up, mut measured) = (0.0, Measurement::default());
             while measured.seconds < timing.duration.as_secs_f64() && !bench.stop.load(Ordering::Relaxed) {
                 let (seconds, records, cost) = self.pass(bench, topic, total, pid)?;
@@ -127,7 +126,8 @@ impl Queue {
         let (pass, config) = (Pass::default(), bench.client_config());
         let result = std::thread::scope(|scope| {
             let member = || {
-                let result = self.consume(config.clone(), &group, &topic.name, &pass);
+                let result =
+                    self.run.pin_thread().and_then(|()| self.consume(config.clone(), &group, &topic.name, &pass));
                 pass.is_over.store(true, Ordering::Relaxed);
                 result
             };

@@ -9,7 +9,7 @@ use corelog_perf::{Error, Result};
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::run;
-use crate::load::Load;
+use crate::load::{Load, Phase};
 
 /// Corelog with topics of one durability.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +50,11 @@ impl Peer for Corelog {
         command.args(["start", "--memory", "1G", "--metrics", "off", "--data-dir"]).arg(instance.dir.join("data"));
         command.args(["--listen", &format!("127.0.0.1:{}", instance.ports[0])]);
         Server::start(&mut command, &instance.dir.join("log"))
+    }
+
+    fn phases(&self) -> &'static [Phase] {
+        // The topic's durability does not apply to the acknowledgements of a share group.
+        if self.setting == "fsync" { &Phase::ALL } else { &Phase::STREAMING }
     }
 
     fn load(&self, load: &Load<'_>) -> Result<Outcome> {

@@ -11,7 +11,7 @@ use corelog_perf::{Error, Result};
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{maven, run, version_of_jar};
-use crate::load::Load;
+use crate::load::{Load, Phase};
 
 /// Kafka with one flush policy.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +61,8 @@ impl Kafka {
              listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
              log.dirs={}\n\
              offsets.topic.replication.factor=1\n\
+             share.coordinator.state.topic.replication.factor=1\n\
+             share.coordinator.state.topic.min.isr=1\n\
              {flush}",
             instance.dir.join("data").display(),
         )
@@ -90,6 +92,10 @@ impl Peer for Kafka {
         fs::write(&properties, self.properties(instance)).map_err(Error::at_path(&properties))?;
         run(&mut Self::java(instance, &jars, "kafka.tools.StorageTool", &properties))?;
         Server::start(&mut Self::java(instance, &jars, "kafka.Kafka", &properties), &instance.dir.join("log"))
+    }
+
+    fn phases(&self) -> &'static [Phase] {
+        &Phase::ALL
     }
 
     fn load(&self, load: &Load<'_>) -> Result<Outcome> {

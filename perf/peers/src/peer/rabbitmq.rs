@@ -22,7 +22,7 @@ use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProper
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{debian, libraries};
-use crate::load::Load;
+use crate::load::{Load, Phase};
 use crate::native::{Client, Receiver, Sender};
 
 /// Queue type.
@@ -133,13 +133,24 @@ impl Peer for RabbitMq {
         Ok(Server::start(&mut command, &instance.dir.join("log"))?.with_helper(registry))
     }
 
+    fn phases(&self) -> &'static [Phase] {
+        match self {
+            Self::Stream => &Phase::STREAMING,
+            Self::Quorum => &Phase::ALL,
+        }
+    }
+
     fn supports_replay(&self) -> bool {
         *self == Self::Stream
     }
 
     fn load(&self, load: &Load<'_>) -> Result<Outcome> {
         let address = format!("amqp://guest:guest@127.0.0.1:{}/%2f", load.ports[0]);
-        load.with_native_client(async || Ok(Address { kind: *self, address }))
+        let connect = async || Ok(Address { kind: *self, address: address.clone() });
+        if load.phase == Phase::Queue {
+            load.fill(connect)?;
+        }
+        load.with_native_client(connect)
     }
 }
 
