@@ -59,6 +59,9 @@ struct GroupTopic {
     /// Number of partitions [default: the existing count, or 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
+    /// Keep the topic if this run created it
+    #[arg(long)]
+    keep: bool,
 }
 
 /// The consumer group under test.
@@ -74,8 +77,8 @@ impl Groups {
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         let pid = self.run.process()?;
         self.run.pin_thread()?;
-        let partitions = self.topic.partitions;
-        let options = TopicOptions { topic: self.topic.topic.clone(), partitions, ..TopicOptions::default() };
+        let GroupTopic { topic, partitions, keep } = self.topic.clone();
+        let options = TopicOptions { topic, partitions, keep, ..TopicOptions::default() };
         with_topic(bench, &options, |bench, topic| {
             let id = format!("{}-{}", topic.name, std::process::id());
             let mut group = Group { client_set: ClientSet::new()?, members: Vec::new(), topic, id };
@@ -123,6 +126,7 @@ impl Groups {
             let mut outcome = outcome("groups", &self.run, recorded, measured);
             outcome.metrics.clear();
             outcome.metrics.insert("all members join at once, s".to_owned(), first.as_secs_f64());
+            outcome.metrics.extend(outcome.cost.map(|cost| ("CPU seconds, process".to_owned(), cost.cpu_process)));
             Ok(outcome)
         })
     }

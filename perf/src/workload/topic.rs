@@ -26,6 +26,9 @@ const PARTITIONS_PER_REQUEST: i32 = 5_000;
 /// Time limit for metadata changes to become visible.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Additional time for each partition to become ready. On one core, Kafka needs minutes to create 10,000 logs.
+const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(50);
+
 /// Time limit for reaching the broker during cleanup.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -162,7 +165,8 @@ impl Topic {
 
     fn offsets(&self, driver: &mut Driver, position: Position) -> Result<Offsets> {
         let partitions: Vec<i32> = (0..self.leaders.len() as i32).collect();
-        let found = offsets(driver, &self.name, &partitions, position, false, METADATA_TIMEOUT);
+        let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * partitions.len() as u32;
+        let found = offsets(driver, &self.name, &partitions, position, false, timeout);
         found.map_err(|error| Error::context(format!("topic {}", self.name), error))
     }
 }
