@@ -189,7 +189,8 @@ pub(crate) struct ApiSpec {
     handler: Handler,
     access: Access,
     pub(crate) routing: Routing,
-    /// The request waits while unsent responses exceed the hard memory limit.
+    /// The request waits while unsent responses exceed the hard memory limit, or the iteration has built enough
+    /// such responses.
     pub(crate) has_large_response: bool,
     /// Consecutive requests on a connection may be in flight together.
     pub(crate) is_pipelined: bool,

@@ -21,6 +21,10 @@ pub const REQUEST_ENTRIES_MAX: usize = 110_000;
 /// Backlogged requests dispatched per event loop iteration.
 pub const REQUESTS_PER_ITERATION_MAX: usize = 256;
 
+/// Bytes of responses to Metadata and the other describing APIs that are built before other requests get their turn. The
+/// last response may exceed it. Metadata takes about 26 bytes per partition.
+pub const LARGE_RESPONSE_BYTES_PER_ITERATION: usize = 128 << 10;
+
 /// Partitions per incremental fetch session (KIP-227). Larger fetches get no session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;
 

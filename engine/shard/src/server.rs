@@ -39,7 +39,7 @@ use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
-use crate::io::{Action, LogLevel, Pieces, Verified};
+use crate::io::{Action, LogLevel, Piece, Pieces, Verified};
 use crate::limits;
 use crate::metrics::{RequestStats, ServerStats};
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
@@ -297,6 +297,7 @@ impl KafkaServer {
 
     /// Dispatches queued requests, one per connection at a time.
     pub(crate) fn poll_requests(&mut self, env: &mut Env<'_>) {
+        self.scheduler.renew_budget();
         for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
             let write = if self.purgatory.awaits_proposals() { None } else { self.metadata_writes.pop() };
             if let Some(id) = write {
@@ -417,7 +418,13 @@ impl KafkaServer {
             if api.routing == Routing::MetadataShard && !env.cx.topology.is_metadata_shard() {
                 return Ok(HandlerResult::Forward(METADATA_SHARD));
             }
-            api.invoke(env.services, &mut env.cx, &request_cx)
+            let result = api.invoke(env.services, &mut env.cx, &request_cx);
+            if api.has_large_response
+                && let Ok(HandlerResult::Respond(response)) = &result
+            {
+                self.scheduler.charge_large_response(response.pieces.iter().map(Piece::memory).sum());
+            }
+            result
         });
         if let Some(repaired) = result.as_ref().err().and_then(|error| request.repaired(error)) {
             return self.invoke(env, &repaired, attempt);

@@ -15,6 +15,7 @@ use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
 use crate::handlers::records::produce::SuspendedProduce;
 use crate::handlers::{ApiSpec, Request};
+use crate::limits;
 use crate::partition::transactions::Verdict;
 use crate::types::{ConnectionId, RequestId};
 
@@ -47,6 +48,10 @@ pub(super) struct Scheduler {
     blocked_on_memory: VecDeque<ConnectionId>,
     /// Connections whose next Produce request waits for other shards to release forwarded frames.
     blocked_on_forwarding: VecDeque<ConnectionId>,
+    /// Connections whose next response may be large, while this iteration's budget for such responses is exhausted.
+    blocked_on_budget: VecDeque<ConnectionId>,
+    /// The part of that budget that is used.
+    large_response_bytes: usize,
 }
 
 impl Scheduler {
@@ -77,6 +82,10 @@ impl Scheduler {
             self.blocked_on_memory.extend(connection.enqueue().then_some(id));
             return false;
         }
+        if api.has_large_response && !self.has_budget() {
+            self.blocked_on_budget.extend(connection.enqueue().then_some(id));
+            return false;
+        }
         if !api.appends_records {
             return true;
         }
@@ -92,6 +101,21 @@ impl Scheduler {
             }
         }
         is_admitted
+    }
+
+    /// Charges a response of an API with [`ApiSpec::has_large_response`].
+    pub(super) fn charge_large_response(&mut self, bytes: usize) {
+        self.large_response_bytes += bytes;
+    }
+
+    /// Renews the budget for large responses. Call this just before [`Self::poll`], so that new requests cannot take it
+    /// from the queued ones.
+    pub(super) fn renew_budget(&mut self) {
+        self.large_response_bytes = 0;
+    }
+
+    fn has_budget(&self) -> bool {
+        self.large_response_bytes < limits::LARGE_RESPONSE_BYTES_PER_ITERATION
     }
 
     /// Returns a request from another shard if it may be dispatched, and queues it otherwise.
@@ -178,8 +202,10 @@ impl Scheduler {
         if let Some(task) = self.poll_producer(cx, connections) {
             return Some(task);
         }
+        let has_budget = self.has_budget();
         let id = (self.blocked_on_memory.pop_front_if(|_| !memory.is_over_hard_limit(cx)))
             .or_else(|| self.blocked_on_forwarding.pop_front_if(|_| !forwarded.is_full(cx)))
+            .or_else(|| self.blocked_on_budget.pop_front_if(|_| has_budget))
             .or_else(|| self.ready.pop_front())?;
         if let Some(connection) = connections.get(id) {
             connection.dequeue();
@@ -215,13 +241,14 @@ impl Scheduler {
     /// Removes a connection from all queues.
     pub(super) fn remove(&mut self, id: ConnectionId) {
         self.blocked_producers.retain(|queued| *queued != Source::Connection(id));
-        for queue in [&mut self.ready, &mut self.blocked_on_memory, &mut self.blocked_on_forwarding] {
+        let Self { ready, blocked_on_memory, blocked_on_forwarding, blocked_on_budget, .. } = self;
+        for queue in [ready, blocked_on_memory, blocked_on_forwarding, blocked_on_budget] {
             queue.retain(|queued| *queued != id);
         }
     }
 
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() || !self.blocked_on_budget.is_empty()
     }
 
     pub(super) fn has_suspended(&self) -> bool {
@@ -238,6 +265,7 @@ impl Scheduler {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.ready.len() + self.blocked_producers() + self.blocked_on_memory() + self.blocked_on_forwarding.len()
+        let blocked = self.blocked_on_memory() + self.blocked_on_forwarding.len() + self.blocked_on_budget.len();
+        self.ready.len() + self.blocked_producers() + blocked
     }
 }

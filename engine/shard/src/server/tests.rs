@@ -81,6 +81,32 @@ fn responses_follow_request_order() {
 }
 
 #[test]
+fn metadata_storm_does_not_delay_produce() {
+    let mut host = TestBroker::new();
+    host.create_topic("t", 500, &[]);
+    let (producer, members) = (host.open(1), (2..202).map(|number| host.open(number)).collect::<Vec<_>>());
+    let frame = bytes::Bytes::from(host.frame(12, &MetadataRequest { topics: None, ..Default::default() }));
+    let mut actions = Vec::new();
+    for &connection in &members {
+        host.queue(Event::Frame { connection, frame: frame.clone() }, &mut actions);
+    }
+    host.execute(actions);
+    produce(&mut host, producer, "t", &["a"]);
+    let (_, delayed, queued, _) = host.server().size();
+    assert_eq!(delayed, 1, "the produce request is dispatched");
+    assert!(queued > members.len() / 2, "{queued} requests are left for later iterations");
+
+    host.disconnect(members[199]);
+    while host.server().next_deadline() == Some(Instant::ZERO) {
+        host.tick();
+    }
+    assert!(members[..199].iter().all(|id| host.try_reply(*id).is_some()));
+    host.commit();
+    host.reply(producer);
+    assert!(is_quiescent(&mut host));
+}
+
+#[test]
 fn fetch_behind_a_long_poll_holds_no_records() {
     let mut host = TestBroker::new();
     host.create_topic("full", 1, &[SMALL_SEGMENTS]);
