@@ -29,12 +29,10 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 14] = [
+const LISTS: [(&[Mutant], &[&str]); 12] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
-    (reads::MUTANTS, &[]),
-    (reads::CLUSTER_MUTANTS, &["--cluster"]),
-    (reads::REPAIR_MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
+    (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),
     (groups::MUTANTS, &[]),
