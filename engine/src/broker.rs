@@ -518,6 +518,10 @@ impl StateMachine for Machine {
         Machine::unsent_bytes(self)
     }
 
+    fn commit_phase(&self) -> corelog_shard::io::CommitPhase {
+        Machine::commit_phase(self)
+    }
+
     fn measures_time(&self) -> bool {
         Machine::measures_time(self)
     }

@@ -24,7 +24,9 @@ use crate::metrics::{MetricsCollector, Phase};
 use crate::net::distributor::{ConnectionDistributor, ControlCommand, ReactorInbox};
 use crate::net::listener::Listener;
 use crate::peer::{Connector, PeerTransport, WAITING_LOG_INTERVAL};
-use crate::reactor::{self, ClusterLink, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine};
+use crate::reactor::{
+    self, ClusterLink, Envelope, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine,
+};
 use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
@@ -178,7 +180,7 @@ impl Node {
             is_stopping: false,
             metrics: config.metrics.clone(),
         };
-        let endpoints = MeshEndpoint::<D::Message>::all(&notifiers);
+        let endpoints = MeshEndpoint::<Envelope<D::Message>>::all(&notifiers);
         let topology = |id| ShardTopology { shard_id: ShardId(id), shard_count: shard_count as u32 };
         let resources = (0..).map(topology).zip(endpoints).zip(memories);
         for (spec, ((topology, mesh), memory)) in shards.into_iter().zip(resources) {

@@ -7,17 +7,25 @@
 //! - The reactor sleeps only when no completion, event, message or expired deadline is pending.
 //! - A single-shard reactor accepts connections itself. With several shards, [`crate::node`] does.
 
+mod batching;
+mod config;
+mod machine;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event};
-use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::{ListenerId, Now, ShardId, ShardTopology};
+use corelog_shard::types::{ConnectionId, ListenerId, Now, ShardId, ShardTopology};
 
+use self::batching::Batching;
+pub use self::config::ReactorConfig;
+pub use self::machine::StateMachine;
 use crate::log::LimitedLog;
 use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
+use crate::net::connection::Connection;
 pub use crate::net::connections::ConnectionLimits;
 use crate::net::connections::{AcceptedConnection, CONNECTIONS_MAX, ConnectionEvent, Connections};
 use crate::net::distributor::{ControlCommand, ReactorInbox};
@@ -25,17 +33,14 @@ use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
 use crate::net::listener::{Accepted, Acceptor, Listener};
 use crate::peer::{Connector, PeerEvent};
-use crate::runtime::backend::BackendChoice;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::MeshEndpoint;
-use crate::runtime::provided::CHUNK_BYTES;
-use crate::runtime::ring::{Completion, Features, Ring, Token};
+use crate::runtime::ring::{Completion, Ring, Token};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
-use crate::sasl::{Sasl, Verifier};
+use crate::sasl::Verifier;
 pub use crate::stats::{ConnectionStats, ReactorStats};
-use crate::tls::TlsService;
 use crate::tls::handshakes::Handshakes;
 
 /// Process exit status after [`Exit::Fatal`].
@@ -50,112 +55,6 @@ const FREE_SPACE_US: u64 = 1_000_000;
 const MESSAGES_PER_ITERATION: usize = 256;
 /// Descriptors reserved for files, capped at a quarter of the open file limit.
 const DESCRIPTORS_FOR_FILES: u64 = 2048;
-
-/// The sans-I/O logic that a reactor drives: a shard or a test double.
-pub trait StateMachine {
-    /// Message type exchanged between the shards of a node.
-    type Message: Send + 'static;
-    /// Removes the payload of the next [`Action::Send`]. Required only if that action is emitted.
-    fn take_message(&mut self) -> Self::Message {
-        panic!("Action::Send without an outbox")
-    }
-    /// Handles one event and appends the resulting actions.
-    fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action>);
-    /// Called once per iteration, after all pending events.
-    fn poll(&mut self, now: Now, actions: &mut Vec<Action>);
-    /// Monotonic time at which the next [`Event::Tick`] is due.
-    fn next_deadline_us(&self) -> Option<u64>;
-    /// Bytes of memory that unsent responses withhold from other clients.
-    fn unsent_bytes(&self) -> usize {
-        0
-    }
-    /// Whether the reactor should time each call, for request quotas.
-    fn measures_time(&self) -> bool {
-        false
-    }
-    /// Reports the duration of the preceding call.
-    fn record_elapsed(&mut self, _now: Now, _elapsed_us: u64) {}
-    /// Starts asynchronous work that the next snapshot needs.
-    fn prepare_snapshot(&mut self, _now: Now) {}
-    /// Whether that work is in progress. It ends in [`Self::poll`].
-    fn is_preparing_snapshot(&self) -> bool {
-        false
-    }
-    /// Returns a metrics snapshot without per-partition metrics.
-    fn snapshot(&self) -> MetricsSnapshot {
-        MetricsSnapshot::default()
-    }
-    /// Adds the next slice of partition metrics and returns the position to resume from, if any. The limit applies to
-    /// the individually listed partitions of the whole node.
-    fn snapshot_partitions(
-        &self,
-        _from: usize,
-        _partitions_max: usize,
-        _snapshot: &mut MetricsSnapshot,
-    ) -> Option<usize> {
-        None
-    }
-}
-
-/// Reactor settings. Limits apply per reactor unless they are described as node-wide.
-#[derive(Clone, Debug)]
-pub struct ReactorConfig {
-    /// Core to pin the thread to.
-    pub cpu: Option<usize>,
-    /// `socket.request.max.bytes`. One request at a time may exceed `frame_memory_bytes`.
-    pub request_bytes_max: usize,
-    /// Node-wide budget for requests above 16 KiB, charged until the shard drops them.
-    pub frame_memory_bytes: usize,
-    /// Number of 16 KiB receive buffers. Must be a power of two.
-    pub receive_buffers: u16,
-    /// Connection memory limits and timeouts.
-    pub connections: ConnectionLimits,
-    /// Node-wide connection limit, applied in addition to `quota`.
-    pub connections_max: usize,
-    /// Node-wide connection quotas, which can change at run time.
-    pub quota: ConnectionQuota,
-    /// The backend and kernel features to use where available.
-    pub features: Features,
-    /// Decides whether a lack of locked memory causes a fallback to epoll or an error.
-    pub backend_choice: BackendChoice,
-    /// The name of each listener, in order, for metrics.
-    pub listener_names: Vec<String>,
-    /// The listeners that use TLS.
-    pub tls: TlsService,
-    /// The SASL limits and thread.
-    pub sasl: Sasl,
-    /// Collector to report metrics to.
-    pub metrics: Option<MetricsCollector>,
-}
-
-impl Default for ReactorConfig {
-    fn default() -> Self {
-        Self {
-            cpu: None,
-            request_bytes_max: 100 * 1024 * 1024,
-            frame_memory_bytes: 256 * 1024 * 1024,
-            receive_buffers: 128,
-            connections: ConnectionLimits::default(),
-            connections_max: 10_000,
-            quota: ConnectionQuota::default(),
-            features: Features::NEWEST,
-            backend_choice: BackendChoice::Auto,
-            listener_names: vec!["PLAINTEXT".to_owned()],
-            tls: TlsService::default(),
-            sasl: Sasl::default(),
-            metrics: None,
-        }
-    }
-}
-
-impl ReactorConfig {
-    /// Upper bound on the receive memory of a single reactor.
-    pub fn memory_bytes_max(&self) -> usize {
-        usize::from(self.receive_buffers) * CHUNK_BYTES
-            + self.frame_memory_bytes
-            + self.connections.unfinished_bytes_max
-    }
-}
 
 /// Outcome of running a reactor.
 #[derive(Debug)]
@@ -180,6 +79,10 @@ pub struct ReactorError {
 impl ReactorError {
     pub(crate) fn new(context: &'static str, error: io::Error) -> Self {
         Self { context, error }
+    }
+
+    fn backend(error: io::Error) -> Self {
+        Self::new("the I/O backend failed", error)
     }
 }
 
@@ -259,7 +162,14 @@ pub(crate) enum Mode<M> {
     /// The reactor's own ring.
     SingleShard { acceptors: Vec<Acceptor>, limiter: ConnectionLimiter, stop: Stop },
     /// Other threads, which signal the inbox's notifier.
-    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<M>, cluster: Option<ClusterLink> },
+    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<Envelope<M>>, cluster: Option<ClusterLink> },
+}
+
+/// The unit of transfer between reactors.
+pub(crate) enum Envelope<M> {
+    Message(M),
+    /// A detached connection and the payload of its [`Action::Move`].
+    Connection(Box<(Box<Connection>, M)>),
 }
 
 /// The means to execute the actions of cluster mode.
@@ -295,6 +205,9 @@ struct Reactor<D: StateMachine> {
     is_scrape_requested: bool,
     log: LimitedLog,
     verifier: Option<Verifier>,
+    /// The destination and payload of each connection that is about to move.
+    moves: BTreeMap<ConnectionId, (ShardId, D::Message)>,
+    batching: Batching,
 }
 
 impl<D: StateMachine> Reactor<D> {
@@ -333,6 +246,8 @@ impl<D: StateMachine> Reactor<D> {
             is_scrape_requested: false,
             log: LimitedLog::new(topology),
             verifier: None,
+            moves: BTreeMap::new(),
+            batching: Batching::default(),
         }
     }
 
@@ -350,7 +265,7 @@ impl<D: StateMachine> Reactor<D> {
         self.submit()?;
         ready();
         loop {
-            self.iterate();
+            self.iterate()?;
             match &self.state {
                 State::Fatal(message) => {
                     let message = message.clone();
@@ -377,9 +292,8 @@ impl<D: StateMachine> Reactor<D> {
         }
     }
 
-    /// Handles completions, messages and expired deadlines.
-    fn iterate(&mut self) {
-        self.counts.iterations += 1;
+    /// Delivers completions and messages.
+    fn deliver_events(&mut self) {
         self.now = clock::now();
         let mut completions = std::mem::take(&mut self.completions);
         self.ring.drain(&mut completions);
@@ -397,6 +311,20 @@ impl<D: StateMachine> Reactor<D> {
         self.deliver_messages();
         self.deliver_io_events();
         self.flush_messages();
+    }
+
+    /// Handles completions, messages and expired deadlines.
+    fn iterate(&mut self) -> Result<(), ReactorError> {
+        self.counts.iterations += 1;
+        self.deliver_events();
+        if self.ring.can_batch()
+            && let Some(wait) = self.batching.pace(self.machine.commit_phase(), self.now.monotonic.0)
+        {
+            self.ring.submit_and_wait_for(wait.completions, wait.until_us).map_err(ReactorError::backend)?;
+            self.deliver_events();
+        }
+        let now_us = self.now.monotonic.0;
+        self.ring.set_commit_weight(self.batching.before_poll(self.machine.commit_phase(), now_us));
         if self.is_active() && self.machine.next_deadline_us().is_some_and(|at| at <= now_us) {
             self.deliver(Event::Tick);
         }
@@ -407,17 +335,28 @@ impl<D: StateMachine> Reactor<D> {
         self.flush_messages();
         self.connections.flush(&mut self.ring, now_us);
         self.connections.set_charged_bytes(self.machine.unsent_bytes(), now_us);
+        self.batching.after_poll(self.machine.commit_phase(), now_us);
         self.advance_scrape();
         if let Mode::MultiShard { inbox, .. } = &self.mode {
-            inbox.report(self.connections_received, self.connections_received - self.connections.clients() as u64);
+            inbox.report(
+                self.connections_received,
+                self.connections_received.wrapping_sub(self.connections.clients() as u64),
+            );
         }
+        Ok(())
     }
 
     fn handle_completion(&mut self, completion: &Completion) {
         let now_us = self.now.monotonic.0;
         match completion.token {
             Token::File(index) => self.files.completed(&mut self.ring, index, completion.outcome()),
-            Token::Receive(index) => self.connections.received(&mut self.ring, index, completion, now_us),
+            Token::Receive(index) => {
+                self.connections.received(&mut self.ring, index, completion, now_us);
+                match self.connections.has_light_input(index) {
+                    true => self.batching.record_input(),
+                    false => self.batching.record_urgent(),
+                }
+            }
             Token::Send(index) => self.connections.sent(&mut self.ring, index, completion, now_us),
             Token::Accept(index) => self.handle_accept(index, completion),
             Token::Stop => self.handle_stop(),
@@ -594,8 +533,19 @@ impl<D: StateMachine> Reactor<D> {
     fn deliver_messages(&mut self) {
         for _ in 0..MESSAGES_PER_ITERATION {
             let Mode::MultiShard { mesh, .. } = &mut self.mode else { return };
-            let Some((from, message)) = mesh.next() else { return };
-            self.deliver(Event::Message { from, message });
+            match mesh.next() {
+                Some((from, Envelope::Message(message))) => {
+                    self.batching.record_input();
+                    self.deliver(Event::Message { from, message });
+                }
+                Some((_, Envelope::Connection(moved))) if matches!(self.state, State::Running) => {
+                    let connection = self.connections.attach(&mut self.ring, moved.0);
+                    self.deliver(Event::ConnectionMoved { connection, state: moved.1 });
+                    self.connections.resume(&mut self.ring, connection, self.now.monotonic.0);
+                }
+                Some((_, Envelope::Connection(_))) => {}
+                None => return,
+            }
         }
     }
 
@@ -621,7 +571,16 @@ impl<D: StateMachine> Reactor<D> {
                 }
                 ConnectionEvent::TlsChecked(check, result) => self.deliver(Event::TlsChecked { check, result }),
                 ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
-                ConnectionEvent::Closed(connection) => self.deliver(Event::ConnectionClosed { connection }),
+                ConnectionEvent::Closed(connection) => {
+                    self.deliver(Event::ConnectionClosed { connection });
+                    self.moves.remove(&connection);
+                }
+                ConnectionEvent::Detached(moved) => {
+                    let connection = moved.id;
+                    let (to, state) = self.moves.remove(&connection).expect("the shard requested the move");
+                    self.mesh().send(to, Envelope::Connection(Box::new((moved, state))));
+                    self.deliver(Event::ConnectionClosed { connection });
+                }
                 ConnectionEvent::Frames(connection) => {
                     while let Some(frame) = self.connections.take_frame(connection) {
                         self.deliver(Event::Frame { connection, frame });
@@ -688,12 +647,18 @@ impl<D: StateMachine> Reactor<D> {
             match action {
                 Action::Io { op, steps } => self.files.start(&mut self.ring, op, steps),
                 Action::Reply { connection, pieces } => {
+                    self.batching.record_urgent();
                     self.connections.reply(&mut self.ring, connection, pieces, now_us);
                 }
-                Action::Send { to } => match &mut self.mode {
-                    Mode::MultiShard { mesh, .. } => mesh.send(to, self.machine.take_message()),
-                    Mode::SingleShard { .. } => panic!("a single shard cannot send messages"),
-                },
+                Action::Send { to } => {
+                    self.batching.record_urgent();
+                    let message = self.machine.take_message();
+                    self.mesh().send(to, Envelope::Message(message));
+                }
+                Action::Move { connection, to } => {
+                    self.moves.insert(connection, (to, self.machine.take_message()));
+                    self.connections.begin_move(&mut self.ring, connection, now_us);
+                }
                 Action::Verify { connection, verification } => {
                     self.verifier.as_ref().expect("a listener uses SASL").submit(connection, verification);
                 }
@@ -725,6 +690,13 @@ impl<D: StateMachine> Reactor<D> {
         self.actions = actions;
     }
 
+    fn mesh(&mut self) -> &mut MeshEndpoint<Envelope<D::Message>> {
+        match &mut self.mode {
+            Mode::MultiShard { mesh, .. } => mesh,
+            Mode::SingleShard { .. } => panic!("a single shard cannot send messages"),
+        }
+    }
+
     fn cluster(&self) -> &ClusterLink {
         match &self.mode {
             Mode::MultiShard { cluster: Some(cluster), .. } => cluster,
@@ -733,7 +705,7 @@ impl<D: StateMachine> Reactor<D> {
     }
 
     fn submit(&mut self) -> Result<(), ReactorError> {
-        self.ring.submit().map_err(|error| ReactorError { context: "the I/O backend failed", error })
+        self.ring.submit().map_err(ReactorError::backend)
     }
 
     /// Submits the queued I/O and sleeps unless work is pending.
@@ -750,12 +722,16 @@ impl<D: StateMachine> Reactor<D> {
         {
             return self.submit();
         }
-        let slept = self.ring.submit_and_wait_until(until_us);
+        let slept = match self.batching.wait(self.now.monotonic.0).filter(|_| self.ring.has_weighted_commit()) {
+            Some(wait) => {
+                self.ring.submit_and_wait_for(wait.completions, wait.until_us.min(until_us.unwrap_or(u64::MAX)))
+            }
+            None => self.ring.submit_and_wait_until(until_us),
+        };
         if let Mode::MultiShard { inbox, .. } = &self.mode {
             inbox.notifier().awake();
         }
-        self.counts.sleeps +=
-            u64::from(slept.map_err(|error| ReactorError { context: "the I/O backend failed", error })?);
+        self.counts.sleeps += u64::from(slept.map_err(ReactorError::backend)?);
         Ok(())
     }
 

@@ -24,6 +24,8 @@ pub struct ConnectionStats {
     pub rejected: u64,
     /// Connections closed for an error, such as an invalid frame length or a stall.
     pub faulty: u64,
+    /// Connections that arrived from another shard.
+    pub moved: u64,
     /// Completed TLS handshakes.
     pub tls_handshakes: u64,
     /// Failed TLS handshakes.
@@ -42,6 +44,7 @@ impl ReactorStats {
         self.connections.accepted += other.connections.accepted;
         self.connections.rejected += other.connections.rejected;
         self.connections.faulty += other.connections.faulty;
+        self.connections.moved += other.connections.moved;
         self.connections.tls_handshakes += other.connections.tls_handshakes;
         self.connections.tls_failures += other.connections.tls_failures;
         self.connections.frames += other.connections.frames;

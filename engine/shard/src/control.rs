@@ -320,7 +320,9 @@ impl Node {
                 self.has_changed = true;
             }
             (Phase::Running, Event::Stop) => self.phase = Phase::Fencing { until: cx.now + FENCING_TIMEOUT },
-            (_, Event::ConnectionOpened { connection, .. }) => cx.actions.push(Action::Close(connection)),
+            (_, Event::ConnectionOpened { connection, .. } | Event::ConnectionMoved { connection, .. }) => {
+                cx.actions.push(Action::Close(connection))
+            }
             (
                 _,
                 Event::Stop

@@ -197,7 +197,15 @@ pub enum Event<M> {
         /// The identity in the client's TLS certificate, or else anonymous.
         principal: Principal,
     },
-    /// The connection was closed by the client, by an error or by [`Action::Close`]. This is its last event.
+    /// A client connection arrived after an [`Action::Move`]. Its input is not paused.
+    ConnectionMoved {
+        /// The connection's new id.
+        connection: ConnectionId,
+        /// The payload of the action.
+        state: M,
+    },
+    /// The connection was closed by the client, by an error or by [`Action::Close`], or it has moved. This is its last
+    /// event.
     ConnectionClosed {
         /// The connection that ended.
         connection: ConnectionId,
@@ -334,6 +342,15 @@ pub enum Action {
     ResumeInput(ConnectionId),
     /// Flushes queued responses, then closes the connection.
     Close(ConnectionId),
+    /// Flushes the queued responses of a paused client connection, then passes it to another shard, together with its
+    /// undelivered input and the next message in the sender's outbox. [`Event::ConnectionClosed`] follows here. Unless the
+    /// connection has ended, [`Event::ConnectionMoved`] follows there.
+    Move {
+        /// The connection. It has no request in flight.
+        connection: ConnectionId,
+        /// The receiving shard.
+        to: ShardId,
+    },
     /// Sets the limits for new connections. Open connections are unaffected.
     LimitConnections(ConnectionBounds),
     /// Reads key stores and trust stores for new connections. Emitted only by a node with TLS listeners.
@@ -352,6 +369,17 @@ pub enum Action {
     },
     /// Shutdown is complete. No further action follows.
     Stopped,
+}
+
+/// The progress of a shard's group commit. It is only a hint: a reactor may ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitPhase {
+    /// A small durable commit is open, and the next poll submits it.
+    Open,
+    /// One durable commit is being written. Further small appends are submitted only after it completes.
+    Writing,
+    /// The journal is idle, has large commits or needs no sync, or appends are replicated.
+    Other,
 }
 
 /// The parts of a response frame, usually just one.

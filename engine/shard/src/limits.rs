@@ -25,6 +25,9 @@ pub const REQUESTS_PER_ITERATION_MAX: usize = 256;
 /// last response may exceed it. Metadata takes about 26 bytes per partition.
 pub const LARGE_RESPONSE_BYTES_PER_ITERATION: usize = 128 << 10;
 
+/// Long polls that read new records per iteration. Produce requests are received and committed between such slices.
+pub const WOKEN_FETCHES_PER_ITERATION: usize = 32;
+
 /// Partitions per incremental fetch session (KIP-227). Larger fetches get no session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;
 

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::control::ControlPlane;
-use crate::io::Action;
+use crate::io::{Action, CommitPhase};
 use crate::metrics::MetricsSnapshot;
 use crate::shard::{Event, Message, Shard};
 use crate::types::{Instant, Micros, Now};
@@ -65,6 +65,12 @@ impl Machine {
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
         self.as_shard().map_or(0, Shard::unsent_bytes)
+    }
+
+    /// See [`Shard::commit_phase`].
+    #[inline]
+    pub fn commit_phase(&self) -> CommitPhase {
+        self.as_shard().map_or(CommitPhase::Other, Shard::commit_phase)
     }
 
     /// See [`Shard::measures_time`].

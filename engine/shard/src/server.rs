@@ -9,6 +9,7 @@
 //! - Records are read only when the response is the next to be sent on its connection and read memory is available.
 //! - Each call does bounded work. If more remains, [`KafkaServer::next_deadline`] returns [`Instant::ZERO`].
 
+mod affinity;
 mod authentication;
 mod connection;
 mod connections;
@@ -17,11 +18,13 @@ mod read_memory;
 mod scatter_gather;
 mod scheduler;
 
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 use core::fmt::Display;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_replication::controller::Rejection;
@@ -35,7 +38,7 @@ use crate::handlers::delayed::{
     ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status, TlsChecked,
     Trigger, Wait,
 };
-use crate::handlers::messages::{ShardRequest, ShardResponse};
+use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
@@ -48,6 +51,7 @@ use crate::quota::Kind;
 use crate::security::AuditEvent;
 use crate::storage::{Fetched, LogEvents, PartitionId};
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
+use affinity::{Affinity, Moves};
 use authentication::{Authenticator, Progress};
 use connection::Connection;
 use connections::Connections;
@@ -69,7 +73,14 @@ pub(crate) struct KafkaServer {
     forwarded: ForwardedRequests,
     metadata_writes: MetadataWriteQueue,
     memory: ReadMemory,
+    /// Long polls that have ended and wait for their turn to read, in order.
+    woken: VecDeque<RequestId>,
+    /// The number of those that have had their turn in this iteration.
+    woken_served: usize,
+    /// Scratch buffer, empty between calls.
+    watchers: Vec<(RequestId, usize)>,
     requests: RequestStats,
+    moves: Moves,
     is_stopping: bool,
     /// The end of the current interval, and its number of disconnects for bad requests.
     rejections: (Instant, u32),
@@ -100,8 +111,39 @@ impl KafkaServer {
         }
     }
 
+    pub(crate) fn handle_connection_moved(&mut self, env: &mut Env<'_>, id: ConnectionId, state: MovedConnection) {
+        if let Some(mechanism) = state.mechanism {
+            self.authenticator.handle_moved(id, state.session.clone(), mechanism);
+        }
+        env.services.clients.extend(state.client.map(|client| (id, client)));
+        self.connections.insert(&env.cx, id, state.session);
+        let connection = self.connections.get(id).expect("just inserted");
+        (connection.authenticated_until, connection.affinity) =
+            (state.authenticated_until, Affinity::after(state.moves));
+        if self.is_stopping {
+            self.close(env, id);
+        }
+    }
+
+    /// Decides whether a shard that has `connections` may pass one of them to this shard.
+    pub(crate) fn accepts_move(&self, connections: usize) -> bool {
+        !self.is_stopping && affinity::is_balanced(connections, self.connections.len())
+    }
+
+    /// Starts moving a connection if its `destination` has accepted it.
+    pub(crate) fn handle_move_decision(&mut self, env: &mut Env<'_>, id: ConnectionId, destination: Option<ShardId>) {
+        match self.connections.get_open(id).filter(|_| destination.is_some()) {
+            Some(connection) => {
+                connection.destination = destination;
+                self.flush(env, id);
+            }
+            None => self.moves.end(id),
+        }
+    }
+
     pub(crate) fn handle_connection_closed(&mut self, env: &mut Env<'_>, id: ConnectionId) {
-        self.cancel_requests(env, id);
+        let in_flight = self.connections.get(id).map_or(0..0, |connection| connection.in_flight());
+        self.cancel_requests(env, id, in_flight);
         let Some(mut connection) = self.connections.remove(id) else { return };
         self.memory.release_sent(id, &mut connection);
         if connection.is_queued() {
@@ -154,11 +196,14 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::Acknowledged(Acknowledged));
             }
         }
+        let mut watchers = core::mem::take(&mut self.watchers);
         for partition in &events.advanced {
-            for (id, index) in self.purgatory.watchers(*partition).collect::<Vec<_>>() {
+            watchers.extend(self.purgatory.watchers(*partition));
+            for (id, index) in watchers.drain(..) {
                 self.trigger(env, id, Trigger::NewRecords(NewRecords(index)));
             }
         }
+        self.watchers = watchers;
         for partition in &events.removed {
             self.interrupt_watchers(env, *partition);
         }
@@ -284,7 +329,7 @@ impl KafkaServer {
         for id in self.purgatory.ids() {
             self.trigger(env, id, Trigger::Interrupted(Interrupted));
         }
-        for id in self.connections.ids().collect::<Vec<_>>() {
+        for id in self.connections.ids() {
             self.connections.get(id).expect("connection was just listed").drop_backlog();
             self.flush(env, id);
         }
@@ -314,15 +359,27 @@ impl KafkaServer {
         self.metadata_writes.poll_barrier(env.cx.metadata);
     }
 
-    /// Advances the operations that wait for a coordinator or for read memory.
+    /// Advances the operations that wait for a coordinator, for read memory or for their turn to read.
     pub(crate) fn poll_delayed(&mut self, env: &mut Env<'_>) {
+        while let Some(id) = self.woken.pop_front_if(|_| self.woken_served < limits::WOKEN_FETCHES_PER_ITERATION) {
+            self.woken_served += 1;
+            self.try_read(env, id);
+        }
         self.deliver_service_triggers(env);
         self.retry_reads(env);
     }
 
+    /// Resets the per-iteration budget of woken long polls.
+    pub(crate) fn reset_fan_out_budget(&mut self) {
+        self.woken_served = 0;
+    }
+
     /// Returns the monotonic time by which the next iteration must run.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        if self.scheduler.has_ready() || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty() {
+        if self.scheduler.has_ready()
+            || !self.woken.is_empty()
+            || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty()
+        {
             return Some(Instant::ZERO);
         }
         let deadlines =
@@ -347,7 +404,7 @@ impl KafkaServer {
 
     pub(crate) fn stats(&self) -> ServerStats {
         ServerStats {
-            connections: self.connections.ids().len() as u64,
+            connections: self.connections.len() as u64,
             requests_waiting: self.purgatory.len() as u64,
             blocked_produce_requests: self.scheduler.blocked_producers() as u64,
             fetches_waiting_for_memory: self.memory.waiting.len() as u64,
@@ -448,6 +505,7 @@ impl KafkaServer {
         request_cx.to.client = client;
         if let Some(connection) = self.connections.get(request_cx.request.id.connection) {
             connection.client = client;
+            connection.affinity.record_request(request_cx.to.api);
             if api.appends_records {
                 cx.quotas.record(client, Kind::Produce, request_cx.request.frame.len() as f64, now);
             }
@@ -508,6 +566,12 @@ impl KafkaServer {
             HandlerResult::Delay(operation, registrations) => {
                 if let Some(connection) = connection {
                     connection.set_weight(id.number, registrations.weight);
+                    let is_due =
+                        |owner| connection.affinity.record_forwarded(owner, env.cx.config.connection_move_requests);
+                    let owner = if let Delayed::Produce(produce) = &operation { produce.remote_owner() } else { None };
+                    if owner.is_some_and(is_due) {
+                        self.moves.propose(env, id.connection, registrations.shards[0], self.connections.len());
+                    }
                     for shard in &registrations.shards {
                         self.forwarded.forward(env, *shard, original());
                     }
@@ -515,7 +579,10 @@ impl KafkaServer {
                     // A slow follower must not use up the origin's forwarding budget.
                     env.send_response(id, ShardResponse::Appended);
                 }
-                self.purgatory.insert(id, operation, registrations.deadline);
+                match (&operation, registrations.deadline) {
+                    (Delayed::Produce(_), Some(deadline)) => self.purgatory.insert_short_lived(id, operation, deadline),
+                    (_, deadline) => self.purgatory.insert(id, operation, deadline),
+                }
                 self.register(id, registrations);
             }
             HandlerResult::QueuedForMetadata(write, deadline) => {
@@ -555,6 +622,7 @@ impl KafkaServer {
     /// Delivers an event to a delayed operation, unless that has already completed or been cancelled.
     pub(crate) fn trigger(&mut self, env: &mut Env<'_>, id: RequestId, trigger: Trigger) {
         let Some(operation) = self.purgatory.get_mut(id) else { return };
+        let is_fan_out = matches!(trigger, Trigger::NewRecords(_));
         self.memory.used_bytes -= operation.held_bytes();
         let status = operation.try_complete(env, trigger);
         self.memory.used_bytes += operation.held_bytes();
@@ -568,7 +636,11 @@ impl KafkaServer {
             }
             Status::ReadyToRead => {
                 self.purgatory.unwatch(id);
-                self.try_read(env, id);
+                match is_fan_out {
+                    // One append may wake any number of consumers. Producers get their responses first.
+                    true => self.woken.push_back(id),
+                    false => self.try_read(env, id),
+                }
             }
             Status::Complete => {
                 self.complete(env, id);
@@ -661,6 +733,9 @@ impl KafkaServer {
         }
         self.scheduler.wake(id, connection);
         update_input(&mut env.cx, id, connection);
+        if connection.destination.is_some() {
+            self.moves.poll(env, id, connection, &self.authenticator, &self.forwarded);
+        }
     }
 
     /// Closes a connection after a bad request. Warnings are rate-limited, because clients reconnect and retry.
@@ -688,16 +763,20 @@ impl KafkaServer {
     /// Closes a connection and cancels its requests. Responses already passed to the reactor are still sent.
     fn close(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let Some(connection) = self.connections.get_open(id) else { return };
+        let in_flight = connection.in_flight();
         connection.start_closing();
         env.cx.actions.push(Action::Close(id));
-        self.cancel_requests(env, id);
+        self.cancel_requests(env, id, in_flight);
     }
 
-    fn cancel_requests(&mut self, env: &mut Env<'_>, connection: ConnectionId) {
+    fn cancel_requests(&mut self, env: &mut Env<'_>, connection: ConnectionId, numbers: Range<u64>) {
+        self.moves.end(connection);
         self.authenticator.remove(connection);
         self.scheduler.cancel(connection);
-        while let Some((id, operation)) = self.purgatory.take_any_of(connection) {
-            self.cancel(env, id, operation);
+        for id in numbers.map(|number| RequestId { connection, number }) {
+            if let Some(operation) = self.purgatory.take(id) {
+                self.cancel(env, id, operation);
+            }
         }
     }
 
@@ -713,7 +792,7 @@ impl KafkaServer {
     pub(crate) fn size(&self) -> (usize, usize, usize, usize) {
         let queued =
             self.scheduler.len() + self.memory.waiting.len() + self.forwarded.len() + self.metadata_writes.len();
-        (self.connections.ids().len(), self.purgatory.len(), queued, self.memory.used_bytes)
+        (self.connections.len(), self.purgatory.len(), queued, self.memory.used_bytes)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::context::Context;
 pub use crate::coordinator::stats::{CommittedOffset, GroupStats};
 use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
-use crate::io::{Action, IoError, OpId, OpOwner, TlsUpdate};
+use crate::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
 use crate::metadata::{Applied, Metadata};
 use crate::partition::calls::Calls;
 use crate::partition::replica::{self, ReplicaContext};
@@ -184,8 +184,12 @@ impl Shard {
             Event::Verified { connection, result } => {
                 server.handle_verified_login(&mut env, connection, result.map(|it| *it))
             }
+            Event::ConnectionMoved { connection, state } => {
+                let Body::Moved(state) = state.0 else { panic!("not the payload of a move: {state:?}") };
+                server.handle_connection_moved(&mut env, connection, *state);
+            }
             Event::ConnectionClosed { connection } => {
-                env.services.handle_connection_closed(connection);
+                env.services.remove_client(connection);
                 server.handle_connection_closed(&mut env, connection);
                 env.services.close_share_sessions(&mut env.cx, connection);
             }
@@ -236,7 +240,7 @@ impl Shard {
         }
     }
 
-    /// Removes the next outgoing message. Call this once for each [`Action::Send`], in order.
+    /// Removes the next outgoing message. Call this once for each [`Action::Send`] and [`Action::Move`], in order.
     ///
     /// # Panics
     /// If there is no such action.
@@ -271,6 +275,7 @@ impl Shard {
         self.audit.poll(now.monotonic, actions);
         self.has_more |= self.logs.reset_recompression_budget();
         self.logs.reset_lookup_budget();
+        self.server.reset_fan_out_budget();
         if core::mem::take(&mut self.connection_limits_changed) && self.topology.is_metadata_shard() {
             let ip_rates = ip_rates(self.metadata.image());
             actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
@@ -283,6 +288,13 @@ impl Shard {
             let (server, shutdown, mut env) = self.split(now, actions);
             shutdown.poll(&mut env, server);
         }
+    }
+
+    /// Returns the progress of the group commit, by which the reactor schedules its iterations.
+    #[inline]
+    pub fn commit_phase(&self) -> CommitPhase {
+        // A leader sends records to its followers while it syncs, so it must see them at once.
+        if self.replicas.is_clustered() { CommitPhase::Other } else { self.logs.commit_phase() }
     }
 
     /// Whether request quotas need the duration of each call to [`Self::handle`] and [`Self::poll`].
@@ -458,6 +470,15 @@ impl Shard {
             }
             Body::Probe => self.services.outbox.send(from, Body::Progress(self.logs.journal_progress()), actions),
             Body::Submit(_) | Body::Operation(..) | Body::Progress(_) => unreachable!("addressed to the control plane"),
+            Body::MoveRequest { connection, connections } => {
+                let is_accepted = self.server.accepts_move(connections);
+                self.services.outbox.send(from, Body::MoveDecision { connection, is_accepted }, actions);
+            }
+            Body::MoveDecision { connection, is_accepted } => {
+                let (server, _, mut env) = self.split(now, actions);
+                server.handle_move_decision(&mut env, connection, is_accepted.then_some(from));
+            }
+            Body::Moved(_) => unreachable!("delivered with its connection"),
             Body::Stop => {
                 let (server, shutdown, mut env) = self.split(now, actions);
                 shutdown.begin(&mut env, server);

@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use core::fmt;
+use core::hash::{BuildHasherDefault, Hasher};
 use core::net::SocketAddr;
 use core::ops::{Add, AddAssign, Sub};
 
@@ -264,6 +265,30 @@ pub(crate) struct RequestId {
     pub(crate) connection: ConnectionId,
     /// Zero-based sequence number on the connection.
     pub(crate) number: u64,
+}
+
+/// A hash table keyed by ids that the broker assigns. Sort its keys wherever their order affects an action.
+pub(crate) type IdMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<IdHasher>>;
+
+/// A multiplicative hash. It does not resist collisions, so clients must not choose the keys.
+#[derive(Default)]
+pub(crate) struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+    }
+
+    #[inline]
+    fn write_u64(&mut self, value: u64) {
+        self.0 = self.0.wrapping_add(value).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        // The table takes the bucket from the low bits, but the high bits are mixed best.
+        self.0.rotate_left(26)
+    }
 }
 
 /// The position of a record in a partition's log. The difference of two offsets is a plain `i64`.

@@ -145,6 +145,8 @@ pub(crate) struct Connection {
     /// Complete frames awaiting delivery.
     frames: VecDeque<Bytes>,
     paused: bool,
+    /// The connection leaves this reactor once its I/O has ended.
+    is_moving: bool,
     /// The last frame was a large one.
     last_frame_was_large: bool,
     /// The largest frame so far.
@@ -193,6 +195,7 @@ impl Connection {
             large: None,
             frames: VecDeque::new(),
             paused: false,
+            is_moving: false,
             last_frame_was_large: false,
             largest_frame_bytes: 0,
             more_expected: false,
@@ -225,6 +228,11 @@ impl Connection {
 
     pub(crate) fn is_unauthenticated(&self) -> bool {
         self.unauthenticated_bytes_max.is_some()
+    }
+
+    /// Whether the last receive had only small frames and emptied the socket.
+    pub(crate) fn has_light_input(&self) -> bool {
+        self.large.is_none() && !self.last_frame_was_large && !self.more_expected
     }
 
     pub(crate) fn has_large_frame(&self) -> bool {
@@ -321,6 +329,34 @@ impl Connection {
         Ok(())
     }
 
+    /// Ends the I/O of a paused connection. A large frame is still received until its buffer is full.
+    pub(crate) fn begin_move(&mut self, io: &mut Io<'_>) {
+        assert!(self.paused, "only a paused connection moves");
+        self.is_moving = true;
+        if self.socket.is_receiving() && self.large.is_none() {
+            self.socket.cancel_receive(io.ring);
+        }
+    }
+
+    /// Whether the connection is ready for [`Connection::detach`].
+    pub(crate) fn can_move(&self) -> bool {
+        self.is_moving
+            && self.is_open()
+            && !self.socket.is_busy()
+            && self.unsent() == 0
+            && self.large.as_ref().is_none_or(|large| large.deferred)
+    }
+
+    pub(crate) fn detach(&self, ring: &mut Ring) {
+        self.socket.detach(ring);
+    }
+
+    /// Continues on another reactor, still paused.
+    pub(crate) fn attach(&mut self, ring: &mut Ring, id: ConnectionId, key: u32) {
+        self.socket.attach(ring, key);
+        (self.id, self.key, self.is_moving, self.flush_scheduled) = (id, key, false, false);
+    }
+
     /// Starts a receive if none is in flight and the state permits it.
     pub(crate) fn receive(&mut self, io: &mut Io<'_>) {
         if self.socket.is_receiving() {
@@ -357,12 +393,13 @@ impl Connection {
                 let limit = self.frame_limit(io);
                 let large_length = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
                 io.ring.provided().give_back(buffer);
-                self.input_us = io.now_us;
+                (self.input_us, self.last_frame_was_large) = (io.now_us, false);
                 if let Some(length) = large_length.map_err(CloseReason::BadLength)? {
                     let head = self.decoder.take_large();
                     self.begin_large(length, head, io);
                 }
             }
+            Received::PartialLength if self.is_moving => self.decoder.begin(self.socket.take_partial_length()),
             Received::PartialLength => self.socket.receive_rest_of_length(io.ring),
             Received::Length(bytes) => {
                 let length = self.frame_limit(io).check(bytes).map_err(CloseReason::BadLength)?;
@@ -371,7 +408,7 @@ impl Connection {
                     self.begin_large(length, Bytes::new(), io);
                 } else {
                     self.last_frame_was_large = false;
-                    self.decoder.begin(bytes);
+                    self.decoder.begin(&bytes);
                 }
             }
             Received::Filled { buffer, count } => {

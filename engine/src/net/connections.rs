@@ -131,6 +131,8 @@ pub(crate) enum ConnectionEvent {
     /// All queued responses were sent.
     Drained(ConnectionId),
     Closed(ConnectionId),
+    /// The connection has left the table after [`Connections::begin_move`].
+    Detached(Box<Connection>),
     PeerOpened(ConnectionId, Option<ConnectId>, PeerIdentity),
     PeerFrames(ConnectionId),
     PeerClosed(ConnectionId),
@@ -359,17 +361,44 @@ impl Connections {
         address: SocketAddr,
         listener: Option<ListenerId>,
     ) -> &mut Connection {
-        self.serial = (self.serial + 1) % (1 << SERIAL_BITS);
-        let entry = self.slab.vacant_entry();
-        let key = entry.key() as u32;
+        let id = self.next_id();
         ring.attach(stream.as_raw_fd());
-        let shard = u64::from(self.shard.0) << (KEY_BITS + SERIAL_BITS);
-        let id = ConnectionId(shard | self.serial << KEY_BITS | u64::from(key));
-        assert_eq!(id.shard(), self.shard);
-        let connection = entry.insert(Box::new(Connection::new(id, address, listener, stream, key)));
+        let connection =
+            self.slab.vacant_entry().insert(Box::new(Connection::new(id, address, listener, stream, key_of(id))));
         connection.unauthenticated_bytes_max =
             listener.and_then(|id| *self.unauthenticated_bytes_max.get(usize::from(id.0))?);
         connection
+    }
+
+    /// Returns the id of the slab's next entry.
+    fn next_id(&mut self) -> ConnectionId {
+        self.serial = (self.serial + 1) % (1 << SERIAL_BITS);
+        let shard = u64::from(self.shard.0) << (KEY_BITS + SERIAL_BITS);
+        ConnectionId(shard | self.serial << KEY_BITS | self.slab.vacant_key() as u64)
+    }
+
+    /// Prepares a paused client for another reactor. [`ConnectionEvent::Detached`] follows unless it ends first.
+    pub(crate) fn begin_move(&mut self, ring: &mut Ring, id: ConnectionId, now_us: u64) {
+        self.with_id(ring, id, now_us, |connection, io| {
+            connection.begin_move(io);
+            Ok(())
+        });
+    }
+
+    /// Registers a client that another reactor has detached. It is paused.
+    pub(crate) fn attach(&mut self, ring: &mut Ring, mut connection: Box<Connection>) -> ConnectionId {
+        let id = self.next_id();
+        connection.attach(ring, id, key_of(id));
+        self.per_listener[usize::from(connection.listener.expect("only clients move").0)].1 += 1;
+        self.partial_bytes += connection.partial_bytes();
+        self.counts.moved += 1;
+        self.slab.insert(connection);
+        id
+    }
+
+    /// See [`Connection::has_light_input`].
+    pub(crate) fn has_light_input(&self, key: u32) -> bool {
+        self.slab.get(key as usize).is_none_or(|connection| connection.has_light_input())
     }
 
     /// Handles a receive completion.
@@ -688,12 +717,18 @@ impl Connections {
             }
         }
         self.partial_bytes = self.partial_bytes - partial_bytes + connection.partial_bytes();
-        if connection.can_drop() {
+        let can_move = connection.can_move();
+        if can_move || connection.can_drop() {
             match connection.listener {
                 Some(listener) => self.per_listener[usize::from(listener.0)].1 -= 1,
                 None => self.peers -= 1,
             }
-            self.slab.remove(key as usize);
+            let connection = self.slab.remove(key as usize);
+            if can_move {
+                connection.detach(ring);
+                self.partial_bytes -= connection.partial_bytes();
+                self.events.push_back(ConnectionEvent::Detached(connection));
+            }
         }
     }
 }

@@ -45,7 +45,7 @@ pub(crate) struct ReactorInbox {
     connections: Mailbox<AcceptedConnection>,
     peer_events: Mailbox<PeerEvent>,
     command: AtomicU8,
-    /// Totals reported by the reactor: connections received and connections closed.
+    /// Totals reported by the reactor: connections received, and the wrapping difference to those it has. Moves count too.
     taken: AtomicU64,
     closed: AtomicU64,
 }
@@ -123,7 +123,7 @@ struct ReactorHandle {
 
 impl ReactorHandle {
     fn open(&self) -> u64 {
-        self.assigned - self.inbox.closed.load(Ordering::Relaxed)
+        self.assigned.wrapping_sub(self.inbox.closed.load(Ordering::Relaxed))
     }
 
     /// Whether the reactor has stopped draining its inbox.

@@ -55,8 +55,8 @@ impl FrameDecoder {
         self.partial.len()
     }
 
-    /// Starts a small frame whose length prefix was received separately.
-    pub(crate) fn begin(&mut self, length: [u8; FRAME_PREFIX_BYTES]) {
+    /// Starts a frame with part of its length prefix, or a small frame with all of it.
+    pub(crate) fn begin(&mut self, length: &[u8]) {
         assert!(self.partial.is_empty(), "a frame is unfinished");
         self.partial = length.to_vec();
     }

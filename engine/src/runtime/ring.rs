@@ -266,6 +266,13 @@ impl Ring {
         }
     }
 
+    /// Forgets a socket that stays open and has no operation in flight.
+    pub(crate) fn detach(&mut self, fd: RawFd) {
+        if let Driver::Epoll(epoll) = &mut self.driver {
+            epoll.detach(fd);
+        }
+    }
+
     /// Queues an operation for the next [`Ring::submit`].
     ///
     /// # Safety
@@ -277,7 +284,7 @@ impl Ring {
         // SAFETY: Guaranteed by the caller.
         unsafe {
             match &mut self.driver {
-                Driver::Uring(uring) => uring.push(uring::entry(op).user_data(token.encode())),
+                Driver::Uring(uring) => uring.push_op(op, token),
                 Driver::Epoll(epoll) => epoll.push(op, token),
             }
         }
@@ -313,9 +320,35 @@ impl Ring {
     /// `false` if pending work kept it from sleeping.
     pub(crate) fn submit_and_wait_until(&mut self, until_us: Option<u64>) -> io::Result<bool> {
         match &mut self.driver {
-            Driver::Uring(uring) => uring.submit_and_wait_until(until_us),
+            Driver::Uring(uring) => uring.submit_and_wait(1, until_us),
             Driver::Epoll(epoll) => epoll.run(&mut self.provided, true, until_us),
         }
+    }
+
+    /// Like [`Ring::submit_and_wait_until`], but io_uring sleeps until it has `count` completions.
+    pub(crate) fn submit_and_wait_for(&mut self, count: usize, until_us: u64) -> io::Result<bool> {
+        match &mut self.driver {
+            Driver::Uring(uring) => uring.submit_and_wait(count, Some(until_us)),
+            Driver::Epoll(_) => self.submit_and_wait_until(Some(until_us)),
+        }
+    }
+
+    /// Makes each later durable write count as `weight` completions in [`Ring::submit_and_wait_for`]. It still has one
+    /// [`Completion`].
+    pub(crate) fn set_commit_weight(&mut self, weight: usize) {
+        if let Driver::Uring(uring) = &mut self.driver {
+            uring.commit_weight = weight;
+        }
+    }
+
+    /// Whether [`Ring::submit_and_wait_for`] respects its count.
+    pub(crate) fn can_batch(&self) -> bool {
+        matches!(self.driver, Driver::Uring(_))
+    }
+
+    /// Whether the latest durable write had a weight above 1.
+    pub(crate) fn has_weighted_commit(&self) -> bool {
+        matches!(&self.driver, Driver::Uring(uring) if uring.is_weighted)
     }
 
     /// Appends up to [`DRAIN_MAX`] reaped completions to `into`.
@@ -441,6 +474,26 @@ mod tests {
         Features::NEWEST.usable_backend();
         for wanted in Features::ALL {
             std::thread::spawn(move || check(wanted)).join().unwrap();
+        }
+    }
+
+    #[test]
+    fn weighted_commit_ends_a_batched_wait_with_one_completion() {
+        let file = tempfile::tempfile().unwrap();
+        for (wanted, fd) in Features::ALL.into_iter().flat_map(|it| [(it, file.as_raw_fd()), (it, -1)]) {
+            let mut ring = Ring::new(wanted, 4).unwrap();
+            ring.set_commit_weight(32);
+            let write = FileOp::Write { fd, buf: b"abc".as_ptr(), len: 3, offset: 0, flags: nix::libc::RWF_DSYNC };
+            // SAFETY: The buffer is static.
+            unsafe { ring.push(Op::File(write), Token::File(1)) };
+            let (mut completions, until_us) = (Vec::new(), monotonic_us() + 60_000_000);
+            while completions.is_empty() {
+                ring.submit_and_wait_for(32, until_us).unwrap();
+                ring.drain(&mut completions);
+            }
+            assert!(monotonic_us() < until_us, "only the timeout ended the wait");
+            let outcomes: Vec<_> = completions.iter().map(Completion::outcome).collect();
+            assert_eq!((outcomes, ring.in_flight), (vec![if fd < 0 { Err(Errno::EBADF) } else { Ok(3) }], 0));
         }
     }
 

@@ -117,6 +117,9 @@ pub(crate) struct SendBatch {
     pieces: Vec<libc::iovec>,
 }
 
+// SAFETY: The pointers are used only by the send in flight, and refer to heap memory of the socket that owns the batch.
+unsafe impl Send for SendBatch {}
+
 /// Free list of send batches.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "an in-flight header needs a stable address")]
@@ -157,6 +160,18 @@ impl Socket {
             fill_bytes: usize::MAX,
             has_polled: false,
         }
+    }
+
+    /// Ends the use of `ring`. No operation may be in flight.
+    pub(crate) fn detach(&self, ring: &mut Ring) {
+        assert!(!self.is_busy(), "an operation is in flight");
+        ring.detach(self.descriptor());
+    }
+
+    /// Continues on `ring` with a new slab key, after [`Socket::detach`].
+    pub(crate) fn attach(&mut self, ring: &mut Ring, key: u32) {
+        ring.attach(self.descriptor());
+        self.key = key;
     }
 
     pub(crate) fn is_receiving(&self) -> bool {
@@ -262,6 +277,7 @@ impl Socket {
             Ok(0) => return Ok(Received::End),
             Ok(count) => count as usize,
             Err(Errno::ENOBUFS) => return Ok(Received::NoBuffer),
+            Err(Errno::ECANCELED | Errno::EINTR) if matches!(receiving, Receiving::Length(1..)) => 0,
             Err(Errno::ECANCELED | Errno::EINTR) => {
                 let buffer = if let Receiving::Fill(buffer) = receiving { Some(buffer) } else { None };
                 return Ok(Received::Cancelled { buffer });
@@ -294,6 +310,13 @@ impl Socket {
         let Receiving::Length(have) = self.receiving else { unreachable!("no partial length prefix") };
         self.receiving = Receiving::Idle;
         self.receive_length(ring, have, true);
+    }
+
+    /// Takes a partially received length prefix instead of continuing it.
+    pub(crate) fn take_partial_length(&mut self) -> &[u8] {
+        let Receiving::Length(have) = self.receiving else { unreachable!("no partial length prefix") };
+        self.receiving = Receiving::Idle;
+        &self.length[..have]
     }
 
     /// Cancels the receive, which completes with the bytes received so far.

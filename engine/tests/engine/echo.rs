@@ -180,6 +180,7 @@ impl StateMachine for Echo {
             | Event::ConnectFailed { .. }
             | Event::PeerFrame { .. }
             | Event::PeerClosed { .. } => panic!("peer event on a standalone node"),
+            Event::ConnectionMoved { .. } => panic!("no move was requested"),
             Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::LogDirSpace(_) => {}

@@ -1,7 +1,7 @@
 //! Multi-shard nodes: connection distribution, cross-shard messages, stalls, failures and shutdown.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::thread::JoinHandle;
@@ -35,6 +35,7 @@ enum Message {
     },
     /// The sender has no outstanding requests.
     Done,
+    Moved,
 }
 
 /// Blocks a shard's thread to simulate a stall.
@@ -109,6 +110,13 @@ impl Relay {
         actions.push(Action::Reply { connection, pieces: [prefix, frame].into_iter().map(Piece::Memory).collect() });
     }
 
+    fn reply_and_move(&mut self, actions: &mut Actions, connection: ConnectionId, frame: Bytes) {
+        Self::reply(actions, connection, frame);
+        let to = self.topology.others().next().expect("there are two shards");
+        actions.extend([Action::PauseInput(connection), Action::Move { connection, to }]);
+        self.outbox.push_back(Message::Moved);
+    }
+
     fn frame(&mut self, connection: ConnectionId, frame: Bytes, actions: &mut Actions) {
         assert!(self.free > 0 && self.open.contains_key(&connection));
         match frame[0] {
@@ -125,6 +133,7 @@ impl Relay {
                 *number += 1;
                 self.outstanding += 1;
             }
+            b'M' => self.reply_and_move(actions, connection, frame),
             // See `query`.
             b'Q' => {
                 let numbers = [u64::from(self.topology.shard_id.0), self.open.len() as u64, self.closed, self.free];
@@ -163,9 +172,13 @@ impl Relay {
                 );
                 self.responses[index] += 1;
                 self.outstanding -= 1;
-                Self::reply(actions, connection, frame);
+                match frame[2] {
+                    b'M' => self.reply_and_move(actions, connection, frame),
+                    _ => Self::reply(actions, connection, frame),
+                }
             }
             Message::Done => self.done += 1,
+            Message::Moved => panic!("a move without its connection"),
         }
     }
 }
@@ -180,7 +193,7 @@ impl StateMachine for Relay {
     fn handle(&mut self, _now: Now, event: Event<Message>, actions: &mut Actions) {
         match event {
             Event::TlsChecked { .. } | Event::Verified { .. } => panic!("no check was requested"),
-            Event::ConnectionOpened { connection, .. } => {
+            Event::ConnectionOpened { connection, .. } | Event::ConnectionMoved { connection, .. } => {
                 assert_eq!(connection.shard(), self.topology.shard_id);
                 assert!(self.open.insert(connection, ()).is_none());
             }
@@ -320,6 +333,71 @@ fn connections_are_balanced_and_sticky() {
         let free = free.blocks_available() * free.fragment_size();
         let reported = query(&mut client)[3];
         assert!(reported > free / 2 && reported < 2 * free, "{reported} of {free}");
+        node.stop();
+    }
+}
+
+/// Clients pipeline frames of all sizes in random pieces, and half of the frames move their connection.
+#[test]
+fn frames_survive_moves() {
+    for (features, uses_tls) in Features::ALL.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let (tls, client_tls) = crate::tls::service("TLSv1.3");
+        let tls = if uses_tls { tls } else { Default::default() };
+        let node = Node::start_with(
+            2,
+            ReactorConfig { features, tls, frame_memory_bytes: 4 << 20, ..ReactorConfig::default() },
+        );
+        let client = |seed| {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let sizes = [HEAD, HEAD, 100, 100, 16_384, 16_385, 20_000, 65_537, 1_300_000];
+            let mut frames: Vec<_> = sizes.iter().flat_map(|size| b"EM".map(|it| request(it, *size))).collect();
+            random.shuffle(&mut frames);
+            frames.push(request(b'C', HEAD));
+            let plaintext = frames.iter().map(|frame| crate::tls::framed(frame)).collect::<Vec<_>>().concat();
+            let mut socket = node.connect().0;
+            let mut session = uses_tls.then(|| crate::tls::handshake(&mut socket, &client_tls));
+            let sent = session.as_mut().map_or(plaintext.clone(), |it| crate::tls::encrypt(it, &plaintext));
+            let mut received = Vec::new();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    let mut rest = &sent[..];
+                    while !rest.is_empty() {
+                        let size = [random.usize(1..8), random.usize(1..20_000), 100_000][random.usize(..3)];
+                        (&socket).write_all(rest.split_off(..size.min(rest.len())).unwrap()).unwrap();
+                    }
+                });
+                match &mut session {
+                    Some(session) => received = crate::tls::read_all(&socket, session),
+                    None => drop((&socket).read_to_end(&mut received).unwrap()),
+                }
+            });
+            assert!(received == plaintext[..plaintext.len() - 4 - HEAD], "{features:?}, TLS {uses_tls}, seed {seed}");
+        };
+        std::thread::scope(|scope| (0..4).for_each(|seed| drop(scope.spawn(move || client(seed)))));
+        let counts = node.stop().connections;
+        assert_eq!((counts.moved, counts.faulty), (4 * 9, 0));
+    }
+}
+
+/// The move cancels a receive, which after a large frame may hold part of a length prefix.
+#[test]
+fn move_cancels_a_pending_receive() {
+    for features in Features::ALL {
+        let node = Node::start_with(2, ReactorConfig { features, ..ReactorConfig::default() });
+        let (mut client, mut other) = (node.connect(), node.connect());
+        let next = crate::tls::framed(&request(b'E', 100));
+        for (size, sent) in [(100, 0), (100, 2), (100, 50), (40_000, 0), (40_000, 2), (40_000, 50)] {
+            let shard = query(&mut client)[0];
+            // The response of the other shard starts the move.
+            let mut frame = relay_request(1 - shard as u8, size);
+            frame[2] = b'M';
+            client.0.write_all(&[&crate::tls::framed(&frame), &next[..sent]].concat()).unwrap();
+            assert_eq!(client.receive(), frame);
+            let opened = if query(&mut other)[0] == shard { 1 } else { 2 };
+            wait_until("the connection has moved", || query(&mut other)[1] == opened);
+            client.0.write_all(&next[sent..]).unwrap();
+            assert_eq!((&client.receive()[..], query(&mut client)[0]), (&next[4..], 1 - shard));
+        }
         node.stop();
     }
 }

@@ -19,18 +19,7 @@ struct Server {
 
 impl Server {
     fn start(version: &str, config: ReactorConfig) -> Self {
-        let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let values = [
-            ("ssl.keystore.key", identity.signing_key.serialize_pem()),
-            ("ssl.keystore.certificate.chain", identity.cert.pem()),
-            ("ssl.truststore.certificates", identity.cert.pem()),
-            ("ssl.client.auth", "required".to_owned()),
-            ("ssl.enabled.protocols", version.to_owned()),
-        ];
-        let client = ClientTls::new(&values.iter().cloned().collect()).unwrap();
-        let settings =
-            TlsSettings { listener: "SSL".into(), role: TlsRole::Client(ListenerId(0)), values: values.into() };
-        let tls = TlsService::start(vec![settings]).unwrap();
+        let (tls, client) = service(version);
         Self { echo: EchoServer::start(ReactorConfig { tls, ..config }), client }
     }
 
@@ -40,32 +29,53 @@ impl Server {
 
     /// Completes a handshake and returns its parts, for tests that control the records.
     fn connect_raw(&self) -> (TcpStream, Session) {
-        let (mut socket, mut session) = (self.echo.connect().0, self.client.connect("localhost").unwrap());
-        loop {
-            socket.write_all(&session.take_output()).unwrap();
-            if !session.is_handshaking() {
-                return (socket, session);
-            }
-            let mut buffer = [0; 4096];
-            let count = socket.read(&mut buffer).unwrap();
-            assert!(count > 0);
-            session.decrypt(&buffer[..count], |_| {}).unwrap();
-        }
+        let mut socket = self.echo.connect().0;
+        let session = handshake(&mut socket, &self.client);
+        (socket, session)
     }
 }
 
-fn framed(frame: &[u8]) -> Vec<u8> {
+/// Returns a listener's and a client's settings for mutual TLS.
+pub(crate) fn service(version: &str) -> (TlsService, ClientTls) {
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let values = [
+        ("ssl.keystore.key", identity.signing_key.serialize_pem()),
+        ("ssl.keystore.certificate.chain", identity.cert.pem()),
+        ("ssl.truststore.certificates", identity.cert.pem()),
+        ("ssl.client.auth", "required".to_owned()),
+        ("ssl.enabled.protocols", version.to_owned()),
+    ];
+    let client = ClientTls::new(&values.iter().cloned().collect()).unwrap();
+    let settings = TlsSettings { listener: "SSL".into(), role: TlsRole::Client(ListenerId(0)), values: values.into() };
+    (TlsService::start(vec![settings]).unwrap(), client)
+}
+
+pub(crate) fn handshake(socket: &mut TcpStream, client: &ClientTls) -> Session {
+    let mut session = client.connect("localhost").unwrap();
+    loop {
+        socket.write_all(&session.take_output()).unwrap();
+        if !session.is_handshaking() {
+            return session;
+        }
+        let mut buffer = [0; 4096];
+        let count = socket.read(&mut buffer).unwrap();
+        assert!(count > 0);
+        session.decrypt(&buffer[..count], |_| {}).unwrap();
+    }
+}
+
+pub(crate) fn framed(frame: &[u8]) -> Vec<u8> {
     [&(frame.len() as u32).to_be_bytes(), frame].concat()
 }
 
-fn encrypt(session: &mut Session, plaintext: &[u8]) -> Vec<u8> {
+pub(crate) fn encrypt(session: &mut Session, plaintext: &[u8]) -> Vec<u8> {
     let mut out = vec![0; encrypted_bytes_max(plaintext.len())];
     let length = session.encrypt(plaintext, &mut out).unwrap();
     out[..length].to_vec()
 }
 
 /// Returns the plaintext up to the end of the stream.
-fn read_all(mut socket: &TcpStream, session: &mut Session) -> Vec<u8> {
+pub(crate) fn read_all(mut socket: &TcpStream, session: &mut Session) -> Vec<u8> {
     let (mut received, mut plaintext) = (Vec::new(), Vec::new());
     socket.read_to_end(&mut received).unwrap();
     session.decrypt(&received, |bytes| plaintext.extend_from_slice(bytes)).unwrap();

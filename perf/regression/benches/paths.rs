@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use corelog_regression::broker::{Broker, START, frame, logs, request_event};
+use corelog_regression::cluster::Cluster;
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
@@ -14,10 +15,13 @@ use corelog_shard::shard::Event;
 use corelog_shard::storage::{LogStore, PartitionId};
 use corelog_shard::types::ConnectionId;
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
+use corelog_wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
+use corelog_wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use corelog_wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
-use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse, TRANSACTION_KEY};
+use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use corelog_wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
@@ -41,6 +45,10 @@ const PRODUCE_VERSION: i16 = 13;
 const FETCH_VERSION: i16 = 17;
 const OFFSET_COMMIT_VERSION: i16 = 9;
 const JOIN_GROUP_VERSION: i16 = 9;
+/// The version of InitProducerId and EndTxn.
+const TRANSACTION_VERSION: i16 = 5;
+/// Names topics, and adds partitions to transactions (KIP-890).
+const NAMED_PRODUCE_VERSION: i16 = 12;
 
 /// Fixes glibc's adaptive thresholds, so that the instruction counts of `calloc`, `memcpy` and `memset` do not depend
 /// on allocation history or CPU cache sizes.
@@ -52,7 +60,10 @@ const REBALANCE_DELAY_MS: u64 = 3_000;
 
 /// Builds a batch of 200-byte records.
 fn batch(records: usize) -> Vec<u8> {
-    let mut builder = BatchBuilder::new();
+    batch_with(BatchBuilder::new(), records)
+}
+
+fn batch_with(mut builder: BatchBuilder, records: usize) -> Vec<u8> {
     for _ in 0..records {
         builder.append(&NewRecord { timestamp: START.wall_ms, key: None, value: Some(&[7; 200]), headers: &[] });
     }
@@ -71,13 +82,26 @@ fn produce_frame(partitions: std::ops::Range<i32>, records: usize) -> Bytes {
     frame(PRODUCE_VERSION, &request)
 }
 
+fn named_produce_frame(index: i32, batch: &[u8], transactional_id: Option<&str>) -> Bytes {
+    let data = [PartitionProduceData { index, records: Some(batch) }];
+    let topics = [TopicProduceData { name: "hot", partition_data: (&data).into(), ..Default::default() }];
+    let request = ProduceRequest { transactional_id, acks: -1, timeout_ms: 60_000, topic_data: (&topics).into() };
+    frame(NAMED_PRODUCE_VERSION, &request)
+}
+
 fn fetch_frame(partitions: i32, bytes_max: i32) -> Bytes {
     let wanted = |partition| FetchPartition { partition, partition_max_bytes: bytes_max, ..Default::default() };
     let partitions: Vec<_> = (0..partitions).map(wanted).collect();
     let topics = [FetchTopic { topic_id: TOPIC, partitions: (&partitions).into(), ..Default::default() }];
     frame(
         FETCH_VERSION,
-        &FetchRequest { max_bytes: bytes_max, topics: (&topics).into(), max_wait_ms: 500, ..Default::default() },
+        &FetchRequest {
+            min_bytes: 1,
+            max_bytes: bytes_max,
+            topics: (&topics).into(),
+            max_wait_ms: 500,
+            ..Default::default()
+        },
     )
 }
 
@@ -244,10 +268,173 @@ fn before_produce(acls: usize) -> (Broker, Vec<Event>) {
 }
 
 fn all_are_acknowledged(mut broker: Broker) {
-    check(&mut broker, 100, |reply| {
-        let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE_VERSION, reply);
-        response.responses.iter().flat_map(|topic| topic.partition_responses).map(|it| it.error_code).collect()
-    });
+    check(&mut broker, 100, |reply| produce_errors(PRODUCE_VERSION, reply));
+}
+
+fn produce_errors(version: i16, reply: &[u8]) -> Vec<ErrorCode> {
+    let response: ProduceResponse<'_> = decode(ApiKey::Produce, version, reply);
+    response.responses.iter().flat_map(|topic| topic.partition_responses).map(|it| it.error_code).collect()
+}
+
+// Measures requests of one record, five per connection, among 1,000 idle connections.
+#[library_benchmark]
+#[bench::of_100_requests(setup = before_small_requests, teardown = all_are_acknowledged)]
+fn produce_small((mut broker, requests): (Broker, Vec<Event>)) -> Broker {
+    broker.serve(requests);
+    broker
+}
+
+fn before_small_requests() -> (Broker, Vec<Event>) {
+    let mut broker = broker();
+    let connections: Vec<_> = (0..1_020).map(|_| broker.connect()).collect();
+    let request = |index: usize| Event::Frame { connection: connections[index / 5], frame: produce_frame(0..1, 1) };
+    broker.serve((0..100).map(request).collect());
+    broker.take_replies();
+    (broker, (0..100).map(request).collect())
+}
+
+// Measures one Produce request that ends 100 long polls.
+#[library_benchmark]
+#[bench::to_100_consumers(setup = before_fan_out, teardown = all_are_woken)]
+fn fan_out((mut broker, request): (Broker, Vec<Event>)) -> Broker {
+    broker.serve(request);
+    broker
+}
+
+fn before_fan_out() -> (Broker, Vec<Event>) {
+    let mut broker = broker();
+    let polls =
+        (0..100).map(|_| Event::Frame { connection: broker.connect(), frame: fetch_frame(1, 1 << 20) }).collect();
+    broker.serve(polls);
+    assert!(broker.take_replies().is_empty());
+    let request = Event::Frame { connection: broker.connect(), frame: produce_frame(0..1, 10) };
+    (broker, vec![request])
+}
+
+fn all_are_woken(mut broker: Broker) {
+    let replies = broker.take_replies();
+    assert_eq!(produce_errors(PRODUCE_VERSION, &replies[0].1), [ErrorCode::NONE]);
+    assert_eq!(replies[1..].iter().filter(|(_, reply)| reply.len() > batch(10).len()).count(), 100);
+}
+
+// Measures the leader from 100 requests of 2 kB until it has committed them and sent them to its follower.
+#[library_benchmark]
+#[bench::of_100_requests(setup = before_leader_send, teardown = all_are_replicated)]
+fn leader_send(mut cluster: Cluster) -> Cluster {
+    cluster.run_node(1);
+    cluster
+}
+
+// Measures the follower from the arrival of those batches until it has acknowledged them.
+#[library_benchmark]
+#[bench::of_100_batches(setup = before_follower_append, teardown = all_are_replicated)]
+fn follower_append(mut cluster: Cluster) -> Cluster {
+    cluster.run_node(2);
+    cluster
+}
+
+// Measures the leader from that acknowledgement until its responses.
+#[library_benchmark]
+#[bench::of_100_requests(setup = before_leader_commit, teardown = all_are_replicated)]
+fn leader_commit(mut cluster: Cluster) -> Cluster {
+    cluster.run_node(1);
+    cluster
+}
+
+/// Returns a cluster that has replicated the queued requests once before.
+fn before_leader_send() -> Cluster {
+    let mut cluster = Cluster::start();
+    let assignment = |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: (&[1, 2]).into() };
+    let assignments: Vec<_> = (0..PARTITIONS).map(assignment).collect();
+    let topics = [CreatableTopic {
+        name: "hot",
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: (&assignments).into(),
+        ..Default::default()
+    }];
+    let connections: Vec<_> = (0..PARTITIONS).map(|_| cluster.connect()).collect();
+    let request = CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 30_000, validate_only: false };
+    cluster.send(connections[0], frame(7, &request));
+    cluster.await_responses(1);
+    let send = |cluster: &mut Cluster| {
+        for (index, connection) in (0..).zip(&connections) {
+            cluster.send(*connection, named_produce_frame(index, &batch(10), None));
+        }
+    };
+    send(&mut cluster);
+    cluster.await_responses(100);
+    send(&mut cluster);
+    cluster
+}
+
+fn before_follower_append() -> Cluster {
+    let mut cluster = before_leader_send();
+    cluster.run_node(1);
+    assert!(cluster.transfer() > 100 * batch(10).len(), "the leader sends all batches at once");
+    cluster
+}
+
+fn before_leader_commit() -> Cluster {
+    let mut cluster = before_follower_append();
+    cluster.run_node(2);
+    assert!(cluster.transfer() > 0, "the follower acknowledges at once");
+    cluster
+}
+
+fn all_are_replicated(mut cluster: Cluster) {
+    for reply in cluster.await_responses(100) {
+        assert_eq!(produce_errors(NAMED_PRODUCE_VERSION, &reply), [ErrorCode::NONE]);
+    }
+}
+
+// Measures 100 concurrent transactions of one batch each, including their markers.
+#[library_benchmark]
+#[bench::of_100_producers(setup = before_transactions, teardown = all_have_committed)]
+fn transaction((mut broker, requests): (Broker, Vec<Event>)) -> Broker {
+    broker.serve(requests);
+    broker
+}
+
+fn before_transactions() -> (Broker, Vec<Event>) {
+    let mut broker = broker_with(&[("transaction.state.log.num.partitions", "1")]);
+    let find = FindCoordinatorRequest { key: "t", key_type: TRANSACTION_KEY, ..Default::default() };
+    let find = request_event(broker.connect(), 3, &find);
+    broker.serve(vec![find]);
+    broker.take_replies();
+    let (mut writes, mut commits) = (Vec::new(), Vec::new());
+    for index in 0..PARTITIONS {
+        let (connection, id) = (broker.connect(), format!("t-{index}"));
+        let init = InitProducerIdRequest {
+            transactional_id: Some(&id),
+            transaction_timeout_ms: 60_000,
+            producer_id: -1,
+            producer_epoch: -1,
+        };
+        broker.serve(vec![request_event(connection, TRANSACTION_VERSION, &init)]);
+        let InitProducerIdResponse { error_code, producer_id, producer_epoch, .. } =
+            decode(ApiKey::InitProducerId, TRANSACTION_VERSION, &broker.take_replies()[0].1);
+        assert_eq!(error_code, ErrorCode::NONE);
+        let batch = batch_with(BatchBuilder::new().producer(producer_id, producer_epoch, 0).transactional(true), 10);
+        writes.push(Event::Frame { connection, frame: named_produce_frame(index, &batch, Some(&id)) });
+        let end = EndTxnRequest { transactional_id: &id, producer_id, producer_epoch, committed: true };
+        commits.push(request_event(connection, TRANSACTION_VERSION, &end));
+    }
+    writes.append(&mut commits);
+    (broker, writes)
+}
+
+fn all_have_committed(mut broker: Broker) {
+    let mut replies = broker.take_replies();
+    assert_eq!(replies.len(), 200);
+    replies.sort_by_key(|(connection, _)| *connection);
+    for pair in replies.chunks(2) {
+        assert_eq!(produce_errors(NAMED_PRODUCE_VERSION, &pair[0].1), [ErrorCode::NONE]);
+        assert_eq!(
+            decode::<EndTxnResponse>(ApiKey::EndTxn, TRANSACTION_VERSION, &pair[1].1).error_code,
+            ErrorCode::NONE
+        );
+    }
 }
 
 #[library_benchmark]
@@ -376,6 +563,12 @@ library_benchmark_group!(
         group_commit,
         produce,
         produce_with_acls,
+        produce_small,
+        fan_out,
+        leader_send,
+        follower_append,
+        leader_commit,
+        transaction,
         decode_fetch,
         fetch_from_tail,
         encode,

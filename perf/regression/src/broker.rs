@@ -22,7 +22,7 @@ use crate::Result;
 /// Kept small for fast startup.
 const MEMORY_BYTES: u64 = 64 << 20;
 const BLOCK_BYTES: usize = 4096;
-const DISK_BYTES: u64 = 1 << 40;
+pub(crate) const DISK_BYTES: u64 = 1 << 40;
 
 /// Initial clock value.
 pub const START: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
@@ -69,12 +69,7 @@ impl Broker {
     pub fn connect(&mut self) -> ConnectionId {
         self.connections += 1;
         let connection = ConnectionId(self.connections);
-        self.serve(vec![Event::ConnectionOpened {
-            connection,
-            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000)),
-            listener: ListenerId(0),
-            principal: Principal::Anonymous,
-        }]);
+        self.serve(vec![opened(connection)]);
         connection
     }
 
@@ -134,13 +129,21 @@ impl Broker {
 
     /// Takes the collected response frames, including their length prefixes.
     pub fn take_replies(&mut self) -> Vec<(ConnectionId, Vec<u8>)> {
-        let bytes = |piece: Piece| match piece {
-            Piece::Memory(bytes) => bytes,
-            Piece::File(_) => panic!("there is no disk to send from"),
-        };
-        let frame = |pieces: Pieces| pieces.into_iter().map(bytes).collect::<Vec<_>>().concat();
-        self.replies.drain(..).map(|(connection, pieces)| (connection, frame(pieces))).collect()
+        self.replies.drain(..).map(|(connection, pieces)| (connection, concat(pieces))).collect()
     }
+}
+
+pub(crate) fn concat(pieces: Pieces) -> Vec<u8> {
+    let bytes = |piece: Piece| match piece {
+        Piece::Memory(bytes) => bytes,
+        Piece::File(_) => panic!("there is no disk to send from"),
+    };
+    pieces.into_iter().map(bytes).collect::<Vec<_>>().concat()
+}
+
+pub(crate) fn opened(connection: ConnectionId) -> Event {
+    let client_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000));
+    Event::ConnectionOpened { connection, client_addr, listener: ListenerId(0), principal: Principal::Anonymous }
 }
 
 /// Creates an empty standalone log store.
@@ -152,13 +155,13 @@ pub fn logs() -> LogStore {
     logs
 }
 
-fn config() -> BrokerConfig {
+pub(crate) fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
     config.memory = MemoryBudget::from_total(MEMORY_BYTES);
     config
 }
 
-fn options() -> StartOptions {
+pub(crate) fn options() -> StartOptions {
     StartOptions {
         now: START,
         seed: 7,
@@ -196,7 +199,7 @@ pub fn frame<'a, R: Request<'a>>(version: i16, request: &R) -> Bytes {
 }
 
 /// Empty disk that discards all writes.
-struct NullDisk;
+pub(crate) struct NullDisk;
 
 impl Disk for NullDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {

@@ -2,6 +2,7 @@
 
 pub mod baseline;
 pub mod broker;
+pub mod cluster;
 pub mod counts;
 
 /// Result of reading or writing counts.

@@ -121,7 +121,10 @@ impl<D: NodeDisk> Node<D> {
             is_joining: false,
             force_new_quorum: false,
         };
-        let (shards, report) = match start(&mut disk, config.clone(), &options) {
+        // Tests address connections by their original ids.
+        let mut config = config.clone();
+        config.connection_move_requests = 0;
+        let (shards, report) = match start(&mut disk, config, &options) {
             Ok(started) => started,
             Err(error) => return Err((disk, error)),
         };
@@ -239,6 +242,7 @@ impl<D: NodeDisk> Node<D> {
                     return;
                 }
                 Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
+                Action::Move { .. } => panic!("moves are disabled"),
                 Action::LimitConnections(_) | Action::LoadTls(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),
                 Action::Authenticated(connection) => self.authenticated.push(connection),

@@ -416,6 +416,7 @@ fn small_config(journal_file: u64, settings: &[(&str, &str)]) -> BrokerConfig {
     let mut config = BrokerConfig::default();
     let small = [
         ("corelog.segment.bytes.min", "4096"),
+        ("corelog.connection.move.requests", "4"),
         ("message.max.bytes", &(journal_file / 4).to_string()),
         ("corelog.journal.file.bytes", &journal_file.to_string()),
         ("corelog.journal.files.max", "4"),

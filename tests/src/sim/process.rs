@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use corelog_shard::control::ControlPlane;
 use corelog_shard::io::Action;
 use corelog_shard::node::Machine;
 use corelog_shard::shard::{Event, Message, Shard};
-use corelog_shard::types::{Now, ShardId};
+use corelog_shard::types::{ConnectionId, Now, ShardId};
 
 use super::timer::Timer;
 
@@ -88,12 +89,35 @@ impl Core {
         self.inbox.push_back(event);
     }
 
+    /// Removes the undelivered frames of a connection that moves.
+    pub(super) fn take_frames(&mut self, of: ConnectionId) -> VecDeque<Bytes> {
+        let mut frames = VecDeque::new();
+        for event in std::mem::take(&mut self.inbox) {
+            match event {
+                Event::Frame { connection, frame } if connection == of => frames.push_back(frame),
+                event => self.inbox.push_back(event),
+            }
+        }
+        frames
+    }
+
     /// Runs one iteration and returns the next deadline. Fails if the shard is busy-looping.
     pub(super) fn poll(&mut self, now: Now, actions: &mut Vec<Action>) -> Result<Option<u64>, String> {
         let had_events = !self.inbox.is_empty();
         let before = actions.len();
-        while let Some(event) = self.inbox.pop_front() {
+        let mut moved = Vec::new();
+        for _ in 0..self.inbox.len() {
+            let (event, seen) = (self.inbox.pop_front().expect("counted above"), actions.len());
+            if matches!(&event, Event::Frame { connection, .. } if moved.contains(connection)) {
+                self.inbox.push_back(event);
+                continue;
+            }
             self.machine.handle(now, event, actions);
+            for action in &actions[seen..] {
+                if let Action::Move { connection, .. } = action {
+                    moved.push(*connection);
+                }
+            }
         }
         if self.deadline_us.is_some_and(|at| at <= now.monotonic.0) {
             self.machine.handle(now, Event::Tick, actions);

@@ -27,6 +27,9 @@ pub(super) const INPUT_PAUSED: &str = "backpressure: connection paused";
 /// Counter label for a zero-copy send to a follower.
 pub(super) const FOLLOWER_SPLICED: &str = "replication: file range sent";
 
+/// Counter label for a connection that moved to another shard.
+pub(super) const CONNECTION_MOVED: &str = "connection moved";
+
 /// Fragments of broker log lines that show that a run reached a rare path, with their counter labels.
 const LOGGED_EVENTS: [(&str, &str); 6] = [
     ("the scrubber found that ", "scrub: corruption found"),
@@ -121,7 +124,7 @@ impl Report {
         let faults = Fault::KINDS
             .into_iter()
             .take(Fault::SINGLE_NODE_KINDS)
-            .chain([RECOVERY_POWER_CUT, INPUT_PAUSED])
+            .chain([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED])
             .chain(waits)
             .map(str::to_owned);
         let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));

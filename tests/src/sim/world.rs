@@ -466,7 +466,7 @@ fn event_hash(event: SimEvent) -> u64 {
     }
 }
 
-/// Returns the link id embedded in a broker connection id.
+/// Returns the link id embedded in a broker connection id. The 8 bits above it count the moves.
 fn link_of(connection: ConnectionId) -> u64 {
-    connection.0 & 0xffff_ffff_ffff
+    connection.0 & 0xff_ffff_ffff
 }

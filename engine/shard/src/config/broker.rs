@@ -214,6 +214,8 @@ pub struct BrokerConfig {
     pub segment_reads: SegmentReads,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
+    /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
+    pub connection_move_requests: u64,
     /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
     pub syncfs_partitions_min: usize,
     /// `max.incremental.fetch.session.cache.slots`.
@@ -287,6 +289,7 @@ impl Default for BrokerConfig {
             },
             segment_reads: SegmentReads::Splice,
             scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
+            connection_move_requests: 0,
             syncfs_partitions_min: 0,
             fetch_sessions_max: 0,
             retention_check_interval_ms: 0,

@@ -17,8 +17,10 @@ use alloc::vec::Vec;
 use corelog_replication::controller::Rejection;
 use corelog_replication::metadata::{MetadataImage, MetadataRecord};
 use corelog_replication::quorum::{Committed, ProposalId};
+use corelog_wire::sasl::Mechanism;
 
 use super::records::fetch::sub_fetch::SubFetch;
+use super::services::ClientInfo;
 use super::topics::streams_topics::StreamsTopics;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
@@ -26,7 +28,7 @@ use crate::metadata::{Operation, QuorumStatus};
 use crate::partition::calls::ShardCall;
 use crate::quota::UsageReport;
 use crate::share;
-use crate::types::{RequestId, ShardId};
+use crate::types::{ConnectionId, Instant, Micros, RequestId, Session, ShardId};
 
 /// A message from one shard to another, opaque to the reactor.
 #[derive(Debug)]
@@ -68,6 +70,12 @@ pub(crate) enum Body {
     Stop,
     /// Shutdown, from the control plane to the metadata shard: the metadata log is closed.
     MetadataClosed,
+    /// Asks whether a connection may move to the receiver. The sender has `connections` in all.
+    MoveRequest { connection: ConnectionId, connections: usize },
+    /// The response to [`Self::MoveRequest`].
+    MoveDecision { connection: ConnectionId, is_accepted: bool },
+    /// The payload of an [`Action::Move`].
+    Moved(Box<MovedConnection>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.
@@ -76,6 +84,19 @@ pub(crate) enum Body {
     WriteBack,
     /// Shutdown, to the metadata shard: the sender has finished write-back. From there to the control plane: all have.
     WrittenBack,
+}
+
+/// The state that a connection takes to another shard.
+#[derive(Debug)]
+pub(crate) struct MovedConnection {
+    pub(crate) session: Session,
+    /// The end of the SASL session.
+    pub(crate) authenticated_until: Instant,
+    /// The SASL mechanism and its maximum session lifetime.
+    pub(crate) mechanism: Option<(Mechanism, Option<Micros>)>,
+    pub(crate) client: Option<ClientInfo>,
+    /// The number of moves so far.
+    pub(crate) moves: u32,
 }
 
 #[derive(Debug)]
@@ -116,6 +137,17 @@ impl Outbox {
     pub(crate) fn send(&mut self, to: ShardId, body: Body, actions: &mut Vec<Action>) {
         self.0.push_back(Message(body));
         actions.push(Action::Send { to });
+    }
+
+    pub(crate) fn move_connection(
+        &mut self,
+        connection: ConnectionId,
+        to: ShardId,
+        state: MovedConnection,
+        actions: &mut Vec<Action>,
+    ) {
+        self.0.push_back(Message(Body::Moved(Box::new(state))));
+        actions.push(Action::Move { connection, to });
     }
 
     pub(crate) fn pop(&mut self) -> Option<Message> {

@@ -48,7 +48,7 @@ pub(crate) struct Services {
     pub(crate) telemetry: Telemetry,
     pub(crate) high_watermarks: RemoteHighWatermarks,
     pub(crate) entropy: Entropy,
-    pub(super) clients: BTreeMap<ConnectionId, ClientInfo>,
+    pub(crate) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
     /// Rate limit for [`Self::create_share_state_topic`].
     next_topic_creation: Instant,
@@ -76,10 +76,13 @@ impl Services {
         }
     }
 
-    pub(crate) fn handle_connection_closed(&mut self, id: ConnectionId) {
-        if let Some(instance) = self.clients.remove(&id).and_then(|client| client.instance) {
+    /// Forgets a connection that closes or moves, and returns its client's attributes.
+    pub(crate) fn remove_client(&mut self, id: ConnectionId) -> Option<ClientInfo> {
+        let client = self.clients.remove(&id)?;
+        if let Some(instance) = client.instance {
             self.telemetry.remove(instance);
         }
+        Some(client)
     }
 
     /// Advances the transaction coordinator, and passes producer ids from the metadata shard to those that need them.
@@ -165,7 +168,7 @@ impl Services {
 
 /// Client attributes of a connection, used to match metrics subscriptions (KIP-714).
 #[derive(Debug, Default)]
-pub(super) struct ClientInfo {
+pub(crate) struct ClientInfo {
     /// Name and version from ApiVersions (KIP-511).
     software: (String, String),
     pub(super) instance: Option<ClientInstanceId>,

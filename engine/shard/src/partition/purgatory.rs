@@ -3,7 +3,7 @@
 //! Invariants:
 //! - An operation is removed exactly once. Its deadline and watches are removed with it; its other registrations are
 //!   discarded when they fire.
-//! - Each event finds its waiters through an index, without scanning.
+//! - Each event finds its waiters through an index. Only [`Purgatory::insert_short_lived`] causes a scan, once per timeout.
 //! - The size is bounded by the per-connection limits in [`crate::limits`].
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,15 +13,15 @@ use corelog_replication::quorum::ProposalId;
 use slab::Slab;
 
 use crate::storage::{AckPoint, PartitionId, ReadId};
-use crate::types::{ConnectionId, Instant, RequestId};
+use crate::types::{ConnectionId, IdMap, Instant, RequestId};
 
 /// The delayed operations of a shard, of type `T`.
 #[derive(Debug)]
 pub(crate) struct Purgatory<T> {
     /// Keys into `entries`. Operations are too large to store in tree nodes.
-    by_id: BTreeMap<RequestId, usize>,
+    by_id: IdMap<RequestId, usize>,
     entries: Slab<Entry<T>>,
-    deadlines: BTreeSet<(Instant, RequestId)>,
+    deadlines: Deadlines,
     /// Waiters for journal progress in append order: index 1 if they need a sync, 0 otherwise. Each queue is nearly
     /// sorted, so only its head is checked.
     acks: [VecDeque<(AckPoint, RequestId)>; 2],
@@ -41,19 +41,30 @@ pub(crate) struct ReadWaiter {
     pub(crate) bytes: usize,
 }
 
+#[derive(Debug, Default)]
+struct Deadlines {
+    indexed: BTreeSet<(Instant, RequestId)>,
+    /// The number of deadlines that are stored only in their entries.
+    unindexed: usize,
+    /// A lower bound of those, if there are any.
+    unindexed_from: Option<Instant>,
+}
+
 #[derive(Debug)]
 struct Entry<T> {
     operation: T,
     deadline: Option<Instant>,
+    /// Whether `deadline` is missing from the index.
+    is_unindexed: bool,
     watched: Vec<PartitionId>,
 }
 
 impl<T> Default for Purgatory<T> {
     fn default() -> Self {
         Self {
-            by_id: BTreeMap::new(),
+            by_id: IdMap::default(),
             entries: Slab::new(),
-            deadlines: BTreeSet::new(),
+            deadlines: Deadlines::default(),
             acks: [const { VecDeque::new() }; 2],
             watches: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -74,9 +85,23 @@ impl<T> Purgatory<T> {
     /// Adds an operation with an optional monotonic deadline.
     pub(crate) fn insert(&mut self, id: RequestId, operation: T, deadline: Option<Instant>) {
         if let Some(deadline) = deadline {
-            self.deadlines.insert((deadline, id));
+            self.deadlines.indexed.insert((deadline, id));
         }
-        let key = self.entries.insert(Entry { operation, deadline, watched: Vec::new() });
+        self.insert_entry(id, Entry { operation, deadline, is_unindexed: false, watched: Vec::new() });
+    }
+
+    /// Like [`Self::insert`], but cheaper for an operation that usually ends long before its deadline. The deadline must be
+    /// distant, because all operations are scanned when the earliest such deadline passes.
+    #[inline]
+    pub(crate) fn insert_short_lived(&mut self, id: RequestId, operation: T, deadline: Instant) {
+        self.deadlines.unindexed += 1;
+        self.deadlines.unindexed_from = Some(self.deadlines.unindexed_from.map_or(deadline, |from| from.min(deadline)));
+        self.insert_entry(id, Entry { operation, deadline: Some(deadline), is_unindexed: true, watched: Vec::new() });
+    }
+
+    #[inline]
+    fn insert_entry(&mut self, id: RequestId, entry: Entry<T>) {
+        let key = self.entries.insert(entry);
         let before = self.by_id.insert(id, key);
         assert!(before.is_none(), "operation inserted twice");
     }
@@ -87,9 +112,9 @@ impl<T> Purgatory<T> {
 
     /// Removes an operation with its deadline and watches.
     pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
-        let mut entry = self.entries.remove(self.by_id.remove(&id)?);
-        Self::unregister(&mut self.deadlines, &mut self.watches, id, &mut entry);
-        Some(entry.operation)
+        let key = self.by_id.remove(&id)?;
+        Self::unregister(&mut self.deadlines, &mut self.watches, id, &mut self.entries[key]);
+        Some(self.entries.remove(key).operation)
     }
 
     /// Registers an operation to be woken when the journal reaches `ack`.
@@ -127,7 +152,7 @@ impl<T> Purgatory<T> {
         let entry = self.entry(id).expect("operation is in the purgatory");
         assert!(entry.deadline.is_none(), "operation already has a deadline");
         entry.deadline = Some(deadline);
-        self.deadlines.insert((deadline, id));
+        self.deadlines.indexed.insert((deadline, id));
     }
 
     /// Returns the operations that watch a partition, each with its entry index.
@@ -162,28 +187,45 @@ impl<T> Purgatory<T> {
 
     /// Clears the next expired deadline and returns its operation, which stays in the purgatory.
     pub(crate) fn next_expired(&mut self, now: Instant) -> Option<RequestId> {
-        let &(deadline, id) = self.deadlines.first()?;
+        if self.deadlines.unindexed_from.is_some_and(|from| from <= now) {
+            self.index_deadlines();
+        }
+        let &(deadline, id) = self.deadlines.indexed.first()?;
         if deadline > now {
             return None;
         }
-        self.deadlines.pop_first();
+        self.deadlines.indexed.pop_first();
         self.entry(id).expect("deadlines are removed with their operation").deadline = None;
         Some(id)
     }
 
+    #[cold]
+    fn index_deadlines(&mut self) {
+        for (id, key) in &self.by_id {
+            let entry = &mut self.entries[*key];
+            if core::mem::take(&mut entry.is_unindexed) {
+                self.deadlines.indexed.extend(entry.deadline.map(|deadline| (deadline, *id)));
+            }
+        }
+        (self.deadlines.unindexed, self.deadlines.unindexed_from) = (0, None);
+    }
+
+    /// Returns a lower bound of the deadlines.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.deadlines
+            .indexed
+            .first()
+            .map(|(deadline, _)| *deadline)
+            .into_iter()
+            .chain(self.deadlines.unindexed_from)
+            .min()
     }
 
-    /// Removes the oldest operation of a connection.
-    pub(crate) fn take_any_of(&mut self, connection: ConnectionId) -> Option<(RequestId, T)> {
-        let all = RequestId { connection, number: 0 }..=RequestId { connection, number: u64::MAX };
-        let id = *self.by_id.range(all).next()?.0;
-        self.take(id).map(|operation| (id, operation))
-    }
-
+    /// Returns the ids of all operations in ascending order.
     pub(crate) fn ids(&self) -> Vec<RequestId> {
-        self.by_id.keys().copied().collect()
+        let mut ids: Vec<_> = self.by_id.keys().copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     fn entry(&mut self, id: RequestId) -> Option<&mut Entry<T>> {
@@ -191,25 +233,29 @@ impl<T> Purgatory<T> {
     }
 
     fn unregister(
-        deadlines: &mut BTreeSet<(Instant, RequestId)>,
+        deadlines: &mut Deadlines,
         watches: &mut BTreeMap<(PartitionId, RequestId), usize>,
         id: RequestId,
         entry: &mut Entry<T>,
     ) {
-        if let Some(deadline) = entry.deadline.take() {
-            deadlines.remove(&(deadline, id));
+        let deadline = entry.deadline.take();
+        if core::mem::take(&mut entry.is_unindexed) {
+            deadlines.unindexed -= 1;
+            deadlines.unindexed_from.take_if(|_| deadlines.unindexed == 0);
+        } else if let Some(deadline) = deadline {
+            deadlines.indexed.remove(&(deadline, id));
         }
-        for partition in entry.watched.drain(..) {
+        for partition in core::mem::take(&mut entry.watched) {
             watches.remove(&(partition, id));
         }
-        entry.watched = Vec::new();
     }
 
     /// Returns the numbers of operations, of deadlines and watches, and of other registrations.
     #[cfg(test)]
     pub(crate) fn size(&self) -> (usize, usize, usize) {
         let acks = self.acks.iter().map(VecDeque::len).sum::<usize>();
-        (self.by_id.len(), self.deadlines.len() + self.watches.len(), acks + self.reads.len() + self.proposals.len())
+        let deadlines = self.deadlines.indexed.len() + self.deadlines.unindexed;
+        (self.by_id.len(), deadlines + self.watches.len(), acks + self.reads.len() + self.proposals.len())
     }
 }
 
@@ -239,6 +285,24 @@ mod tests {
         assert_eq!(purgatory.next_expired(Instant(30)), None);
         assert_eq!(purgatory.next_deadline(), None);
         assert!(!purgatory.is_empty());
+    }
+
+    #[test]
+    fn short_lived_operations_expire_on_time() {
+        let mut purgatory = Purgatory::default();
+        for (number, deadline) in [(0, 10), (1, 40), (2, 20)] {
+            purgatory.insert_short_lived(id(1, number), (), Instant(deadline));
+        }
+        purgatory.insert(id(2, 0), (), Some(Instant(30)));
+        purgatory.take(id(1, 0));
+        assert_eq!((purgatory.next_deadline(), purgatory.next_expired(Instant(10))), (Some(Instant(10)), None));
+        assert_eq!(purgatory.next_deadline(), Some(Instant(20)));
+        purgatory.insert_short_lived(id(1, 3), (), Instant(35));
+        let expired: Vec<_> = core::iter::from_fn(|| purgatory.next_expired(Instant(39))).collect();
+        assert_eq!(expired, [id(1, 2), id(2, 0), id(1, 3)]);
+        purgatory.insert_short_lived(id(1, 4), (), Instant(50));
+        purgatory.ids().into_iter().for_each(|id| assert!(purgatory.take(id).is_some()));
+        assert_eq!((purgatory.next_deadline(), purgatory.size()), (None, (0, 0, 0)));
     }
 
     #[test]
@@ -272,8 +336,7 @@ mod tests {
         assert_eq!(purgatory.watchers(cold).collect::<Vec<_>>(), vec![(id(1, 0), 6)]);
         purgatory.unwatch(id(0, 0));
         assert_eq!(purgatory.get_mut(id(0, 0)), Some(&mut 0));
-        assert_eq!(purgatory.take_any_of(ConnectionId(1)), Some((id(1, 0), 1)));
-        assert_eq!(purgatory.take_any_of(ConnectionId(1)), None);
+        assert_eq!(purgatory.take(id(1, 0)), Some(1));
         assert_eq!(purgatory.watchers(hot).collect::<Vec<_>>(), vec![(id(2, 0), 4)]);
         assert_eq!(purgatory.watchers(cold).count(), 0);
         purgatory.take(id(0, 0));

@@ -112,6 +112,25 @@ impl Authenticator {
         true
     }
 
+    /// Returns the mechanism of a connection and its maximum session lifetime.
+    pub(super) fn mechanism(&self, id: ConnectionId) -> Option<(Mechanism, Option<Micros>)> {
+        self.clients.get(&id)?.mechanism
+    }
+
+    /// Registers a connection that has authenticated on another shard.
+    pub(super) fn handle_moved(&mut self, id: ConnectionId, session: Session, mechanism: (Mechanism, Option<Micros>)) {
+        let client = Client {
+            session,
+            phase: Phase::Authenticated,
+            mechanism: Some(mechanism),
+            is_raw: false,
+            reply_to: None,
+            has_logged_in: true,
+            deadline: None,
+        };
+        self.clients.insert(id, client);
+    }
+
     /// Forgets a connection that is closing.
     pub(super) fn remove(&mut self, id: ConnectionId) {
         if let Some(client) = self.clients.remove(&id) {

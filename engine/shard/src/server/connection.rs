@@ -10,16 +10,18 @@
 //! - A request in the backlog holds no memory besides its frame.
 
 use alloc::collections::VecDeque;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 
+use super::affinity::Affinity;
 use crate::handlers::ApiSpec;
 use crate::io::{Piece, Pieces};
 use crate::limits;
 use crate::metrics::Received;
 use crate::quota::Client;
-use crate::types::{Instant, Session};
+use crate::types::{Instant, Session, ShardId};
 
 /// Maximum capacity that an empty backlog retains.
 const BACKLOG_RETAINED: usize = 16;
@@ -62,6 +64,9 @@ pub(crate) struct Connection {
     pub(super) throttled_until: Instant,
     /// Quota entity of the latest request.
     pub(super) client: Client,
+    pub(super) affinity: Affinity,
+    /// The shard to move to once no request is left. Input is paused meanwhile.
+    pub(super) destination: Option<ShardId>,
     closing: bool,
 }
 
@@ -97,6 +102,8 @@ impl Connection {
             blocked: false,
             throttled_until: Instant::ZERO,
             client: Client::UNTRACKED,
+            affinity: Affinity::default(),
+            destination: None,
             closing: false,
         }
     }
@@ -235,6 +242,11 @@ impl Connection {
         (!self.slots.is_empty()).then_some(self.first)
     }
 
+    /// Returns the numbers of the requests in flight.
+    pub(crate) fn in_flight(&self) -> Range<u64> {
+        self.first..self.first + self.slots.len() as u64
+    }
+
     /// Stores the response to a request.
     pub(crate) fn complete(&mut self, number: u64, pieces: Pieces) {
         let ready = pieces.iter().map(Piece::memory).sum();
@@ -268,7 +280,7 @@ impl Connection {
             return None;
         }
         let low_enough = if self.paused { self.can_resume() } else { !self.is_full() };
-        let pause = self.has_backlog() || !low_enough;
+        let pause = self.has_backlog() || !low_enough || self.destination.is_some();
         (pause != self.paused).then(|| {
             self.paused = pause;
             pause

@@ -2,18 +2,20 @@
 //!
 //! Invariant: a connection has at most one timer of each kind, and none after it is removed.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use super::connection::Connection;
 use crate::context::Context;
-use crate::types::{ConnectionId, Instant, Micros, Session};
+use crate::types::{ConnectionId, IdMap, Instant, Micros, Session};
 
 /// Connections ordered by a monotonic deadline.
 type Timers = BTreeSet<(Instant, ConnectionId)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    by_id: BTreeMap<ConnectionId, Connection>,
+    by_id: IdMap<ConnectionId, Box<Connection>>,
     /// Rescheduled when they fire rather than on every request.
     idle_checks: Timers,
     throttled: Timers,
@@ -26,18 +28,19 @@ impl Connections {
             connection.idle_check = cx.now.monotonic.saturating_add(timeout);
             self.idle_checks.insert((connection.idle_check, id));
         }
-        assert!(self.by_id.insert(id, connection).is_none(), "duplicate connection id");
+        assert!(self.by_id.insert(id, Box::new(connection)).is_none(), "duplicate connection id");
     }
 
-    pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
+    pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Box<Connection>> {
         let connection = self.by_id.remove(&id)?;
         self.throttled.remove(&(connection.throttled_until, id));
         self.idle_checks.remove(&(connection.idle_check, id));
         Some(connection)
     }
 
+    #[inline]
     pub(super) fn get(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        self.by_id.get_mut(&id)
+        self.by_id.get_mut(&id).map(Box::as_mut)
     }
 
     /// Returns the connection unless it is closing.
@@ -45,8 +48,15 @@ impl Connections {
         self.get(id).filter(|connection| !connection.is_closing())
     }
 
-    pub(super) fn ids(&self) -> impl ExactSizeIterator<Item = ConnectionId> {
-        self.by_id.keys().copied()
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns all ids in ascending order.
+    pub(super) fn ids(&self) -> Vec<ConnectionId> {
+        let mut ids: Vec<_> = self.by_id.keys().copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Stops dispatching the connection's requests for at least `throttle_ms` (KIP-219).

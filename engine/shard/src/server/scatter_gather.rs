@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::handlers::messages::ShardRequest;
 use crate::handlers::{ApiSpec, Env, Request};
 use crate::limits;
-use crate::types::{RequestId, ShardId};
+use crate::types::{ConnectionId, RequestId, ShardId};
 
 /// Request frames held by other shards. Per-connection limits do not count them, so their total is bounded here.
 #[derive(Debug, Default)]
@@ -28,6 +28,12 @@ impl ForwardedRequests {
 
     pub(super) fn release(&mut self, owner: ShardId, id: RequestId) {
         self.bytes -= self.frames.remove(&(id, owner)).unwrap_or(0);
+    }
+
+    /// Whether another shard has yet to apply a request of the connection, which may have timed out here.
+    pub(super) fn has_any_of(&self, connection: ConnectionId) -> bool {
+        let next = self.frames.range((RequestId { connection, number: 0 }, ShardId(0))..).next();
+        next.is_some_and(|((id, _), _)| id.connection == connection)
     }
 
     /// Whether further Produce requests must wait.

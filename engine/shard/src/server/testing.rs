@@ -61,6 +61,8 @@ pub(crate) struct TestBroker {
     pub(crate) messages: Vec<(LogLevel, String)>,
     pub(crate) paused: BTreeSet<ConnectionId>,
     pub(crate) closed: BTreeSet<ConnectionId>,
+    /// The new id of each connection that has moved.
+    pub(crate) moved: BTreeMap<ConnectionId, ConnectionId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Submitted disk operations that have not run.
     pending_io: VecDeque<(OpId, Steps)>,
@@ -88,6 +90,7 @@ impl TestBroker {
             config.set(key, "1048576").unwrap();
         }
         config.set("corelog.segment.bytes.min", "1").unwrap();
+        config.connection_move_requests = 0;
         change(&mut config);
         Self::start(MemoryDisk::default(), config, 1)
     }
@@ -132,6 +135,7 @@ impl TestBroker {
             messages: vec![],
             paused: BTreeSet::new(),
             closed: BTreeSet::new(),
+            moved: BTreeMap::new(),
             replies: BTreeMap::new(),
             pending_io: VecDeque::new(),
             correlation_id: 0,
@@ -300,7 +304,7 @@ impl TestBroker {
     }
 
     fn execute_for(&mut self, shard: ShardId, actions: Vec<Action>) {
-        let (mut responded, mut broken) = (BTreeSet::new(), vec![]);
+        let (mut responded, mut broken, mut moved) = (BTreeSet::new(), vec![], vec![]);
         for action in actions {
             match action {
                 Action::Reply { connection, pieces } => {
@@ -323,6 +327,13 @@ impl TestBroker {
                 }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
                 Action::Close(connection) => assert!(self.closed.insert(connection), "closed twice"),
+                Action::Move { connection, to } => {
+                    assert!(self.paused.remove(&connection), "moved while not paused");
+                    let new = ConnectionId(on_shard(to.0, 1 << 40 | self.moved.len() as u64));
+                    self.moved.insert(connection, new);
+                    moved.push((new, self.shards[usize::from(shard.0)].take_message()));
+                    broken.push(connection);
+                }
                 // Other brokers exist only in the metadata.
                 Action::Connect { .. } => {}
                 Action::Ready => panic!("cluster action from a standalone node"),
@@ -342,6 +353,9 @@ impl TestBroker {
             origin.handle(self.now, Event::ConnectionClosed { connection }, &mut more);
             self.closed.insert(connection);
             self.execute_for(connection.shard(), more);
+        }
+        for (connection, state) in moved {
+            self.poll_shard(connection.shard(), Event::ConnectionMoved { connection, state });
         }
         for connection in responded {
             if !self.slow.contains(&connection) {

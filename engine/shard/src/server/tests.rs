@@ -19,6 +19,7 @@ use crate::types::{ConnectionId, Instant};
 mod authorization;
 mod cluster_admin;
 mod listeners;
+mod moves;
 mod quotas;
 mod splicing;
 

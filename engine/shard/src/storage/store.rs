@@ -2,7 +2,7 @@
 
 use crate::config::{CleanerConfig, SegmentReads, TopicConfig};
 use crate::ids::Ids;
-use crate::io::{Action, IoResult, OpId, OpOwner, StorageTask};
+use crate::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask};
 use crate::limits;
 use crate::metrics::{CommitStats, LogCounts, LogStats};
 use crate::storage::aborted_repair::AbortedRepair;
@@ -258,6 +258,12 @@ impl LogStore {
     /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
     pub fn journal_progress(&self) -> Option<u64> {
         (!self.journal.is_idle()).then(|| self.journal.written_sequence())
+    }
+
+    /// See [`Journal::commit_phase`].
+    #[inline]
+    pub fn commit_phase(&self) -> CommitPhase {
+        self.journal.commit_phase()
     }
 
     /// Returns the minimum number of journal files.

@@ -26,6 +26,9 @@ const COUNTERS: &[ShardFamily] = &[
     ("corelog_shard_connection_errors", "Connections closed due to a client error.", |reactor| {
         reactor.counts.connections.faulty
     }),
+    ("corelog_shard_connections_moved", "Connections that moved here from another shard.", |reactor| {
+        reactor.counts.connections.moved
+    }),
     ("corelog_shard_tls_handshakes", "Completed TLS handshakes.", |reactor| reactor.counts.connections.tls_handshakes),
     ("corelog_shard_tls_handshake_errors", "Failed TLS handshakes.", |reactor| reactor.counts.connections.tls_failures),
     ("corelog_shard_request_frames", "Request frames received.", |reactor| reactor.counts.connections.frames),

@@ -108,6 +108,12 @@ impl EpollDriver {
         *source(&mut self.sources, fd) = Source::default();
     }
 
+    /// Stops the events of an open socket.
+    pub(super) fn detach(&mut self, fd: RawFd) {
+        // SAFETY: The caller owns the descriptor. The call fails only if it was never registered.
+        let _ = self.epoll.delete(unsafe { BorrowedFd::borrow_raw(fd) });
+    }
+
     /// # Safety
     /// As for [`super::Ring::push`].
     #[inline(never)]

@@ -23,6 +23,9 @@ const WORKERS_MAX: [u32; 2] = [8, 64];
 /// `IORING_RECVSEND_POLL_FIRST`: skip the initial receive attempt.
 const POLL_FIRST: u16 = 1;
 
+/// The user data of no-ops, whose completions are dropped.
+const PADDING: u64 = 0;
+
 /// Operations without a fallback. Linux 6.1 has all of them, but a sandbox may not.
 const REQUIRED: [u8; 18] = {
     use opcode::*;
@@ -54,6 +57,9 @@ pub(super) struct Uring {
     pub(super) backlog: VecDeque<squeue::Entry>,
     /// Calls of `io_uring_enter`.
     pub(super) enters: u64,
+    /// See [`super::Ring::set_commit_weight`].
+    pub(super) commit_weight: usize,
+    pub(super) is_weighted: bool,
 }
 
 impl Uring {
@@ -75,7 +81,11 @@ impl Uring {
         // Otherwise a burst of file operations starts one thread each. On error the kernel's default applies.
         let _ = uring.submitter().register_iowq_max_workers(&mut { WORKERS_MAX });
         let provided = ProvidedBuffers::new(Some(&uring), buffers)?;
-        Ok((Self { uring, backlog: VecDeque::new(), enters: 0 }, provided, features))
+        Ok((
+            Self { uring, backlog: VecDeque::new(), enters: 0, commit_weight: 1, is_weighted: false },
+            provided,
+            features,
+        ))
     }
 
     /// Registers and unregisters a buffer. Unlike a closed ring, it stops counting as locked memory at once.
@@ -89,7 +99,27 @@ impl Uring {
 
     /// # Safety
     /// As for [`super::Ring::push`].
-    pub(super) unsafe fn push(&mut self, entry: squeue::Entry) {
+    #[inline(always)]
+    pub(super) unsafe fn push_op(&mut self, op: Op, token: Token) {
+        let mut entry = entry(op).user_data(token.encode());
+        if let Op::File(FileOp::Write { flags: libc::RWF_DSYNC, .. } | FileOp::Writev { flags: libc::RWF_DSYNC, .. }) =
+            op
+        {
+            // io_uring waits for a number of completions, not for a particular one. Linked no-ops complete that number.
+            self.is_weighted = self.commit_weight > 1;
+            for _ in 1..self.commit_weight {
+                // SAFETY: Guaranteed by the caller.
+                unsafe { self.push(entry.flags(squeue::Flags::IO_HARDLINK)) };
+                entry = opcode::Nop::new().build().user_data(PADDING);
+            }
+        }
+        // SAFETY: Guaranteed by the caller.
+        unsafe { self.push(entry) };
+    }
+
+    /// # Safety
+    /// As for [`super::Ring::push`].
+    unsafe fn push(&mut self, entry: squeue::Entry) {
         // SAFETY: Guaranteed by the caller.
         if !self.backlog.is_empty() || unsafe { self.uring.submission().push(&entry) }.is_err() {
             self.backlog.push_back(entry);
@@ -124,7 +154,7 @@ impl Uring {
         }
     }
 
-    pub(super) fn submit_and_wait_until(&mut self, until_us: Option<u64>) -> io::Result<bool> {
+    pub(super) fn submit_and_wait(&mut self, count: usize, until_us: Option<u64>) -> io::Result<bool> {
         if !self.backlog.is_empty() || !self.uring.completion().is_empty() {
             self.submit()?;
             return Ok(false);
@@ -133,7 +163,7 @@ impl Uring {
         let time = left_us.map(|us| Timespec::new().sec(us / 1_000_000).nsec((us % 1_000_000) as u32 * 1_000));
         let arguments = time.as_ref().map_or(SubmitArgs::new(), |time| SubmitArgs::new().timespec(time));
         self.enters += 1;
-        match self.uring.submitter().submit_with_args(1, &arguments) {
+        match self.uring.submitter().submit_with_args(count, &arguments) {
             Ok(_) => Ok(true),
             Err(error) => match error.raw_os_error() {
                 Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(true),
@@ -143,7 +173,7 @@ impl Uring {
     }
 
     pub(super) fn completions(&mut self) -> impl Iterator<Item = Completion> {
-        self.uring.completion().map(|entry| Completion {
+        self.uring.completion().filter(|entry| entry.user_data() != PADDING).map(|entry| Completion {
             token: Token::decode(entry.user_data()),
             result: entry.result(),
             flags: entry.flags(),

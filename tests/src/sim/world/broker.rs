@@ -14,7 +14,7 @@ use super::super::history::ShutdownKind;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
-use super::super::report::{FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
+use super::super::report::{CONNECTION_MOVED, FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
 use super::super::trace::{self, Level};
 use super::{SimEvent, World, host};
 
@@ -333,6 +333,7 @@ impl World {
                     }
                 }
                 Action::ResumeInput(connection) => self.resume(connection),
+                Action::Move { connection, to } => self.move_connection(node, incarnation, connection, to),
                 Action::Close(connection) => self.close_from_broker(connection),
                 Action::Connect { attempt, address } => self.connect_peer(node, core, attempt, *address),
                 Action::Ready => {
@@ -500,6 +501,25 @@ impl World {
         for frame in unread {
             self.deliver(node, core_of(connection.shard()), Event::Frame { connection, frame });
         }
+    }
+
+    fn move_connection(&mut self, node: usize, incarnation: u32, old: ConnectionId, to: ShardId) {
+        let (link, from) = (super::link_of(old), core_of(old.shard()));
+        let Some(process) = self.nodes[node].process.as_mut().filter(|it| it.incarnation == incarnation) else {
+            return;
+        };
+        let (state, mut frames) = (process.cores[from].machine.take_message(), process.cores[from].take_frames(old));
+        let Some(found) = self.links.get_mut(&link) else { return };
+        assert!(found.is_paused, "only a paused connection moves");
+        let connection = ConnectionId(u64::from(to.0) << 48 | (old.0 + (1 << 40)) & 0xffff_ffff_ffff);
+        frames.append(&mut found.unread);
+        (found.broker_connection, found.unread) = (connection, frames);
+        process.cores[from].connections -= 1;
+        process.cores[core_of(to)].connections += 1;
+        self.report.increment(CONNECTION_MOVED);
+        self.deliver(node, from, Event::ConnectionClosed { connection: old });
+        self.deliver(node, core_of(to), Event::ConnectionMoved { connection, state });
+        self.resume(connection);
     }
 
     fn close_from_broker(&mut self, connection: ConnectionId) {

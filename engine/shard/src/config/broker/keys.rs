@@ -762,6 +762,17 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "corelog.connection.move.requests",
+        Kind::Int(0, i32::MAX as i64),
+        Some("256"),
+        "Number of Produce requests after which a producer's connection moves to the shard that owns the partitions \
+         of three quarters of them. Doubles with each move. 0 disables moves.",
+        |config, value| {
+            config.connection_move_requests = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
         "corelog.syncfs.partitions.min",
         Kind::Int(1, I32_MAX),
         Some("64"),

@@ -613,6 +613,12 @@ impl DelayedProduce {
         }
     }
 
+    /// Returns the shard that owns all partitions, unless it is this one.
+    pub(crate) fn remote_owner(&self) -> Option<ShardId> {
+        let owner = self.pending_shards.first().copied()?;
+        self.partitions.iter().all(|partition| partition.remote_shard == Some(owner)).then_some(owner)
+    }
+
     fn is_complete(&self) -> bool {
         self.is_acknowledged && self.first_uncommitted == self.partitions.len() && self.pending_shards.is_empty()
     }

@@ -447,3 +447,28 @@ fn settings_that_cannot_be_honoured_stop_startup() {
         .unwrap();
     assert!(config.sasl_listeners().unwrap()[0].as_ref().unwrap().plain_users.contains_key("own"));
 }
+
+#[test]
+fn session_survives_a_move() {
+    let mut f = Fixture::new(&[("corelog.connection.move.requests", "1"), ("connections.max.reauth.ms", "10000")]);
+    let is_on_shard_0 = |f: &mut Fixture, name: &str| {
+        let topic = f.host.create_topic(name, 1, &[]);
+        f.host.shard().topology().owns(topic, 0)
+    };
+    let topic = (0..).map(|number| format!("t{number}")).find(|name| is_on_shard_0(&mut f, name)).unwrap();
+    let [renewed, impostor, expired] = [(); 3].map(|()| {
+        let id = f.plain("a");
+        f.host.send_produce(id, &topic, 1, &crate::server::testing::batch(&["x"]));
+        f.host.commit();
+        f.host.moved[&id]
+    });
+    assert!(f.is_served(expired));
+    assert_eq!(f.host.server().seen_sessions.last().unwrap().principal, Principal::User("a".into()));
+    f.host.advance_ms(5_000);
+    for (id, user) in [(renewed, "a"), (impostor, "b")] {
+        assert_eq!(f.handshake(id, "PLAIN"), ErrorCode::NONE);
+        assert_eq!(f.send(id, &format!("\0{user}\0hunter2")).is_ok(), id == renewed);
+    }
+    f.host.advance_ms(6_000);
+    assert_eq!([f.is_served(renewed), f.is_served(expired)], [true, false]);
+}

@@ -21,7 +21,7 @@ use super::format::{
 use super::ring::Ring;
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
-use crate::io::{Action, IoError, OpId, Step};
+use crate::io::{Action, CommitPhase, IoError, OpId, Step};
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
@@ -260,6 +260,19 @@ impl Journal {
     /// Whether nothing waits to be written and nothing is in flight.
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
+    }
+
+    /// Returns the progress of the group commit.
+    pub fn commit_phase(&self) -> CommitPhase {
+        let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
+        if !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
+            return CommitPhase::Other;
+        }
+        match (self.commits.front(), self.writes.len()) {
+            (None, _) if self.open.is_some() => CommitPhase::Open,
+            (Some(commit), 1) if commit.durable_write && self.commits.len() == 1 => CommitPhase::Writing,
+            _ => CommitPhase::Other,
+        }
     }
 
     /// Returns the disk space needed to grow to the maximum number of files.

@@ -1,0 +1,69 @@
+//! Reactor settings.
+
+use super::{ConnectionLimits, ConnectionQuota};
+use crate::metrics::MetricsCollector;
+use crate::runtime::backend::BackendChoice;
+use crate::runtime::provided::CHUNK_BYTES;
+use crate::runtime::ring::Features;
+use crate::sasl::Sasl;
+use crate::tls::TlsService;
+
+/// Reactor settings. Limits apply per reactor unless they are described as node-wide.
+#[derive(Clone, Debug)]
+pub struct ReactorConfig {
+    /// Core to pin the thread to.
+    pub cpu: Option<usize>,
+    /// `socket.request.max.bytes`. One request at a time may exceed `frame_memory_bytes`.
+    pub request_bytes_max: usize,
+    /// Node-wide budget for requests above 16 KiB, charged until the shard drops them.
+    pub frame_memory_bytes: usize,
+    /// Number of 16 KiB receive buffers. Must be a power of two.
+    pub receive_buffers: u16,
+    /// Connection memory limits and timeouts.
+    pub connections: ConnectionLimits,
+    /// Node-wide connection limit, applied in addition to `quota`.
+    pub connections_max: usize,
+    /// Node-wide connection quotas, which can change at run time.
+    pub quota: ConnectionQuota,
+    /// The backend and kernel features to use where available.
+    pub features: Features,
+    /// Decides whether a lack of locked memory causes a fallback to epoll or an error.
+    pub backend_choice: BackendChoice,
+    /// The name of each listener, in order, for metrics.
+    pub listener_names: Vec<String>,
+    /// The listeners that use TLS.
+    pub tls: TlsService,
+    /// The SASL limits and thread.
+    pub sasl: Sasl,
+    /// Collector to report metrics to.
+    pub metrics: Option<MetricsCollector>,
+}
+
+impl Default for ReactorConfig {
+    fn default() -> Self {
+        Self {
+            cpu: None,
+            request_bytes_max: 100 * 1024 * 1024,
+            frame_memory_bytes: 256 * 1024 * 1024,
+            receive_buffers: 128,
+            connections: ConnectionLimits::default(),
+            connections_max: 10_000,
+            quota: ConnectionQuota::default(),
+            features: Features::NEWEST,
+            backend_choice: BackendChoice::Auto,
+            listener_names: vec!["PLAINTEXT".to_owned()],
+            tls: TlsService::default(),
+            sasl: Sasl::default(),
+            metrics: None,
+        }
+    }
+}
+
+impl ReactorConfig {
+    /// Upper bound on the receive memory of a single reactor.
+    pub fn memory_bytes_max(&self) -> usize {
+        usize::from(self.receive_buffers) * CHUNK_BYTES
+            + self.frame_memory_bytes
+            + self.connections.unfinished_bytes_max
+    }
+}
