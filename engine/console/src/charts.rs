@@ -98,9 +98,11 @@ pub(crate) struct Chart {
     pub(crate) svg: Markup,
 }
 
+type Points = VecDeque<(Instant, Values)>;
+
 /// The values of the last hour, and the shards of the latest sample.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<(VecDeque<(Instant, Values)>, Vec<Core>)>);
+pub(crate) struct History(Mutex<(Points, Vec<Core>)>);
 
 impl History {
     pub(crate) fn record(&self, now: Instant, sample: Sample) {

@@ -243,6 +243,11 @@ impl MechanismSettings<'_> {
     }
 }
 
+/// Calls `with`, which gives a closure in [`keys`] its argument type.
+fn convert<T>(value: &Value, with: fn(&Value) -> T) -> T {
+    with(value)
+}
+
 /// Defines keys from `name, type => default, documentation;` entries. `, field = |value| expression` adds a setter.
 macro_rules! keys {
     ($($name:expr, $kind:expr => $default:expr, $doc:literal $(, $field:ident = $convert:expr)?;)*) => {
@@ -251,8 +256,7 @@ macro_rules! keys {
     (@row $name:expr, $kind:expr, $default:expr, $doc:literal) => { looked_up($name, $kind, $default, $doc) };
     (@row $name:expr, $kind:expr, $default:expr, $doc:literal, $field:ident, $convert:expr) => {
         field($name, $kind, $default, $doc, |config, value| {
-            let convert: fn(&Value) -> _ = $convert;
-            config.sasl.$field = convert(value);
+            config.sasl.$field = convert(value, $convert);
             Ok(())
         })
     };
