@@ -317,12 +317,6 @@ impl<D: StateMachine> Reactor<D> {
     fn iterate(&mut self) -> Result<(), ReactorError> {
         self.counts.iterations += 1;
         self.deliver_events();
-        if self.ring.can_batch()
-            && let Some(wait) = self.batching.pace(self.machine.commit_phase(), self.now.monotonic.0)
-        {
-            self.ring.submit_and_wait_for(wait.completions, wait.until_us).map_err(ReactorError::backend)?;
-            self.deliver_events();
-        }
         let now_us = self.now.monotonic.0;
         self.ring.set_commit_weight(self.batching.before_poll(self.machine.commit_phase(), now_us));
         if self.is_active() && self.machine.next_deadline_us().is_some_and(|at| at <= now_us) {

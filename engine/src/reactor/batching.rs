@@ -1,8 +1,7 @@
 //! Adaptive batching of wake-ups around group commits.
 //!
 //! Waking the reactor costs more than a small Produce request, and such a request cannot proceed before the commit in
-//! flight completes. So under load the reactor sleeps through arriving requests until then. It also delays a commit on an
-//! idle journal briefly, if that has recently gathered further requests.
+//! flight completes. So under load the reactor sleeps through arriving requests until then.
 //!
 //! Invariants:
 //! - Nothing is delayed unless requests have recently overlapped with a commit.
@@ -15,10 +14,6 @@ use corelog_shard::io::CommitPhase;
 const COMPLETIONS: usize = 32;
 /// The longest batched wait, for slow disks.
 const WAIT_MAX_US: u64 = 1_000;
-/// The delay of a commit on an idle journal.
-const PACE_US: u64 = 100;
-/// The most commits that go undelayed after a delay that gathered nothing.
-const PACE_BACKOFF_MAX: u32 = 64;
 /// How long batching lasts after requests overlapped with a commit.
 const LOAD_US: u64 = 10_000;
 /// How long batching is suspended after urgent work.
@@ -43,10 +38,6 @@ pub(super) struct Batching {
     loaded_until_us: u64,
     suspended_until_us: u64,
     wait_until_us: u64,
-    is_pacing: bool,
-    /// The commits that remain undelayed, and the initial value of that.
-    unpaced: u32,
-    backoff: u32,
 }
 
 impl Batching {
@@ -60,28 +51,11 @@ impl Batching {
         self.is_urgent = true;
     }
 
-    /// Returns a wait for further requests that should precede this iteration's poll.
-    pub(super) fn pace(&mut self, phase: CommitPhase, now_us: u64) -> Option<Wait> {
-        if phase != CommitPhase::Open || self.is_writing || !self.is_active(now_us) {
-            return None;
-        }
-        if self.unpaced > 0 {
-            self.unpaced -= 1;
-            return None;
-        }
-        (self.is_pacing, self.has_input) = (true, false);
-        Some(Wait { completions: COMPLETIONS, until_us: now_us + PACE_US })
-    }
-
     /// Evaluates the events of an iteration. Returns the number of completions that its commit should count as.
     pub(super) fn before_poll(&mut self, phase: CommitPhase, now_us: u64) -> usize {
-        let (has_input, has_paced) = (std::mem::take(&mut self.has_input), std::mem::take(&mut self.is_pacing));
-        if has_input && (self.is_writing || has_paced) {
+        let has_input = std::mem::take(&mut self.has_input);
+        if has_input && self.is_writing {
             self.loaded_until_us = now_us + LOAD_US;
-        }
-        if has_paced {
-            self.backoff = if has_input { self.backoff / 2 } else { (2 * self.backoff + 1).min(PACE_BACKOFF_MAX) };
-            self.unpaced = if has_input { 0 } else { self.backoff };
         }
         if std::mem::take(&mut self.is_urgent) {
             self.suspended_until_us = now_us + SUSPEND_US;
@@ -117,13 +91,12 @@ mod tests {
     use super::CommitPhase::{Open, Other, Writing};
     use super::*;
 
-    /// Runs an iteration with one request and these phases around its poll. Returns whether it paced, and its wait.
-    fn request(batching: &mut Batching, now_us: u64, [before, after]: [CommitPhase; 2]) -> (bool, Option<u64>) {
+    /// Runs an iteration with one request and these phases around its poll. Returns the end of its batched wait.
+    fn request(batching: &mut Batching, now_us: u64, [before, after]: [CommitPhase; 2]) -> Option<u64> {
         batching.record_input();
-        let has_paced = batching.pace(before, now_us).is_some();
         batching.before_poll(before, now_us);
         batching.after_poll(after, now_us);
-        (has_paced, batching.wait(now_us).map(|wait| wait.until_us))
+        batching.wait(now_us).map(|wait| wait.until_us)
     }
 
     /// Runs an iteration that acknowledges the commit in flight.
@@ -137,7 +110,7 @@ mod tests {
     fn loaded() -> Batching {
         let mut batching = Batching::default();
         request(&mut batching, 0, [Open, Writing]);
-        assert_eq!(request(&mut batching, 10, [Writing; 2]), (false, Some(10 + WAIT_MAX_US)));
+        assert_eq!(request(&mut batching, 10, [Writing; 2]), Some(10 + WAIT_MAX_US));
         batching
     }
 
@@ -145,7 +118,7 @@ mod tests {
     fn sequential_requests_are_never_delayed() {
         let mut batching = Batching::default();
         for now_us in (0..10_000).step_by(200) {
-            assert_eq!(request(&mut batching, now_us, [Open, Writing]), (false, None));
+            assert_eq!(request(&mut batching, now_us, [Open, Writing]), None);
             commit(&mut batching, now_us + 150);
         }
     }
@@ -155,25 +128,15 @@ mod tests {
         let mut batching = loaded();
         assert_eq!(batching.wait(10 + WAIT_MAX_US), None);
         commit(&mut batching, 5_000);
-        assert_eq!(request(&mut batching, 10 + LOAD_US, [Open, Writing]), (false, None));
+        assert_eq!(request(&mut batching, 10 + LOAD_US, [Open, Writing]), None);
     }
 
     #[test]
     fn independent_requests_suspend_batching() {
         let mut batching = loaded();
         batching.record_urgent();
-        assert_eq!(request(&mut batching, 20, [Writing; 2]), (false, None));
-        assert_eq!(request(&mut batching, 19 + SUSPEND_US, [Writing; 2]), (false, None));
-        assert!(request(&mut batching, 20 + SUSPEND_US, [Writing; 2]).1.is_some());
-    }
-
-    #[test]
-    fn useless_pacing_backs_off() {
-        let mut batching = loaded();
-        let is_paced = |now_us: &u64| {
-            commit(&mut batching, *now_us);
-            request(&mut batching, *now_us, [Open, Writing]).0
-        };
-        assert_eq!((100..130).filter(is_paced).collect::<Vec<_>>(), [100, 102, 106, 114]);
+        assert_eq!(request(&mut batching, 20, [Writing; 2]), None);
+        assert_eq!(request(&mut batching, 19 + SUSPEND_US, [Writing; 2]), None);
+        assert!(request(&mut batching, 20 + SUSPEND_US, [Writing; 2]).is_some());
     }
 }

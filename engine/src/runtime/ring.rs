@@ -341,11 +341,6 @@ impl Ring {
         }
     }
 
-    /// Whether [`Ring::submit_and_wait_for`] respects its count.
-    pub(crate) fn can_batch(&self) -> bool {
-        matches!(self.driver, Driver::Uring(_))
-    }
-
     /// Whether the latest durable write had a weight above 1.
     pub(crate) fn has_weighted_commit(&self) -> bool {
         matches!(&self.driver, Driver::Uring(uring) if uring.is_weighted)
