@@ -199,13 +199,11 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
             return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {rejected}")));
         }
         // Kafka responds before the metadata has propagated.
-        let visible =
-            wait_until(
-                driver,
-                |driver| Ok((describe(driver, name)?.partitions.len() >= count as usize).then_some(())),
-            )?;
-        visible.ok_or_else(|| {
-            Error::Timeout(format!("topic {name} did not reach {count} partitions within {METADATA_TIMEOUT:?}"))
+        let timeout = METADATA_TIMEOUT + TIMEOUT_PER_PARTITION * count.unsigned_abs();
+        let is_visible =
+            |driver: &mut Driver| Ok((describe(driver, name)?.partitions.len() >= count as usize).then_some(()));
+        wait_at_most(timeout, driver, is_visible)?.ok_or_else(|| {
+            Error::Timeout(format!("topic {name} did not reach {count} partitions within {timeout:?}"))
         })?;
     }
     Ok(())
@@ -242,12 +240,20 @@ fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<Endpoint>> {
 /// Polls until the callback returns `Some`. Returns `None` on timeout.
 pub(crate) fn wait_until<T>(
     driver: &mut Driver,
+    poll: impl FnMut(&mut Driver) -> Result<Option<T>>,
+) -> Result<Option<T>> {
+    wait_at_most(METADATA_TIMEOUT, driver, poll)
+}
+
+fn wait_at_most<T>(
+    timeout: Duration,
+    driver: &mut Driver,
     mut poll: impl FnMut(&mut Driver) -> Result<Option<T>>,
 ) -> Result<Option<T>> {
     let start_time = Instant::now();
     loop {
         let response = poll(driver)?;
-        if response.is_some() || start_time.elapsed() >= METADATA_TIMEOUT {
+        if response.is_some() || start_time.elapsed() >= timeout {
             return Ok(response);
         }
         std::thread::sleep(POLL_INTERVAL);
