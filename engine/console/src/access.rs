@@ -22,8 +22,9 @@ use crate::session::Session;
 
 /// Limit on the users whose last login method is remembered.
 const REMEMBERED_MAX: usize = 1_024;
-/// Headers that reveal a proxy.
-const PROXY_HEADERS: [&str; 5] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
+/// Headers that reveal a proxy, besides those that start with one of [`PROXY_HEADER_PREFIXES`].
+const PROXY_HEADERS: [&str; 3] = ["via", "x-real-ip", "x-originating-ip"];
+const PROXY_HEADER_PREFIXES: [&str; 5] = ["forwarded", "x-forwarded", "x-original-", "x-envoy-", "cf-"];
 
 /// Returns the current TLS settings for connections to a listener, or the reason why there are none.
 pub type TlsSource = Box<dyn Fn() -> Result<ClientTls, String> + Send + Sync>;
@@ -234,7 +235,14 @@ fn is_local(headers: &HeaderMap, transport: Transport) -> Result<bool, PageError
     if transport.is_loopback && !host.is_some_and(|it| is_loopback(it.host()) && !it.as_str().contains('@')) {
         return Err(PageError::forbidden("The Host header must be localhost or a loopback address."));
     }
-    Ok(transport.is_loopback && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)))
+    Ok(transport.is_loopback && !headers.keys().any(|name| is_proxy_header(name.as_str())))
+}
+
+/// `name` is in lower case.
+fn is_proxy_header(name: &str) -> bool {
+    PROXY_HEADERS.contains(&name)
+        || PROXY_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || name.ends_with("client-ip")
 }
 
 #[cfg(test)]
@@ -261,6 +269,11 @@ mod tests {
             assert_eq!(check(&[("host", host), ("x-forwarded-for", "10.0.0.1")], LOOPBACK), None, "{host}");
         }
         assert_eq!(check(&[], LOOPBACK), None);
+        let forwarded = ["Forwarded", "Via", "X-Forwarded-Proto", "X-Forwarded-Server", "X-Forwarded-Port"];
+        for name in forwarded.into_iter().chain(["X-Real-IP", "CF-Connecting-IP", "True-Client-IP", "X-Client-IP"]) {
+            assert_eq!(check(&[("host", "localhost"), (name, "1")], LOOPBACK), Some(false), "{name}");
+        }
+        assert_eq!(check(&[("host", "localhost"), ("user-agent", "curl")], LOOPBACK), Some(true));
     }
 
     #[test]
