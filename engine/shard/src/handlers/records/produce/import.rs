@@ -6,6 +6,7 @@
 //! - Imported batches have the leader's current epoch, so they replicate like any others, and producer ids that no broker
 //!   allocates.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -74,8 +75,7 @@ fn append_batches(cx: &mut Context<'_>, id: PartitionId, records: &[u8]) -> Resu
         return Ok(());
     }
     if log_start > log.log_end {
-        let first = batches(records).flatten().next().map(|batch| Offset(batch.base_offset()));
-        abort_deleted_transactions(cx, id, first.map_or(log_start, |first| first.min(log_start)))?;
+        abort_deleted_transactions(cx, id, log_start, records)?;
         if records.is_empty() {
             // The log start offset cannot pass the log end.
             append_empty(cx, id, log_start - 1)?;
@@ -95,11 +95,27 @@ fn append_batches(cx: &mut Context<'_>, id: PartitionId, records: &[u8]) -> Resu
     Ok(())
 }
 
-/// Ends the open transactions with markers below `limit`, in offsets that the source deleted before they were copied.
+/// Ends the open transactions with markers in the offsets that the source deleted before they were copied.
 ///
 /// Their own markers may be among those offsets, which would block the last stable offset forever. The outcome does not
 /// matter, because their records are about to be deleted too.
-fn abort_deleted_transactions(cx: &mut Context<'_>, id: PartitionId, limit: Offset) -> Result<(), Interruption> {
+///
+/// Each marker needs an offset. A producer with a batch in `records` can do without, because its marker is still to come.
+/// If the offsets do not suffice for the others, the import is rejected.
+fn abort_deleted_transactions(
+    cx: &mut Context<'_>,
+    id: PartitionId,
+    log_start: Offset,
+    records: &[u8],
+) -> Result<(), Interruption> {
+    let batches = || batches(records).map_while(Result::ok);
+    let limit = batches().next().map_or(log_start, |first| Offset(first.base_offset()).min(log_start));
+    let log_end = cx.logs.log_end_offset(id);
+    if limit <= log_end {
+        return Ok(());
+    }
+    let continued: BTreeSet<_> =
+        batches().filter(|batch| batch.attributes().is_transactional()).map(|batch| batch.producer_id()).collect();
     let open = cx.logs.partition(id).producers.iter().filter(|(_, it)| it.transaction_first_offset.is_some());
     let markers = open.map(|(producer_id, producer)| Marker {
         producer_id,
@@ -108,7 +124,17 @@ fn abort_deleted_transactions(cx: &mut Context<'_>, id: PartitionId, limit: Offs
         is_commit: false,
         transaction_version: 0,
     });
-    for marker in markers.collect::<Vec<_>>() {
+    let (optional, required): (Vec<_>, Vec<_>) = markers.partition(|marker| continued.contains(&marker.producer_id));
+    if required.len() as i64 > limit.0 - log_end.0 {
+        return Err(invalid(format!(
+            "The source deleted the offsets from {} to {} before they were copied, and any of {} open transactions may \
+             have ended there; delete the topic from the target and start again",
+            log_end.0,
+            limit.0 - 1,
+            required.len()
+        )));
+    }
+    for marker in required.into_iter().chain(optional) {
         if cx.logs.log_end_offset(id) >= limit {
             break;
         }

@@ -188,6 +188,18 @@ fn follows_the_log_start_offset() {
 }
 
 #[test]
+fn short_gap_ends_the_transaction_whose_marker_is_deleted() {
+    for continued in [1, 2] {
+        let (mut host, _) = migrating(&[]);
+        assert_eq!(import(&mut host, 0, 0, &[transactional(0, 1), transactional(2, 2)]), (NONE, 4));
+        assert_eq!(import(&mut host, 4, 5, &[plain(5)]).0, ErrorCode::INVALID_RECORD, "either may have ended");
+        assert_eq!(import(&mut host, 4, 5, &[plain(5), marker(7, continued, ControlType::Commit)]), (NONE, 8));
+        assert_eq!(import(&mut host, 8, 5, &[]), (NONE, 8));
+        assert_eq!(read_committed(&mut host, 5), (5, 8, vec![5, 7], vec![]));
+    }
+}
+
+#[test]
 fn leader_epoch_starts_before_a_gap() {
     let (mut host, topic) = migrating(&[]);
     assert_eq!(import(&mut host, 0, 0, &[plain(0)]), (NONE, 2));
