@@ -92,7 +92,7 @@ pub(crate) struct Migrate {
     /// With --cutover: do not wait for groups to lose their members
     #[arg(long, requires = "cutover")]
     allow_members: bool,
-    /// With --cutover: compare only offsets, not records; for use after --verify
+    /// With --cutover: compare the records of compacted topics only; for use after --verify
     #[arg(long, requires = "cutover")]
     skip_verify: bool,
     #[command(flatten)]
@@ -225,9 +225,14 @@ impl Migration<'_> {
 
     fn show_plan(&mut self) -> Result<()> {
         let plan = self.planner.plan(&mut self.source, &mut self.target)?;
-        let is_unknown = |name: &&String| !name.ends_with('*') && plan.topics.iter().all(|it| it.source.name != **name);
-        if let Some(name) = self.options.topic.iter().find(is_unknown) {
+        // While following, a pattern may be meant for topics that are created later.
+        let needs_topics = self.options.cutover || self.options.verify;
+        let is_unused = |pattern: &&String| !plan.topics.iter().any(|it| topics::matches(pattern, &it.source.name));
+        if let Some(name) = self.options.topic.iter().filter(is_unused).find(|it| needs_topics || !it.ends_with('*')) {
             return Err(self.source.fatal(format_args!("topic {name} does not exist, or is internal or excluded")));
+        }
+        if needs_topics && plan.topics.is_empty() {
+            return Err(self.source.fatal("it has no topics, or all are internal or excluded"));
         }
         let (acls, settings) = (self.read_acls()?, Settings::read(&mut self.source)?);
         let groups = groups::read(&mut self.source, &plan.topics.iter().map(|it| &*it.source.name).collect(), false)?;
@@ -305,18 +310,20 @@ impl Migration<'_> {
     fn follow_groups(&mut self, offsets: &Offsets) -> Result<()> {
         let mut groups = self.read_groups(false)?;
         groups.retain(|group| !group.is_share);
-        let ends = self
-            .pairs
-            .iter()
-            .zip(offsets)
-            .map(|(it, (_, copy))| ((it.target.topic.clone(), it.target.index), copy.end));
-        let ends: BTreeMap<_, _> = ends.collect();
-        groups::write(&mut self.target, &groups, |key| ends.get(key).copied()).map(drop)
+        self.write_groups(&groups, offsets, false).map(drop)
+    }
+
+    fn write_groups(&mut self, groups: &[Group], offsets: &Offsets, is_final: bool) -> Result<groups::Written> {
+        let all = self.pairs.iter().zip(offsets);
+        let copies = all.map(|(it, (_, copy))| ((it.target.topic.clone(), it.target.index), *copy)).collect();
+        groups::write(&mut self.target, groups, &copies, is_final)
     }
 
     /// Verifies the partitions that have changed since they were last verified.
     fn verify(&mut self, offsets: &Offsets) -> Result<()> {
         let all = self.pairs.iter().zip(offsets).map(|(pair, (_, copy))| (pair, copy.stable));
+        // Compaction can remove tombstones and markers before they are copied, also after an earlier --verify.
+        let all = all.filter(|(pair, _)| pair.is_compacted || !self.options.skip_verify);
         let changed: Vec<_> = all.filter(|(pair, end)| self.verified.get(&pair.target) != Some(end)).collect();
         if changed.is_empty() {
             return Ok(());
@@ -335,7 +342,8 @@ impl Migration<'_> {
             return Ok(false);
         }
         self.verify(offsets)?;
-        self.follow_groups(offsets).map(|()| true)
+        let offsets = self.offsets()?;
+        self.follow_groups(&offsets).map(|()| true)
     }
 
     /// Returns the reason that the logs do not allow a cutover yet.
@@ -343,14 +351,27 @@ impl Migration<'_> {
         self.pairs.iter().zip(offsets).find_map(|(Pair { source: partition, .. }, (source, copy))| {
             if copy.end != source.end || copy.start < source.start {
                 Some("the copy to catch up; the producers must be stopped".to_owned())
-            } else if source.stable < source.end {
-                Some(format!("an open transaction in {partition} of the source; see `corelog txn describe`"))
             } else {
-                (copy.stable < copy.end).then(|| {
-                    format!("a transaction marker in {partition}; if the source has deleted it, copy the topic again")
-                })
+                (source.stable < source.end)
+                    .then(|| format!("an open transaction in {partition} of the source; see `corelog txn describe`"))
             }
         })
+    }
+
+    /// Fails if a complete copy has an open transaction although the source has none.
+    fn check_markers(&mut self, offsets: &Offsets) -> Result<()> {
+        if let Some((pair, (_, copy))) = self.pairs.iter().zip(offsets).find(|(_, (_, copy))| copy.stable < copy.end) {
+            // The marker may have arrived between the requests for the two offsets.
+            if self.target.bounds(std::slice::from_ref(&pair.target))?[0] != *copy {
+                return Err(self.target.transient(format_args!("the offsets of {} are changing", pair.target)));
+            }
+            return Err(self.source.fatal(format_args!(
+                "the marker of a transaction in {} was removed before it was copied; delete the topic from the target \
+                 and start again",
+                pair.source
+            )));
+        }
+        Ok(())
     }
 
     /// Cuts over if the source has been idle for long enough, and returns whether it did. `quiet` is the state of the
@@ -371,9 +392,8 @@ impl Migration<'_> {
             let idle = humantime::format_duration(self.options.idle);
             return Ok(self.reporter.wait_for(format!("the source to have no new records or commits for {idle}")));
         }
-        if !self.options.skip_verify {
-            self.verify(offsets)?;
-        }
+        self.check_markers(offsets)?;
+        self.verify(offsets)?;
         let pairs = self.pairs.clone();
         self.sync()?;
         if self.plan.has_offline_groups {
@@ -382,11 +402,15 @@ impl Migration<'_> {
         if self.pairs != pairs || !self.plan.is_prepared() {
             return Ok(false);
         }
+        if let Some(group) = self.write_groups(&snapshot.1, offsets, true)?.in_use {
+            let reason =
+                format!("the members of group {group} on the target to stop; its offsets differ from the source's");
+            return Ok(self.reporter.wait_for(reason));
+        }
         // The second pass reads the offsets back.
-        groups::write(&mut self.target, &snapshot.1, |_| Some(i64::MAX))?;
-        let written = groups::write(&mut self.target, &snapshot.1, |_| Some(i64::MAX))?;
+        let written = self.write_groups(&snapshot.1, offsets, true)?;
         let acls = self.read_acls()?;
-        if written.changed > 0 || !acls.source.is_subset(&acls.target) {
+        if written.has_differed || !acls.source.is_subset(&acls.target) {
             return Ok(self.reporter.wait_for("the target to return the copied offsets and ACLs".to_owned()));
         }
         if snapshot != (ends(&mut self.source_bounds()?.into_iter()), self.read_groups(true)?) {
@@ -397,9 +421,6 @@ impl Migration<'_> {
         self.copiers = None;
         self.reporter.progress.clear();
 
-        for group in written.in_use {
-            notice(format_args!("group {group} is already in use on the target, and keeps its offsets there"));
-        }
         let extra = acls.target.difference(&acls.source).count() as u64;
         if extra > 0 {
             notice(format_args!(

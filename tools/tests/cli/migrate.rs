@@ -1,5 +1,7 @@
 //! `corelog migrate` between Corelog clusters. `tests/clients/migration.sh` migrates from Apache Kafka.
 
+use std::io::{BufRead, BufReader};
+
 use super::*;
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::wait_until;
@@ -34,6 +36,64 @@ fn records(cluster: &Cluster, topic: &str) -> Vec<String> {
     lines
 }
 
+/// Returns the topic, partition and offset of each committed offset.
+fn offsets(cluster: &Cluster, group: &str) -> Vec<String> {
+    let out = cluster.run(&["group", "describe", group]).out;
+    let rows = out.lines().map(|line| line.split('\t').take(3).collect::<Vec<_>>());
+    rows.filter(|row| row.len() == 3 && row[2].parse::<u64>().is_ok()).map(|row| row.join(" ")).collect()
+}
+
+fn commit(cluster: &Cluster, group: &str, topic: &str, offset: u32) {
+    cluster.run_ok(&words(&format!("group reset-offsets {group} --topic {topic} --to {offset} --execute")));
+}
+
+#[test]
+fn offsets_mirror_the_source_until_the_cutover() {
+    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&words("--set group.initial.rebalance.delay.ms=0")));
+    for topic in ["a", "b"] {
+        produce(&source, topic, 0..9);
+    }
+    for (group, topic) in [("deleted", "a"), ("lowered", "a"), ("staged", "a"), ("staged", "b")] {
+        commit(&source, group, topic, 2);
+    }
+    assert_eq!(migrate(&source, &target, "--verify").status, 0);
+    source.run_ok(&words("group delete deleted"));
+    commit(&target, "lowered", "a", 8);
+    let result = migrate(&source, &target, "--cutover --idle 10ms --topic a");
+    for notice in
+        ["2 of group deleted in a-0 on the target is deleted", "8 of group lowered in a-0 on the target is lowered"]
+    {
+        assert!(result.status == 0 && result.err.contains(notice), "{}", result.err);
+    }
+    assert_eq!((offsets(&target, "deleted"), offsets(&target, "lowered")), (vec![], vec!["a 0 2".to_owned()]));
+
+    let mut command = target.command(&words("consume a --group staged --count 8"));
+    let mut consumer = Running(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut consumed = BufReader::new(consumer.0.stdout.take().unwrap()).lines();
+    assert_eq!(consumed.next().unwrap().unwrap(), "2");
+    commit(&source, "staged", "b", 7);
+    let mut command = target.command(&words(&format!("migrate --from {} --cutover --idle 10ms", source.bootstrap)));
+    let mut cutover = Running(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut notices = BufReader::new(cutover.0.stderr.take().unwrap()).lines();
+    assert!(notices.any(|line| line.unwrap().contains("members of group staged on the target")));
+    assert!(target.run_with(&["produce", "b"], b"early\n").err.contains("read-only"));
+    // The consumer exits after this record.
+    produce(&target, "a", 9..10);
+    wait_until("the cutover", || cutover.0.try_wait().unwrap().is_some());
+    assert!(cutover.0.wait().unwrap().success());
+    assert_eq!(offsets(&target, "staged"), ["a 0 10", "b 0 7"]);
+}
+
+#[test]
+fn skip_verify_still_verifies_compacted_topics() {
+    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    source.run_ok(&words("topic create compacted"));
+    source.run_ok(&words("config set topic:compacted cleanup.policy=compact"));
+    produce(&source, "plain", 0..3);
+    let result = migrate(&source, &target, "--cutover --idle 10ms --skip-verify");
+    assert!(result.status == 0 && result.out.contains("verified 1 partition,"), "{}{}", result.out, result.err);
+}
+
 #[test]
 fn refusals_change_nothing() {
     let authorizer = "--set authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
@@ -50,6 +110,8 @@ fn refusals_change_nothing() {
         (&source, "--cutover --skip-acls", "topic used is not empty"),
         (&source, "--cutover --exclude used", "the target has no authorizer"),
         (&source, "--cutover --skip-acls --topic absent", "topic absent does not exist"),
+        (&source, "--cutover --skip-acls --topic new,zzz*", "topic zzz* does not exist"),
+        (&source, "--cutover --skip-acls --exclude *", "all are internal or excluded"),
         (&source, "--cutover --skip-acls --topic new,empty --replication-factor 2", "cannot create topic new"),
         (&target, "--cutover", "the same cluster id"),
     ] {
@@ -112,16 +174,17 @@ fn survives_failures_of_both_clusters() {
     produce_everywhere(&source, b"c\n");
     wait_until("the copy", || records(&target, "t").len() == 18);
     nodes.restart(1);
-    // A consumer that has moved early is ahead of the source's offsets.
+    wait_until("the group offsets", || offsets(&target, "readers") == offsets(&source, "readers"));
+    // A consumer that has moved early is set back to the source's offsets.
     let moved = target.run(&words("consume t --group readers --count 12"));
     assert_eq!((moved.status, moved.out.matches('a').count()), (0, 0), "{}", moved.err);
 
     let result = migrate(&source, &target, "--cutover --idle 10ms");
-    assert!(result.status == 0 && result.err.contains("group readers is already in use"), "{}", result.err);
+    assert!(result.status == 0, "{}", result.err);
     wait_until("the follower's exit", || follower.0.try_wait().unwrap().is_some());
     assert!(follower.0.wait().unwrap().success());
     assert_eq!(records(&target, "t"), records(&source, "t"));
+    assert_eq!(offsets(&target, "readers"), offsets(&source, "readers"));
     produce(&target, "t", 7..8);
-    assert_eq!(target.run(&words("consume t --group readers --count 1")).out, "7\n");
     assert!(migrate(&source, &target, "--cutover").out.ends_with("all topics are cut over\n"));
 }

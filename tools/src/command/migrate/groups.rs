@@ -3,7 +3,8 @@
 //! Invariants:
 //! - The source gets no FindCoordinator request, which could make it create `__consumer_offsets`.
 //! - Leader epochs are not copied. They are the source's, and a consumer would take them as a sign of truncation.
-//! - An offset that a consumer has committed on the target is never lowered.
+//! - Until its cutover, a topic's offsets on the target mirror the source, whoever committed them. Afterwards they are
+//!   not changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +12,15 @@ use std::sync::Arc;
 use corelog_client::call::Call;
 use corelog_client::connection::Response;
 use corelog_client::groups::{
-    self, CommittedOffset, CommittedOffsets, CoordinatorError, ListedGroup, TopicEntries, TopicRef,
+    self, CommittedOffset, CommittedOffsets, CoordinatorError, ListedGroup, PartitionResult, TopicEntries, TopicRef,
 };
 use corelog_client::share;
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
-use super::remote::{Remote, Result};
+use super::remote::{Bounds, Remote, Result};
+use super::topics::are_read_only;
+use crate::output::notice;
 
 /// A topic name and partition index.
 pub(super) type Key = (Arc<str>, i32);
@@ -28,8 +31,14 @@ pub(super) struct Group {
     pub(super) id: Arc<str>,
     pub(super) has_members: bool,
     pub(super) is_share: bool,
-    /// Each offset with its metadata.
-    offsets: BTreeMap<Key, (i64, String)>,
+    offsets: Offsets,
+}
+
+/// Each offset with its metadata.
+type Offsets = BTreeMap<Key, (i64, String)>;
+
+fn is_share(group: &ListedGroup) -> bool {
+    group.protocol_type == "share"
 }
 
 fn has_members(group: &ListedGroup) -> bool {
@@ -68,7 +77,7 @@ fn by_partition(committed: CommittedOffsets) -> impl Iterator<Item = (Key, Commi
 pub(super) fn read(source: &mut Remote, topics: &BTreeSet<&str>, require_stable: bool) -> Result<Vec<Group>> {
     let mut all = Vec::new();
     for (coordinator, listed) in list(source)?.into_values() {
-        let (id, is_share): (Arc<str>, _) = (listed.id.as_str().into(), listed.protocol_type == "share");
+        let (id, is_share): (Arc<str>, _) = (listed.id.as_str().into(), is_share(&listed));
         let (error, mut offsets): (_, BTreeMap<Key, _>) = if is_share {
             let call = share::offsets::describe(coordinator, id.clone());
             let (error, offsets) = source.call(call, share::offsets::decode_describe)?;
@@ -114,7 +123,7 @@ fn call_coordinator<T>(
     };
     match unless_missing(error(&value)) {
         // The next listing will show the new member.
-        ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP => {
+        ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::NON_EMPTY_GROUP | ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC => {
             Err(target.transient(format_args!("group {group} has members")))
         }
         error => target.check(format_args!("offsets of group {group}"), error).map(|()| value),
@@ -127,66 +136,112 @@ fn by_topic<T>(entries: impl Iterator<Item = (Arc<str>, T)>) -> Vec<TopicEntries
     topics.into_iter().collect()
 }
 
-/// Returns the target's offsets of a group, each with its metadata and whether a consumer has committed it.
-fn read_target(target: &mut Remote, group: &Group, had_members: bool) -> Result<BTreeMap<Key, ((i64, String), bool)>> {
-    let id = &group.id;
-    if group.is_share {
+fn read_target(target: &mut Remote, id: &Arc<str>, is_share: bool) -> Result<Offsets> {
+    if is_share {
         let call = |coordinator| share::offsets::describe(coordinator, id.clone());
         let (_, offsets) = call_coordinator(target, id, call, share::offsets::decode_describe, |(error, _)| *error)?;
-        let offsets =
-            offsets.into_iter().map(|it| ((it.topic.into(), it.partition), ((it.start_offset, String::new()), true)));
+        let offsets = offsets.into_iter().map(|it| ((it.topic.into(), it.partition), (it.start_offset, String::new())));
         return Ok(offsets.collect());
     }
     let call = |coordinator| groups::committed_offsets(coordinator, id.clone());
     let committed = call_coordinator(target, id, call, groups::decode_committed_offsets, first_error)?;
-    Ok(by_partition(committed)
-        .map(|(key, it)| (key, ((it.offset, it.metadata), had_members || it.leader_epoch >= 0)))
-        .collect())
+    Ok(by_partition(committed).map(|(key, it)| (key, (it.offset, it.metadata))).collect())
+}
+
+fn first_failure(results: &[PartitionResult]) -> ErrorCode {
+    results.iter().find_map(|(.., result)| result.err()).unwrap_or(ErrorCode::NONE)
+}
+
+fn commit(target: &mut Remote, id: &Arc<str>, is_share: bool, offsets: Offsets) -> Result<()> {
+    let offsets = offsets.into_iter();
+    if is_share {
+        let offsets = by_topic(offsets.map(|((topic, index), (offset, _))| (topic, (index, offset))));
+        let call = |coordinator| share::offsets::alter(coordinator, id.clone(), offsets.clone());
+        return call_coordinator(target, id, call, share::offsets::decode_alter, |error| *error).map(drop);
+    }
+    let offsets = by_topic(offsets.map(|((topic, index), (offset, metadata))| (topic, (index, offset, metadata))));
+    let call = |coordinator| groups::commit_offsets_with_metadata(coordinator, id.clone(), offsets.clone());
+    call_coordinator(target, id, call, groups::decode_commit_offsets, |results| first_failure(results)).map(drop)
+}
+
+/// A share group loses its offsets in all partitions of these topics.
+fn delete(target: &mut Remote, id: &Arc<str>, is_share: bool, keys: &[Key]) -> Result<()> {
+    let partitions = by_topic(keys.iter().cloned());
+    if is_share {
+        let topics: Vec<_> = partitions.iter().map(|(topic, _)| topic.to_string()).collect();
+        let call = |coordinator| share::offsets::delete(coordinator, id.clone(), topics.clone());
+        return call_coordinator(target, id, call, share::offsets::decode_delete, |error| *error).map(drop);
+    }
+    let call = |coordinator| groups::delete_offsets(coordinator, id.clone(), partitions.clone());
+    let error = |(error, results): &(ErrorCode, Vec<_>)| if error.is_none() { first_failure(results) } else { *error };
+    call_coordinator(target, id, call, groups::decode_delete_offsets, error).map(drop)
 }
 
 /// The outcome of [`write`].
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    /// The number of groups that had to be changed.
-    pub(super) changed: usize,
-    /// The groups whose offsets differ because they are in use on the target.
-    pub(super) in_use: Vec<Arc<str>>,
+    /// Whether the offsets of any group differed.
+    pub(super) has_differed: bool,
+    /// A group whose offsets still differ, because it has members on the target.
+    pub(super) in_use: Option<Arc<str>>,
 }
 
-/// Copies offsets to the target. `limit` gives the highest offset for a partition, or `None` to skip it.
-pub(super) fn write(target: &mut Remote, all: &[Group], limit: impl Fn(&Key) -> Option<i64>) -> Result<Written> {
-    let (listed, mut written) = (list(target)?, Written::default());
-    for group in all {
-        let (id, existing) = (&group.id, listed.get(&*group.id).map(|(_, listed)| listed));
-        let current = match existing {
-            Some(existing) => read_target(target, group, !existing.protocol_type.is_empty())?,
-            None => BTreeMap::new(),
-        };
-        let (is_active, mut is_in_use, mut changes) = (existing.is_some_and(has_members), false, Vec::new());
-        for (key, (offset, metadata)) in &group.offsets {
-            let Some(wanted) = limit(key).map(|limit| (limit.min(*offset), metadata.clone())) else { continue };
-            match current.get(key) {
-                Some((value, _)) if *value == wanted => {}
-                Some(((offset, _), true)) if *offset >= wanted.0 => is_in_use = true,
-                _ if is_active => is_in_use = true,
-                _ => changes.push((key.0.clone(), (key.1, wanted.0, wanted.1))),
-            }
+/// Makes the target's offsets mirror those in `all`, with a notice for each that is lowered or deleted.
+///
+/// `copies` has the copied partitions with their offsets in the target. Unless `is_final`, group offsets are limited to
+/// the end offsets, and none is deleted: a source with an offline coordinator does not list all groups.
+pub(super) fn write(
+    target: &mut Remote,
+    all: &[Group],
+    copies: &BTreeMap<Key, Bounds>,
+    is_final: bool,
+) -> Result<Written> {
+    let (listed, mut written, none) = (list(target)?, Written::default(), Offsets::new());
+    let mut groups: BTreeMap<Arc<str>, _> = all.iter().map(|it| (it.id.clone(), (it.is_share, &it.offsets))).collect();
+    for (_, group) in listed.values().filter(|_| is_final) {
+        groups.entry(group.id.as_str().into()).or_insert((is_share(group), &none));
+    }
+    for (id, (is_share_group, source)) in groups {
+        let existing = listed.get(&*id).map(|(_, listed)| listed);
+        if existing.is_some_and(|existing| is_share(existing) != is_share_group) {
+            return Err(target.fatal(format_args!("group {id} has another type than in the source; delete it")));
         }
-        written.in_use.extend(is_in_use.then(|| id.clone()));
-        if changes.is_empty() {
+        let mut current = existing.map_or(Ok(Offsets::new()), |_| read_target(target, &id, is_share_group))?;
+        current.retain(|key, (offset, _)| *offset >= 0 && copies.contains_key(key));
+        let wanted = source.iter().filter_map(|(key, (offset, metadata))| {
+            let copy = copies.get(key)?;
+            let offset = if is_final { *offset } else { copy.end.min(*offset) };
+            // The target never reports a share group's start offset below the log start offset.
+            Some((key.clone(), (if is_share_group { copy.start.max(offset) } else { offset }, metadata.clone())))
+        });
+        let changed: Offsets = wanted.filter(|(key, value)| current.get(key) != Some(value)).collect();
+        let deleted: Vec<_> = current.keys().filter(|key| is_final && !source.contains_key(*key)).cloned().collect();
+        let topics: BTreeSet<_> = changed.keys().chain(&deleted).map(|(topic, _)| &**topic).collect();
+        if topics.is_empty() {
             continue;
         }
-        written.changed += 1;
-        if group.is_share {
-            let offsets = by_topic(changes.into_iter().map(|(topic, (index, offset, _))| (topic, (index, offset))));
-            let call = |coordinator| share::offsets::alter(coordinator, id.clone(), offsets.clone());
-            call_coordinator(target, id, call, share::offsets::decode_alter, |error| *error)?;
-        } else {
-            let offsets = by_topic(changes.into_iter());
-            let call = |coordinator| groups::commit_offsets_with_metadata(coordinator, id.clone(), offsets.clone());
-            call_coordinator(target, id, call, groups::decode_commit_offsets, |results| {
-                results.iter().find_map(|(.., result)| result.err()).unwrap_or(ErrorCode::NONE)
-            })?;
+        written.has_differed = true;
+        if existing.is_some_and(has_members) {
+            written.in_use = Some(id);
+            continue;
+        }
+        // Another process may have cut over since the plan was made.
+        if !are_read_only(target, &Vec::from_iter(topics))? {
+            continue;
+        }
+        if !deleted.is_empty() {
+            delete(target, &id, is_share_group, &deleted)?;
+        }
+        if !changed.is_empty() {
+            commit(target, &id, is_share_group, changed.clone())?;
+        }
+        for (key @ (topic, index), (old, _)) in &current {
+            let change = match source.get(key) {
+                None if is_final => "deleted, because the source has none".to_owned(),
+                Some((new, _)) if new < old && changed.contains_key(key) => format!("lowered to the source's, {new}"),
+                _ => continue,
+            };
+            notice(format_args!("offset {old} of group {id} in {topic}-{index} on the target is {change}"));
         }
     }
     Ok(written)

@@ -89,8 +89,18 @@ pub(super) fn partitions_of(topic: &TopicDescription) -> Vec<Partition> {
     topic.partitions.iter().map(|it| Partition { index: it.index, ..first.clone() }).collect()
 }
 
+/// Returns whether `pattern` is `name`, or a prefix of it followed by `*`.
+pub(super) fn matches(pattern: &str, name: &str) -> bool {
+    pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+}
+
 fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
     entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
+}
+
+/// Returns whether none of these topics of the target is cut over.
+pub(super) fn are_read_only(target: &mut Remote, names: &[&str]) -> Result<bool> {
+    Ok(target.configs(TOPIC_RESOURCE, names)?.values().all(|entries| value_of(entries, ACTIVE_CONFIG) == "true"))
 }
 
 fn change(name: &str, value: Option<&str>) -> ConfigChange {
@@ -125,7 +135,7 @@ fn defaults(target: &mut Remote) -> Result<Configs> {
 impl Planner {
     fn is_selected(&self, topic: &TopicDescription) -> bool {
         let name = topic.name.as_str();
-        let matches = |pattern: &String| pattern.strip_suffix('*').map_or(name == pattern, |it| name.starts_with(it));
+        let matches = |pattern: &String| matches(pattern, name);
         (self.included.is_empty() || self.included.iter().any(matches))
             && !(topic.is_internal || BROKER_TOPICS.contains(&name) || self.excluded.iter().any(matches))
     }

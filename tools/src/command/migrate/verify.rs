@@ -2,7 +2,8 @@
 //!
 //! Batches must be identical apart from the leader epoch and the imported producer id, and agree on being aborted. The
 //! source may have compacted a topic since it was copied, and its replicas compact independently. There, a record may be
-//! missing from one log if it is a tombstone or has a successor with the same key.
+//! missing from one log if it is a tombstone or has a successor with the same key. On a live source, the successor
+//! may lie beyond the compared range.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -81,8 +82,32 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
         bytes.fetch_add(batches[0].as_ref().map_or(0, |(batch, _)| batch.len() as u64), Ordering::Relaxed);
         comparison.compare(&batches).map_err(differs)?;
     }
-    // Otherwise the successor of a record may lie beyond the compared range.
-    if readers[0].chunk.last_stable <= end { comparison.finish().map_err(differs) } else { Ok(()) }
+    if !comparison.tombstones.is_empty() {
+        let source = &mut readers[0];
+        source.seek(comparison.from);
+        loop {
+            match source.take()? {
+                Some(batch) => comparison.find_deleted_values(batch).map_err(differs)?,
+                None if source.is_out_of_range => source.seek(source.log_start),
+                None => break,
+            }
+        }
+    }
+    // The source comes first: a tombstone that it no longer has must be in the target by then.
+    for reader in &mut readers {
+        reader.seek(end.max(comparison.from));
+        (reader.end, reader.is_following) = (i64::MAX, true);
+        while !comparison.is_matched()
+            && let Some(batch) = reader.take()?
+        {
+            comparison.find_successors(batch).map_err(differs)?;
+        }
+        if reader.is_out_of_range {
+            // Retention has deleted the compared range.
+            return Ok(());
+        }
+    }
+    comparison.finish().map_err(differs)
 }
 
 /// Reads the batches of a log below `end`.
@@ -90,6 +115,8 @@ struct Reader<'a> {
     remote: &'a mut Remote,
     partition: &'a Partition,
     end: i64,
+    /// Whether each fetch moves `end` to the last stable offset, which compaction never passes.
+    is_following: bool,
     /// The offset after the last batch taken from `chunk`.
     offset: i64,
     chunk: Chunk,
@@ -105,6 +132,7 @@ impl<'a> Reader<'a> {
             remote,
             partition,
             end,
+            is_following: false,
             offset: 0,
             chunk: Chunk::default(),
             next: None,
@@ -141,11 +169,19 @@ impl<'a> Reader<'a> {
         Ok(self.next.as_ref().map(|(batch, _)| view(batch).base_offset()))
     }
 
+    fn take(&mut self) -> Result<Option<Batch>> {
+        self.peek().map(|_| self.next.take())
+    }
+
     fn fetch(&mut self) -> Result<()> {
         let entries = vec![(self.partition.clone(), self.offset)];
         let mut results =
             self.remote.scatter(entries, (|_| 0, 0), |it| log_copy::fetch(it, OPTIONS), log_copy::decode_fetch);
-        match results.pop().expect("one result per partition") {
+        let result = results.pop().expect("one result per partition");
+        if let (Ok(chunk), true) = (&result, self.is_following) {
+            self.end = chunk.last_stable;
+        }
+        match result {
             Ok(chunk) if !chunk.records.is_empty() => self.chunk = chunk,
             Ok(chunk) if chunk.last_stable < self.end => {
                 return Err(self
@@ -164,6 +200,12 @@ impl<'a> Reader<'a> {
     }
 }
 
+fn insert_bounded(keys: &mut HashSet<u64>, key: u64) {
+    if keys.len() < UNMATCHED_KEYS_MAX {
+        keys.insert(key);
+    }
+}
+
 /// The comparison of one partition. Index 0 is the source and 1 the target.
 #[derive(Default)]
 struct Comparison {
@@ -172,7 +214,37 @@ struct Comparison {
     from: i64,
     /// Hashes of the keys whose latest record so far has a value and is only in that log.
     unmatched: [HashSet<u64>; 2],
+    /// Hashes of the keys whose latest record so far is a transactional tombstone that only the target has. If the source
+    /// still has a value, the tombstone was aborted, and its marker was removed before it was copied.
+    tombstones: HashSet<u64>,
     hasher: RandomState,
+}
+
+/// Calls `visit` with the committed records from offset `from` in offset order, each with the index of its batch.
+fn with_records<T>(
+    batches: &[Option<Batch>],
+    from: i64,
+    visit: impl FnOnce(&[(usize, Record<'_>)]) -> T,
+) -> std::result::Result<T, String> {
+    let unreadable =
+        |batch: &RecordBatch<'_>, error| format!("the batch at offset {} is unreadable: {error}", batch.base_offset());
+    let mut payloads = Vec::new();
+    for (side, batch) in batches.iter().enumerate() {
+        let committed = batch.as_ref().filter(|(_, is_aborted)| !is_aborted).map(|(bytes, _)| view(bytes));
+        if let Some(batch) = committed.filter(|batch| !batch.attributes().is_control()) {
+            let payload = batch.decompressed_payload(DECOMPRESSED_BATCH_BYTES_MAX);
+            payloads.push((side, batch, payload.map_err(|error| unreadable(&batch, error))?));
+        }
+    }
+    let mut records = Vec::new();
+    for (side, batch, payload) in &payloads {
+        for record in batch.records(payload) {
+            records.push((*side, record.map_err(|error| unreadable(batch, error))?));
+        }
+    }
+    records.retain(|(_, record)| record.offset >= from);
+    records.sort_by_key(|(_, record)| record.offset);
+    Ok(visit(&records))
 }
 
 impl Comparison {
@@ -183,7 +255,7 @@ impl Comparison {
         let difference = match views {
             [Some((a, _)), Some((b, _))] if prepare(&a, 0) != prepare(&b, 0) || a.payload() != b.payload() => "differs",
             [Some((batch, a)), Some((_, b))] if a != b && batch.record_count() > 0 => "is aborted in only one log",
-            [Some(_), Some(_)] if self.unmatched.iter().all(HashSet::is_empty) => return Ok(()),
+            [Some(_), Some(_)] if self.is_matched() && self.tombstones.is_empty() => return Ok(()),
             [Some(_), Some(_)] => "",
             [Some(_), None] => "is missing from the target",
             // The target starts a leader epoch with an empty batch if a gap follows.
@@ -193,48 +265,65 @@ impl Comparison {
         if !self.is_compacted {
             return Err(format!("the batch at offset {offset} {difference}"));
         }
-        let unreadable = |error| format!("the batch at offset {offset} is unreadable: {error}");
-        let mut payloads = Vec::new();
-        for (side, view) in views.into_iter().enumerate() {
-            if let Some((batch, false)) = view.filter(|(batch, _)| !batch.attributes().is_control()) {
-                payloads.push((
-                    side,
-                    batch,
-                    batch.decompressed_payload(DECOMPRESSED_BATCH_BYTES_MAX).map_err(unreadable)?,
-                ));
-            }
-        }
-        let mut records: Vec<(usize, Record<'_>)> = Vec::new();
-        for (side, batch, payload) in &payloads {
-            for record in batch.records(payload) {
-                records.push((*side, record.map_err(unreadable)?));
-            }
-        }
-        records.retain(|(_, record)| record.offset >= self.from);
-        records.sort_by_key(|(_, record)| record.offset);
-        for same_offset in records.chunk_by(|(_, a), (_, b)| a.offset == b.offset) {
-            let (side, record) = same_offset[0];
-            let key = self.hasher.hash_one(record.key);
-            match same_offset.get(1) {
-                Some((_, other)) if *other != record => {
-                    return Err(format!("the record at offset {} differs", record.offset));
+        let is_transactional = views[1].is_some_and(|(batch, _)| batch.attributes().is_transactional());
+        with_records(batches, self.from, |records| {
+            for same_offset in records.chunk_by(|(_, a), (_, b)| a.offset == b.offset) {
+                let (side, record) = same_offset[0];
+                let key = self.hasher.hash_one(record.key);
+                self.tombstones.remove(&key);
+                match same_offset.get(1) {
+                    Some((_, other)) if *other != record => {
+                        return Err(format!("the record at offset {} differs", record.offset));
+                    }
+                    Some(_) => self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key)),
+                    // Compaction also removes records without a key.
+                    None if record.key.is_none() => {}
+                    None if record.value.is_some() => insert_bounded(&mut self.unmatched[side], key),
+                    None => {
+                        self.unmatched[side].remove(&key);
+                        if side == 1 && is_transactional {
+                            insert_bounded(&mut self.tombstones, key);
+                        }
+                    }
                 }
-                Some(_) => self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key)),
-                // Compaction also removes records without a key.
-                None if record.value.is_none() || record.key.is_none() => _ = self.unmatched[side].remove(&key),
-                None if self.unmatched[side].len() < UNMATCHED_KEYS_MAX => _ = self.unmatched[side].insert(key),
-                None => {}
             }
-        }
-        Ok(())
+            Ok(())
+        })?
+    }
+
+    /// Takes a batch of a second pass over the source, and finds the values that `tombstones` would delete.
+    fn find_deleted_values(&mut self, batch: Batch) -> std::result::Result<(), String> {
+        with_records(&[Some(batch)], self.from, |records| {
+            for (_, record) in records {
+                match self.hasher.hash_one(record.key) {
+                    key if !self.tombstones.contains(&key) => {}
+                    key if record.value.is_some() => insert_bounded(&mut self.unmatched[0], key),
+                    key => _ = self.unmatched[0].remove(&key),
+                }
+            }
+        })
+    }
+
+    /// Takes a batch of either log beyond the compared range.
+    fn find_successors(&mut self, batch: Batch) -> std::result::Result<(), String> {
+        with_records(&[Some(batch)], self.from, |records| {
+            for (_, record) in records {
+                let key = self.hasher.hash_one(record.key);
+                self.unmatched.iter_mut().for_each(|keys| _ = keys.remove(&key));
+            }
+        })
+    }
+
+    fn is_matched(&self) -> bool {
+        self.unmatched.iter().all(HashSet::is_empty)
     }
 
     fn finish(&self) -> std::result::Result<(), String> {
         match self.unmatched.each_ref().map(HashSet::len) {
             [0, 0] => Ok(()),
             [0, keys] => Err(format!(
-                "the target has values for {keys} keys that the source has deleted, probably because the copy was \
-                 interrupted for longer than delete.retention.ms"
+                "the target has values for {keys} keys that the source has deleted or aborted, probably because the copy \
+                 was interrupted for longer than delete.retention.ms"
             )),
             [keys, _] => Err(format!("the latest values of {keys} keys are missing from the target")),
         }
@@ -272,6 +361,30 @@ mod tests {
             assert_ne!(run(is_compacted, &[[None, a.clone()]]), "");
             assert_ne!(run(is_compacted, &[[aborted.clone(), a.clone()]]), "");
         }
+    }
+
+    #[test]
+    fn finds_successors_beyond_the_compared_range() {
+        let mut comparison = Comparison { is_compacted: true, ..Comparison::default() };
+        comparison.compare(&[None, batch(0, "k", "a")]).unwrap();
+        comparison.find_successors(batch(1, "other", "b").unwrap()).unwrap();
+        comparison.find_successors((batch(2, "k", "aborted").unwrap().0, true)).unwrap();
+        assert!(comparison.finish().is_err());
+        comparison.find_successors(batch(3, "k", "c").unwrap()).unwrap();
+        assert_eq!(comparison.finish(), Ok(()));
+    }
+
+    #[test]
+    fn detects_an_aborted_tombstone_that_the_target_has_committed() {
+        let (value, mut builder) =
+            (batch(0, "k", "a"), BatchBuilder::new().base_offset(1).producer(4, 0, 0).transactional(true));
+        builder.append(&NewRecord { timestamp: 1, key: Some(b"k"), value: None, headers: &[] });
+        let mut comparison = Comparison { is_compacted: true, ..Comparison::default() };
+        comparison.compare(&[value.clone(), value.clone()]).unwrap();
+        comparison.compare(&[None, Some((builder.build().into(), false))]).unwrap();
+        assert_eq!(comparison.finish(), Ok(()), "the source may have removed both meanwhile");
+        comparison.find_deleted_values(value.unwrap()).unwrap();
+        assert!(comparison.finish().is_err());
     }
 
     #[test]
