@@ -3,8 +3,8 @@
 //! Invariants:
 //! - The source gets no FindCoordinator request, which could make it create `__consumer_offsets`.
 //! - Leader epochs are not copied. They are the source's, and a consumer would take them as a sign of truncation.
-//! - Until its cutover, a topic's offsets on the target mirror the source, whoever committed them. Afterwards they are
-//!   not changed.
+//! - Before a topic's cutover, the source's committed offsets overwrite the target's, including commits made on the
+//!   target. After the cutover, they are not changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
