@@ -205,6 +205,7 @@ impl Shard {
             Event::FreeSpace { bytes, total_bytes } => {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
+                self.logs.reserve_for_transactions(self.services.transactions.ongoing() + self.replicas.ongoing());
             }
             Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);

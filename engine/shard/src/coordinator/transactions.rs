@@ -157,6 +157,11 @@ impl TransactionCoordinator {
         self.partitions.get(&index)?.entries.get(id)?.committed.as_ref()
     }
 
+    /// Returns the number of ongoing transactions.
+    pub(crate) fn ongoing(&self) -> usize {
+        self.shared.ongoing
+    }
+
     /// Iterates over the committed states. Fails while a partition is loading.
     pub(crate) fn list(
         &mut self,

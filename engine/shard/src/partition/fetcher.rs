@@ -20,7 +20,7 @@ use super::protocol::{
     UpdateKind,
 };
 use super::replica::{Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
-use super::transactions::ends_transactions;
+use super::transactions::{TRANSACTION_STATE_TOPIC, ends_transactions};
 use crate::io::{Action, ConnectId, LogLevel};
 use crate::storage::{FollowerAppendError, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
@@ -376,7 +376,7 @@ impl Session {
         }
         let log = cx.logs.partition(id);
         let started = match kind {
-            UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, records) {
+            UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, following, records) {
                 Ok(false) => return false,
                 Ok(true) => {
                     (following.leader_log_start, following.failures) = (log_start, 0);
@@ -451,6 +451,7 @@ fn append(
     cx: &mut ReplicaContext<'_>,
     shared: &mut Shared,
     id: PartitionId,
+    following: &mut Following,
     records: &mut Bytes,
 ) -> Result<bool, Rejected> {
     while !records.is_empty() {
@@ -472,6 +473,9 @@ fn append(
             appended => appended,
         };
         appended.map_err(Rejected::Invalid)?;
+        if cx.logs.partition(id).topic == TRANSACTION_STATE_TOPIC {
+            following.transactions.apply(&batch);
+        }
         shared.bytes_in += size as u64;
         records.advance(size);
     }

@@ -12,6 +12,7 @@ use corelog_wire::ids::TopicId;
 
 use super::leader::Leader;
 use super::protocol::StreamId;
+use super::transactions::OngoingTransactions;
 use crate::config::{BrokerConfig, Endpoint};
 use crate::io::{Action, LogLevel, PeerAddress, PeerTarget};
 use crate::metadata::Metadata;
@@ -132,6 +133,7 @@ pub(super) struct Following {
     pub(super) leader_log_start: Offset,
     /// Consecutive failed subscriptions.
     pub(super) failures: u32,
+    pub(super) transactions: OngoingTransactions,
 }
 
 #[derive(Debug)]
@@ -186,6 +188,10 @@ impl ReplicaTable {
 
     pub(super) fn leader_mut(&mut self, id: PartitionId) -> Option<&mut Leader> {
         if let Role::Leader(leader) = &mut self.get_mut(id)?.role { Some(leader) } else { None }
+    }
+
+    pub(super) fn following(&self, id: PartitionId) -> Option<&Following> {
+        if let Role::Follower(following) = &self.get(id)?.role { Some(following) } else { None }
     }
 
     pub(super) fn following_mut(&mut self, id: PartitionId) -> Option<&mut Following> {

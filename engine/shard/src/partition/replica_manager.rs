@@ -160,6 +160,11 @@ impl Replicas {
         }
     }
 
+    /// Returns the number of ongoing transactions in the partitions of `__transaction_state` that this shard follows.
+    pub(crate) fn ongoing(&self) -> usize {
+        self.table.ids().filter_map(|id| self.table.following(id)).map(|it| it.transactions.count()).sum()
+    }
+
     pub(crate) fn corrupt_replicas(&self) -> usize {
         self.corrupt.len()
     }
@@ -440,7 +445,14 @@ impl Replicas {
 
     fn follow(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, leader: LeaderShard) {
         let acknowledged = (Offset::NONE, Offset::NONE);
-        let following = Following { leader, stream: None, acknowledged, leader_log_start: Offset::NONE, failures: 0 };
+        let following = Following {
+            leader,
+            stream: None,
+            acknowledged,
+            leader_log_start: Offset::NONE,
+            failures: 0,
+            transactions: Default::default(),
+        };
         self.table.set_role(cx.logs, id, Role::Follower(following));
         self.fetchers.add(cx.now.monotonic, leader, id);
     }

@@ -3,7 +3,7 @@
 //! Invariant: a transactional batch is appended only while the coordinator has the partition in the producer's current
 //! transaction. Otherwise no marker would ever end it.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::{Arc, Weak};
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -45,13 +45,36 @@ pub(crate) fn is_coordinator_deposed(
 
 /// Returns whether a batch holds only records of the transaction coordinator that end transactions.
 pub(crate) fn ends_transactions(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
-    /// Every other status ends a transaction, or is the epoch bump with which librdkafka completes an abort.
-    const ONGOING: i8 = 1;
     log.topic == TRANSACTION_STATE_TOPIC
-        && batch.records(batch.payload()).all(|record| {
-            let value = record.ok().and_then(|record| TransactionLogValue::from_bytes(record.value?).ok());
-            value.is_some_and(|value| value.transaction_status != ONGOING)
-        })
+        && batch.records(batch.payload()).all(|record| record.ok().and_then(|it| is_ongoing(it.value?)) == Some(false))
+}
+
+/// Returns whether a record value of `__transaction_state` has the status Ongoing, or `None` if it is malformed.
+///
+/// Every other status ends a transaction, or is the epoch bump with which librdkafka completes an abort.
+fn is_ongoing(value: &[u8]) -> Option<bool> {
+    const ONGOING: i8 = 1;
+    Some(TransactionLogValue::from_bytes(value).ok()?.transaction_status == ONGOING)
+}
+
+/// The ongoing transactions in the `__transaction_state` records that a follower has fetched, by the checksum of their key.
+#[derive(Debug, Default)]
+pub(super) struct OngoingTransactions(BTreeSet<u32>);
+
+impl OngoingTransactions {
+    pub(super) fn apply(&mut self, batch: &RecordBatch<'_>) {
+        for record in batch.records(batch.payload()).map_while(Result::ok) {
+            let key = crc32c::crc32c(record.key.unwrap_or_default());
+            match record.value.and_then(is_ongoing) {
+                Some(true) => self.0.insert(key),
+                Some(false) | None => self.0.remove(&key),
+            };
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
 }
 
 /// Returns the same partition for a coordinator key as Kafka does, from Java's `String.hashCode`.
@@ -167,5 +190,27 @@ impl TransactionWrites {
             }
             false
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_wire::record_batch::{BatchBuilder, NewRecord};
+
+    use super::*;
+
+    #[test]
+    fn a_follower_counts_the_ids_whose_last_record_is_ongoing() {
+        let mut ongoing = OngoingTransactions::default();
+        let changes = [("a", Some(0)), ("a", Some(1)), ("a", Some(1)), ("b", Some(1)), ("a", Some(2)), ("b", None)];
+        let counts = changes.map(|(key, status)| {
+            let state = |transaction_status| TransactionLogValue { transaction_status, ..Default::default() };
+            let value = status.map(|status| state(status).to_bytes().unwrap());
+            let mut builder = BatchBuilder::new();
+            builder.append(&NewRecord { key: Some(key.as_bytes()), value: value.as_deref(), ..Default::default() });
+            ongoing.apply(&RecordBatch::split_from(&builder.build()).unwrap().0);
+            ongoing.count()
+        });
+        assert_eq!(counts, [0, 1, 1, 2, 1, 0]);
     }
 }

@@ -218,7 +218,13 @@ impl LogStore {
         // A failed write overrides the measurement, which does not reflect disk quotas.
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
         self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
-        self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * self.producer_limit.count_open(&self.partitions));
+    }
+
+    /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
+    /// `coordinated` ones whose state it stores.
+    pub(crate) fn reserve_for_transactions(&mut self, coordinated: usize) {
+        let open = coordinated + self.producer_limit.count_open(&self.partitions);
+        self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * open);
     }
 
     #[cfg(test)]

@@ -56,6 +56,8 @@ pub(super) struct Shared {
     pub(super) awaiting_ids: BTreeSet<Key>,
     /// Estimated bytes used by all entries.
     pub(super) memory: usize,
+    /// The number of entries with an ongoing transaction.
+    pub(super) ongoing: usize,
     pub(super) is_stopping: bool,
 }
 
@@ -146,6 +148,8 @@ pub(super) struct Entry {
     /// Delays a timeout or expiration after a failure.
     retry_at: Instant,
     memory: usize,
+    /// Counted in [`Shared::ongoing`].
+    is_ongoing: bool,
 }
 
 impl Entry {
@@ -263,6 +267,7 @@ impl Entry {
             shared.timers.remove(&(timer, key.clone()));
         }
         shared.memory -= self.memory;
+        shared.ongoing -= usize::from(self.is_ongoing);
     }
 
     pub(super) fn handle_marker_result(
@@ -325,6 +330,9 @@ impl Entry {
         let states = self.committed.iter().chain(self.writes.iter().flat_map(|write| &write.state));
         let memory = ENTRY_OVERHEAD + scope.key.1.len() + states.map(|it| it.partitions.memory()).sum::<usize>();
         scope.shared.memory = scope.shared.memory + memory - core::mem::replace(&mut self.memory, memory);
+        let is_ongoing = self.latest().is_some_and(|state| state.status == Status::Ongoing);
+        scope.shared.ongoing += usize::from(is_ongoing);
+        scope.shared.ongoing -= usize::from(core::mem::replace(&mut self.is_ongoing, is_ongoing));
     }
 
     /// Sends the due markers of a committed prepare record, and completes the transaction after the last one.

@@ -467,6 +467,22 @@ fn the_reserve_grows_with_the_open_transactions() {
     assert_eq!(f.host.logs().durable_end_offset(log), Offset(2_000));
 }
 
+/// No partition has records of these transactions, as if they were on other shards.
+#[test]
+fn the_reserve_grows_with_the_coordinated_transactions() {
+    let mut f = Fixture::new(1);
+    let producers: Vec<_> = (0..1_000).map(|id| (format!("{id}"), f.init(&format!("{id}")).unwrap())).collect();
+    producers.iter().for_each(|(id, producer)| assert_eq!(f.add(id, *producer), ErrorCode::NONE));
+    f.host.event(crate::io::Event::FreeSpace { bytes: 1 << 40, total_bytes: 1 << 40 });
+    f.host.commit();
+    f.host.fill_disk();
+    for (id, producer) in &producers {
+        f.commit(id, *producer);
+        f.host.commit();
+    }
+    assert_eq!(f.markers(), 1_000);
+}
+
 #[test]
 fn pending_offsets_of_a_deleted_topic_are_not_unstable() {
     let mut f = Fixture::new(1);
