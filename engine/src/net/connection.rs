@@ -336,6 +336,11 @@ impl Connection {
         if self.socket.is_receiving() && self.large.is_none() {
             self.socket.cancel_receive(io.ring);
         }
+        // Undelivered frames may hold the memory that it waits for, and are delivered only after the move.
+        if let Some(large) = self.large.as_mut().filter(|large| large.waiting) {
+            (large.waiting, large.deferred) = (false, true);
+            io.admission.cancel(self.key);
+        }
     }
 
     /// Whether the connection is ready for [`Connection::detach`].

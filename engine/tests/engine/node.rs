@@ -11,7 +11,7 @@ use crate::echo::{Client, HEAD, request};
 use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, ShardSpec};
-use corelog_engine::reactor::{Exit, ReactorConfig, ReactorStats, StateMachine};
+use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
@@ -377,6 +377,34 @@ fn frames_survive_moves() {
         let counts = node.stop().connections;
         assert_eq!((counts.moved, counts.faulty), (4 * 9, 0));
     }
+}
+
+/// Otherwise a connection whose undelivered frames hold the reserve would wait for itself.
+#[test]
+fn move_does_not_wait_for_frame_memory() {
+    let connections =
+        ConnectionLimits { input_stall_us: u64::MAX, pressure_stall_us: u64::MAX / 2, ..Default::default() };
+    let config = ReactorConfig { frame_memory_bytes: MIB, connections, ..ReactorConfig::default() };
+    let node = Node::start_with(2, config);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    let (shard, large) = (query(&mut client)[0], crate::tls::framed(&request(b'E', 60_000)));
+    assert_ne!(query(&mut other)[0], shard);
+    // Incomplete frames take all frame memory. The responses show that the shards have read them.
+    let hold = |_| {
+        let mut holder = node.connect();
+        holder.0.write_all(&[&crate::tls::framed(&request(b'E', HEAD)), &large[..100]].concat()).unwrap();
+        holder.receive();
+        holder
+    };
+    let holders: Vec<_> = (0..40).map(hold).collect();
+    let opened = query(&mut other)[1];
+    client.0.write_all(&[&crate::tls::framed(&request(b'M', HEAD)), &large[..100]].concat()).unwrap();
+    client.receive();
+    wait_until("the connection has moved", || query(&mut other)[1] == opened + 1);
+    drop(holders);
+    client.0.write_all(&large[100..]).unwrap();
+    assert!(client.receive() == large[4..]);
+    node.stop();
 }
 
 /// The move cancels a receive, which after a large frame may hold part of a length prefix.
