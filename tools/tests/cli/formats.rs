@@ -103,14 +103,19 @@ fn record(archive: &Path) {
     run(&cli, "topic create pending --replication-factor 3", "");
     run(&cli, "config set broker log.cleaner.delete.retention.ms=12345678", "");
     write(&cli, ROUNDS[0]);
+    // Snapshot files are preallocated, and written only once the metadata journal is half full.
+    let has_snapshot = |id| std::fs::read(dir.path().join(format!("node-{id}/metadata/snapshot-b"))).unwrap()[0] != 0;
+    let is_written = (1..1_000).any(|number| {
+        run(&cli, &format!("config set topic:orders delete.retention.ms={number}"), "");
+        (1..=3).all(has_snapshot)
+    });
+    assert!(is_written, "no metadata snapshot");
     (1..=3).for_each(|id| assert!(nodes.node_mut(id).stop().success()));
     let (nodes, cli) = start(dir.path());
     write(&cli, ROUNDS[1]);
     drop(nodes);
     let files = files(dir.path());
-    for part in
-        ["snapshot-", "checkpoint-", ".txnindex", "__consumer_offsets", "__transaction_state", "__share_group_state"]
-    {
+    for part in ["checkpoint-", ".txnindex", "__consumer_offsets", "__transaction_state", "__share_group_state"] {
         assert!(files.keys().any(|path| path.to_str().unwrap().contains(part)), "no {part} in {:?}", files.keys());
     }
     tar("-cz --owner=0 --group=0 --numeric-owner .", archive, dir.path());
@@ -185,6 +190,7 @@ fn newer_formats_are_refused_without_changing_the_data() {
         let dir = unpack(&archive);
         let node = dir.path().join("node-1");
         let mut bytes = std::fs::read(node.join(name)).unwrap();
+        assert_ne!(bytes[0], 0, "the fixture's {name} was never written");
         let content_bytes = u64::from_le_bytes(bytes[24..32].try_into().unwrap()) as usize;
         let end = if name.starts_with("superblock") { 256 } else { 48 + content_bytes };
         bytes[8] = 99;
