@@ -503,7 +503,7 @@ impl<D: StateMachine> Reactor<D> {
             ring_in_flight: self.ring.in_flight() as u64,
             ring_backlog: self.ring.backlog() as u64,
             connections: self.connections.clients() as u64,
-            listener_connections: self.connections.per_listener.clone(),
+            listeners: self.connections.per_listener.clone(),
             frames_waiting: self.connections.frames_waiting() as u64,
             partial_request_bytes: self.connections.unfinished_bytes() as u64,
             frame_bytes: self.connections.frame_bytes() as u64,

@@ -1,5 +1,7 @@
 //! Counters kept by each reactor, reported in metrics and at shutdown.
 
+use corelog_shard::metrics::Window;
+
 /// Event loop counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReactorStats {
@@ -13,6 +15,19 @@ pub struct ReactorStats {
     pub completions: u64,
     /// Connection counters.
     pub connections: ConnectionStats,
+}
+
+/// The client connections of one listener, except those in a TLS handshake or delayed by a creation rate limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListenerStats {
+    /// The listener name.
+    pub name: String,
+    /// Open connections.
+    pub open: u64,
+    /// Established connections. A move between shards counts neither here nor in `closed`.
+    pub created: Window,
+    /// Closed connections.
+    pub closed: Window,
 }
 
 /// Connection counters since startup.

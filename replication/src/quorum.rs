@@ -202,6 +202,31 @@ impl Quorum {
         MetadataOffset(self.raft.raft.raft_log.last_index())
     }
 
+    /// The term of the last entry.
+    #[must_use]
+    pub fn last_term(&self) -> u64 {
+        self.raft.raft.raft_log.last_term()
+    }
+
+    /// The node that this one voted for in the current term.
+    #[must_use]
+    pub fn vote(&self) -> Option<BrokerId> {
+        let vote = self.raft.raft.vote;
+        (vote != raft::INVALID_ID).then(|| node_id(vote))
+    }
+
+    /// Returns whether this node is asking for votes or pre-votes.
+    #[must_use]
+    pub fn is_campaigning(&self) -> bool {
+        matches!(self.raft.raft.state, StateRole::Candidate | StateRole::PreCandidate)
+    }
+
+    /// Returns whether this leader has proposed a membership change that is not yet applied.
+    #[must_use]
+    pub fn is_changing_membership(&self) -> bool {
+        self.caught_up() && self.raft.raft.has_pending_conf()
+    }
+
     /// The last offset that `node` has acknowledged to this leader.
     #[must_use]
     pub fn replicated(&self, node: BrokerId) -> MetadataOffset {

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::error_code::ErrorCounts;
 use crate::limits;
 
 /// Collects the bytes of one message.
@@ -19,6 +20,8 @@ pub struct Encoder {
     splices: SmallVec<[(usize, Segment); 2]>,
     /// The sum of the lengths in `splices`.
     spliced_bytes: usize,
+    /// The error codes written so far.
+    pub(crate) errors: ErrorCounts,
 }
 
 /// The non-empty segments of a message: typically one, or three if it contains records.
@@ -97,7 +100,7 @@ impl Encoder {
     pub(crate) fn with_buffer(mut memory: Vec<u8>) -> Self {
         memory.clear();
         memory.reserve(limits::ENCODER_CAPACITY);
-        Self { inline: memory, splices: SmallVec::new(), spliced_bytes: 0 }
+        Self { inline: memory, splices: SmallVec::new(), spliced_bytes: 0, errors: ErrorCounts::default() }
     }
 
     /// The encoded length so far, including splices and gaps.

@@ -1,5 +1,6 @@
 //! Kafka 4.4's error codes. Unknown codes are preserved when decoding.
 
+use alloc::vec::Vec;
 use core::fmt;
 
 /// An error code of the protocol; [`ErrorCode::NONE`] is success.
@@ -45,6 +46,30 @@ impl ErrorCode {
     /// Whether this is no error.
     pub const fn is_none(self) -> bool {
         self.0 == Self::NONE.0
+    }
+}
+
+/// The number of occurrences of each error code in a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ErrorCounts {
+    /// Occurrences of [`ErrorCode::NONE`].
+    pub none: u32,
+    /// Occurrences of the other codes.
+    pub others: Vec<(ErrorCode, u32)>,
+}
+
+impl ErrorCounts {
+    #[inline]
+    pub(crate) fn record(&mut self, code: ErrorCode) {
+        if code.is_none() { self.none += 1 } else { self.record_other(code) }
+    }
+
+    #[cold]
+    fn record_other(&mut self, code: ErrorCode) {
+        match self.others.iter_mut().find(|(other, _)| *other == code) {
+            Some((_, count)) => *count += 1,
+            None => self.others.push((code, 1)),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::api_key::ApiKey;
 use crate::encoder::{EncodeError, EncodeErrorKind, Encoder, Segment, Segments};
+use crate::error_code::ErrorCounts;
 use crate::header::{RequestHeader, ResponseHeader};
 use crate::limits::{FRAME_BUFFER_BYTES, FRAME_PREFIX_BYTES, REQUEST_HEADER_BYTES_MIN};
 use crate::message::{Message, Request};
@@ -79,27 +80,33 @@ pub fn encode_response<'a>(
     response_frame(Encoder::new(), correlation_id, api, version, response).map(Encoder::into_segments)
 }
 
-/// Like [`encode_response`], reusing `memory` to avoid allocation.
+/// Like [`encode_response`], reusing `memory` to avoid allocation. Sets `errors` to the response's error codes.
 pub fn encode_response_in<'a, S: From<Bytes>>(
     memory: &mut FrameBuffer,
     correlation_id: i32,
     api: ApiKey,
     version: i16,
     response: &impl Message<'a>,
+    errors: &mut ErrorCounts,
 ) -> Result<Segments<S>, EncodeError> {
     let encoder = Encoder::with_buffer(core::mem::take(&mut memory.scratch));
-    let encoder = response_frame(encoder, correlation_id, api, version, response)?;
+    let mut encoder = response_frame(encoder, correlation_id, api, version, response)?;
+    *errors = core::mem::take(&mut encoder.errors);
     Ok(encoder.into_segments_with(|scratch| memory.freeze(scratch)))
 }
 
-/// Like [`encode_response`], leaving a gap for each [`crate::primitives::Records::External`].
+/// Like [`encode_response`], leaving a gap for each [`crate::primitives::Records::External`]. Sets `errors` to the
+/// response's error codes.
 pub fn encode_response_with_gaps<'a>(
     correlation_id: i32,
     api: ApiKey,
     version: i16,
     response: &impl Message<'a>,
+    errors: &mut ErrorCounts,
 ) -> Result<Segments<Segment>, EncodeError> {
-    response_frame(Encoder::new(), correlation_id, api, version, response).map(Encoder::into_segments_and_gaps)
+    let mut encoder = response_frame(Encoder::new(), correlation_id, api, version, response)?;
+    *errors = core::mem::take(&mut encoder.errors);
+    Ok(encoder.into_segments_and_gaps())
 }
 
 fn response_frame<'a>(

@@ -96,6 +96,7 @@ impl<'a> Field<'a> for ErrorCode {
 
     fn write(&self, encoder: &mut Encoder, _: MessageVersion) -> Result<(), EncodeError> {
         encoder.put_int16(self.0);
+        encoder.errors.record(*self);
         Ok(())
     }
 }

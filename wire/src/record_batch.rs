@@ -40,7 +40,7 @@ pub use patch::{
 pub use record::{Headers, Record, Records};
 pub use reencode::Reencoding;
 pub use timestamp_lookup::{find_max_timestamp, find_offset_by_timestamp};
-pub use validate::{BatchRejection, Depth, ProduceRules, RecordError, Validated, validate};
+pub use validate::{BatchRejection, Depth, InvalidRecords, ProduceRules, RecordError, Validated, validate};
 pub use walk::{RecordFault, RecordsError};
 
 /// The size of a batch's header: everything before its first record.

@@ -15,6 +15,7 @@ mod links;
 mod member;
 mod operations;
 mod protocol;
+mod quorum_metrics;
 mod requests;
 mod sessions;
 mod shards;
@@ -50,6 +51,7 @@ use links::{Links, Route, Target};
 use member::{Member, Report};
 use operations::{Operations, Origin};
 use protocol::{Outcome, PeerMessage};
+use quorum_metrics::QuorumMetrics;
 use requests::{NO_RESPONSE, Requests};
 use shards::{Progress, Shards};
 
@@ -168,6 +170,7 @@ struct Node {
     change_log: ChangeLog,
     /// Elections that were applied while this node was the active controller.
     elections: ElectionCounts,
+    quorum_metrics: QuorumMetrics,
 }
 
 impl ControlPlane {
@@ -198,6 +201,7 @@ impl ControlPlane {
             has_changed: true,
             change_log: ChangeLog::default(),
             elections: ElectionCounts::default(),
+            quorum_metrics: QuorumMetrics::default(),
         };
         Self { config, cluster, clock: Clock::default(), log, links: Links::default(), node }
     }
@@ -251,7 +255,7 @@ impl ControlPlane {
 
     /// Takes a snapshot that has only [`MetricsSnapshot::control`] and [`MetricsSnapshot::cluster`].
     pub fn metrics(&self) -> MetricsSnapshot {
-        let image = self.image();
+        let (image, now) = (self.image(), self.clock.now());
         let fenced_brokers = image.brokers().values().filter(|broker| broker.is_fenced).count() as u64;
         let partitions = image.topics().flat_map(|topic| topic.partitions());
         let control = ControlStats {
@@ -266,8 +270,19 @@ impl ControlPlane {
             metadata_offset: image.offset().0,
             last_offset: self.log.quorum.last().0,
             elections: self.node.elections,
+            last_term: self.log.quorum.last_term(),
+            vote: self.log.quorum.vote().map(|id| id.0),
+            observers: self.membership().with_role(Role::Learner).count() as u64,
+            is_changing_membership: self.log.quorum.is_changing_membership(),
+            ..self.node.quorum_metrics.stats(now)
         };
-        let cluster = self.is_active_controller().then(|| ClusterStats::of(image));
+        let cluster = self.node.controller.as_ref().map(|controller| {
+            ClusterStats::of(image, |broker| {
+                let session = controller.sessions.get(broker.id)?;
+                let heartbeat = session.heartbeat.as_ref().filter(|it| it.incarnation == broker.incarnation.0);
+                Some((heartbeat.is_some_and(|it| it.is_stopping), now.saturating_duration_since(session.last_seen)))
+            })
+        });
         MetricsSnapshot { control: Some(control), cluster, ..MetricsSnapshot::default() }
     }
 
@@ -517,6 +532,7 @@ impl Node {
     /// Starts or ends the controller role to match the quorum.
     fn update_role(&mut self, cx: &mut Context<'_>) {
         let (is_leader, term) = (cx.log.quorum.is_leader(), cx.log.quorum.term());
+        self.quorum_metrics.observe(cx.now, &cx.log.quorum);
         if is_leader {
             self.last_leader_contact = Some(cx.now);
         }
@@ -531,6 +547,7 @@ impl Node {
         if let Some(leader) = cx.log.quorum.leader()
             && self.announced.replace((leader, term)) != Some((leader, term))
         {
+            self.quorum_metrics.new_controllers += 1;
             cx.log(LogLevel::Info, format!("node {leader} is the active controller in term {term}"));
         }
     }
@@ -541,6 +558,7 @@ impl Node {
             self.has_changed = true;
             match update {
                 Update::Entry(applied) => {
+                    self.quorum_metrics.record_entry(cx.now, &cx.log.quorum, applied.entry.records.len());
                     self.operations.handle_applied(cx.now, &applied);
                     if let Some(controller) = &mut self.controller {
                         controller.handle_applied(cx, &applied);

@@ -8,16 +8,20 @@ mod commits;
 mod histogram;
 mod requests;
 mod snapshot;
+mod window;
 
-pub use cluster::{ClusterStats, ElectionCounts};
+use corelog_wire::record_batch::InvalidRecords;
+
+pub use cluster::{BrokerState, ClusterStats, ElectionCounts};
 pub use commits::CommitStats;
 pub use histogram::{BUCKETS, Histogram};
 pub(crate) use requests::Received;
 pub use requests::{ApiStats, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
     CleanerStats, ControlStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ReadCounts,
-    ReplicationStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats, TopicStats,
+    ReplicationStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats, ShareRequestCounts, TopicStats,
 };
+pub use window::{Window, WindowStats};
 
 /// Traffic counters of one partition. Kafka has them per topic, in `kafka.server:type=BrokerTopicMetrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,4 +87,6 @@ pub struct LogCounts {
     pub tail_misses: u64,
     /// Bytes fetched from segment files, including zero-copy sends.
     pub segment_bytes: u64,
+    /// Validation failures of produced batches.
+    pub invalid: InvalidRecords,
 }

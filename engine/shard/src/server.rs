@@ -29,7 +29,8 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_replication::controller::Rejection;
 use corelog_replication::quorum::ProposalId;
-use corelog_wire::error_code::ErrorCode;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::{ErrorCode, ErrorCounts};
 
 use crate::config::BrokerConfig;
 use crate::context::Context;
@@ -44,7 +45,7 @@ use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
 use crate::io::{Action, LogLevel, Piece, Pieces, Verified};
 use crate::limits;
-use crate::metrics::{RequestStats, ServerStats};
+use crate::metrics::ServerStats;
 use crate::partition::purgatory::{Purgatory, ReadWaiter};
 use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
@@ -79,7 +80,6 @@ pub(crate) struct KafkaServer {
     woken_served: usize,
     /// Scratch buffer, empty between calls.
     watchers: Vec<(RequestId, usize)>,
-    requests: RequestStats,
     moves: Moves,
     is_stopping: bool,
     /// The end of the current interval, and its number of disconnects for bad requests.
@@ -397,11 +397,6 @@ impl KafkaServer {
         self.memory.counted_unsent_bytes()
     }
 
-    /// Returns the per-API request metrics.
-    pub(crate) fn requests(&self) -> &RequestStats {
-        &self.requests
-    }
-
     pub(crate) fn stats(&self) -> ServerStats {
         ServerStats {
             connections: self.connections.len() as u64,
@@ -541,12 +536,14 @@ impl KafkaServer {
                 };
                 response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
                 let throttle_ms = response.throttle_ms();
+                response.record(&mut env.services.requests);
                 connection.complete(id.number, response.pieces);
                 self.connections.throttle(id.connection, now, throttle_ms);
             }
             HandlerResult::NoResponse => {
                 let connection = connection.expect("sub-requests always respond");
                 let throttle_ms = env.cx.quotas.throttle_ms(connection.client, Kind::Produce, now);
+                env.services.requests.record_response(ApiKey::Produce, &ErrorCounts::default(), throttle_ms);
                 connection.complete(id.number, Pieces::new());
                 self.connections.throttle(id.connection, now, throttle_ms);
             }
@@ -714,7 +711,7 @@ impl KafkaServer {
         loop {
             let Some(connection) = self.connections.get_open(id) else { return };
             while let Some(pieces) = connection.pop_response() {
-                self.requests.record(connection.last_completed(), env.cx.now.monotonic);
+                env.services.requests.record(connection.last_completed(), env.cx.now.monotonic);
                 connection.touch(env.cx.now.monotonic);
                 if !pieces.is_empty() {
                     self.memory.charge_unsent(id, connection, &pieces);

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use corelog_shard::metrics::{PartitionCounts, RequestStats};
+use corelog_shard::metrics::{ApiStats, Histogram, PartitionCounts, RequestStats};
+use corelog_wire::api_key::ApiKey;
 
 use super::collector::{Phase, ReactorSnapshot};
 use super::process::ProcessStats;
 
 /// Limit on topics with their own time series.
-const TOPICS_MAX: usize = 2_000;
+pub(super) const TOPICS_MAX: usize = 2_000;
 /// Window of the latency quantiles.
 const QUANTILE_WINDOW_US: u64 = 60_000_000;
 /// Minimum interval between history entries.
@@ -84,35 +85,31 @@ impl Aggregator {
         let recent = self.recent(&requests, now_us);
         let shards = self.shards.iter().map(|shard| (shard.snapshot.clone(), shard.is_responsive)).collect();
         let (topics, topics_omitted) = self.topics();
-        Page { phase, process: ProcessStats::sample(), shards, requests, recent, topics, topics_omitted }
+        Page { phase, now_us, process: ProcessStats::sample(), shards, requests, recent, topics, topics_omitted }
     }
 
-    /// Computes latency quantiles per API and updates the history.
-    fn recent(&mut self, requests: &RequestStats, now_us: u64) -> Vec<RecentLatency> {
+    /// Computes quantiles per API and updates the history.
+    fn recent(&mut self, requests: &RequestStats, now_us: u64) -> Vec<RecentRequests> {
         // The baseline is the newest entry that is at least one window old.
         while self.history.get(1).is_some_and(|(at_us, _)| now_us - at_us >= QUANTILE_WINDOW_US) {
             self.history.pop_front();
         }
         let history = self.history.front().map(|(_, requests)| requests);
-        let since = |(api, snapshot): (corelog_wire::api_key::ApiKey, &corelog_shard::metrics::ApiStats)| {
-            let times = match history {
-                Some(history) => snapshot.latency.since(&history.get(api).latency),
-                None => snapshot.latency.clone(),
+        let recent = |(api, stats): (ApiKey, &ApiStats)| {
+            let before = history.map(|history| history.get(api));
+            let quantiles = |histogram: fn(&ApiStats) -> &Histogram| {
+                let all = histogram(stats);
+                let recent = before.map_or_else(|| all.clone(), |before| all.since(histogram(before)));
+                (recent.count() > 0).then(|| QUANTILES.map(|(_, part)| recent.quantile_us(part).unwrap_or(0)))
             };
-            let quantile_us = |part| times.quantile_us(part);
-            Some(RecentLatency {
+            RecentRequests {
                 api: api.name(),
-                quantiles_us: [
-                    quantile_us(0.5)?,
-                    quantile_us(0.95)?,
-                    quantile_us(0.99)?,
-                    quantile_us(0.999)?,
-                    quantile_us(0.75)?,
-                    quantile_us(0.98)?,
-                ],
-            })
+                latency_us: quantiles(|it| &it.latency),
+                bytes: quantiles(|it| &it.bytes),
+                throttle_ms: quantiles(|it| &it.throttle),
+            }
         };
-        let recent = requests.iter().filter_map(since).collect();
+        let recent = requests.iter().map(recent).collect();
         if self.history.back().is_none_or(|(at_us, _)| now_us - at_us >= HISTORY_INTERVAL_US) {
             self.history.push_back((now_us, requests.clone()));
         }
@@ -146,27 +143,34 @@ pub(super) struct TopicTotals {
     pub(super) counts: PartitionCounts,
 }
 
-/// Recent request latency of one API.
+/// Quantiles of the recent requests of one API, if there are any.
 #[derive(Clone, Debug)]
-pub(super) struct RecentLatency {
+pub(super) struct RecentRequests {
     pub(super) api: &'static str,
-    /// One value per entry of [`QUANTILES`].
-    pub(super) quantiles_us: [u64; QUANTILES.len()],
+    pub(super) latency_us: Option<Quantiles>,
+    pub(super) bytes: Option<Quantiles>,
+    pub(super) throttle_ms: Option<Quantiles>,
 }
 
-/// Values of the `quantile` label.
-pub(super) const QUANTILES: [&str; 6] = ["0.50", "0.95", "0.99", "0.999", "0.75", "0.98"];
+/// One value per entry of [`QUANTILES`].
+pub(super) type Quantiles = [u64; QUANTILES.len()];
+
+/// Values of the `quantile` label, and their fractions.
+pub(super) const QUANTILES: [(&str, f64); 6] =
+    [("0.50", 0.5), ("0.95", 0.95), ("0.99", 0.99), ("0.999", 0.999), ("0.75", 0.75), ("0.98", 0.98)];
 
 /// Contents of one `/metrics` response.
 #[derive(Debug)]
 pub(super) struct Page {
     pub(super) phase: Phase,
+    /// Monotonic time of the scrape.
+    pub(super) now_us: u64,
     pub(super) process: ProcessStats,
     /// Per shard: the latest snapshot, and whether it is from this scrape.
     pub(super) shards: Vec<(Option<Arc<ReactorSnapshot>>, bool)>,
     /// Summed over all shards.
     pub(super) requests: RequestStats,
-    pub(super) recent: Vec<RecentLatency>,
+    pub(super) recent: Vec<RecentRequests>,
     /// Topics by name.
     pub(super) topics: BTreeMap<String, TopicTotals>,
     pub(super) topics_omitted: u64,

@@ -15,7 +15,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
-use crate::stats::ReactorStats;
+use crate::stats::{ListenerStats, ReactorStats};
 
 /// Node-wide limit on led partitions with their own time series, and again on other replicas. The rest only contribute
 /// to topic totals.
@@ -38,8 +38,8 @@ pub struct ReactorSnapshot {
     pub ring_backlog: u64,
     /// Open connections.
     pub connections: u64,
-    /// Open connections by listener name, except those delayed by a creation rate limit.
-    pub listener_connections: Vec<(String, u64)>,
+    /// Connections by listener.
+    pub listeners: Vec<ListenerStats>,
     /// Requests over 16 KiB waiting for memory.
     pub frames_waiting: u64,
     /// Bytes of partially received small requests.

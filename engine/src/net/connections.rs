@@ -15,7 +15,7 @@ use std::os::fd::AsRawFd;
 use bytes::Bytes;
 use corelog_shard::io::{ConnectId, PeerIdentity, Pieces, TlsCheckId};
 use corelog_shard::limits::OVERSIZED_BYTES;
-use corelog_shard::types::{ConnectionId, ListenerId, Principal, ShardId};
+use corelog_shard::types::{ConnectionId, Instant, ListenerId, Principal, ShardId};
 use slab::Slab;
 
 use super::admission::Admission;
@@ -28,7 +28,7 @@ use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::SendBatches;
 use crate::runtime::splice::Pipes;
 use crate::sasl::Sasl;
-use crate::stats::ConnectionStats;
+use crate::stats::{ConnectionStats, ListenerStats};
 use crate::tls::handshakes::{Established, Handshakes, TlsEvent};
 
 /// Low bits of a [`ConnectionId`]: the slab key.
@@ -189,8 +189,7 @@ pub(crate) struct Connections {
     charged_bytes: usize,
     /// Connections delayed by a creation rate limit.
     delayed: DelayQueue<(TcpStream, Client)>,
-    /// Name and number of registered connections of each listener.
-    pub(crate) per_listener: Vec<(String, u64)>,
+    pub(crate) per_listener: Vec<ListenerStats>,
     /// By listener: the largest frame before SASL authentication.
     unauthenticated_bytes_max: Vec<Option<usize>>,
     shard: ShardId,
@@ -228,7 +227,10 @@ impl Connections {
             partial_bytes: 0,
             charged_bytes: 0,
             delayed: DelayQueue::new(),
-            per_listener: listeners.iter().map(|name| (name.clone(), 0)).collect(),
+            per_listener: listeners
+                .iter()
+                .map(|name| ListenerStats { name: name.clone(), ..Default::default() })
+                .collect(),
             unauthenticated_bytes_max: sasl.frame_bytes_max.clone(),
             shard,
             serial: 0,
@@ -316,7 +318,7 @@ impl Connections {
                 Ok(_) => {}
                 Err(error) => {
                     self.counts.tls_failures += 1;
-                    let (address, name) = (client.address, &self.per_listener[usize::from(client.listener.0)].0);
+                    let (address, name) = (client.address, &self.per_listener[usize::from(client.listener.0)].name);
                     self.log
                         .warn(now_us, || format!("TLS handshake with {address} on listener {name} failed: {error}"));
                 }
@@ -348,7 +350,9 @@ impl Connections {
         let connection = self.insert(ring, stream, client_addr, Some(listener));
         (connection.permit, connection.tls) = (Some(permit), tls);
         let id = connection.id;
-        self.per_listener[usize::from(listener.0)].1 += 1;
+        let stats = &mut self.per_listener[usize::from(listener.0)];
+        stats.open += 1;
+        stats.created.record(Instant(now_us), 1);
         self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener, principal));
         self.receive(ring, id, now_us);
     }
@@ -389,7 +393,7 @@ impl Connections {
     pub(crate) fn attach(&mut self, ring: &mut Ring, mut connection: Box<Connection>) -> ConnectionId {
         let id = self.next_id();
         connection.attach(ring, id, key_of(id));
-        self.per_listener[usize::from(connection.listener.expect("only clients move").0)].1 += 1;
+        self.per_listener[usize::from(connection.listener.expect("only clients move").0)].open += 1;
         self.partial_bytes += connection.partial_bytes();
         self.counts.moved += 1;
         self.slab.insert(connection);
@@ -720,7 +724,11 @@ impl Connections {
         let can_move = connection.can_move();
         if can_move || connection.can_drop() {
             match connection.listener {
-                Some(listener) => self.per_listener[usize::from(listener.0)].1 -= 1,
+                Some(listener) => {
+                    let stats = &mut self.per_listener[usize::from(listener.0)];
+                    stats.open -= 1;
+                    stats.closed.record(Instant(now_us), u64::from(!can_move));
+                }
                 None => self.peers -= 1,
             }
             let connection = self.slab.remove(key as usize);

@@ -127,9 +127,18 @@ fn borrowed_names_match_their_exporters() {
     let provided: BTreeSet<_> = table.filter(|line| !line.starts_with('-')).map(str::to_owned).collect();
     run_noisy(&cli, &["consume", "orders", "--exit"]);
     let shape = |it: &Sample| format!("{}{{{}}}", it.name, it.labels.keys().cloned().collect::<Vec<_>>().join(","));
-    let samples = Sample::scrape(&nodes);
-    let found = samples.iter().filter(|it| !it.is_of_kafka_exporter()).map(shape).collect();
-    expect_same(found, provided).unwrap_or_else(|error| panic!("{error}"));
+    // Some are missing during an election.
+    eventually(|| {
+        let samples = Sample::scrape(&nodes);
+        expect_same(samples.iter().filter(|it| !it.is_of_kafka_exporter()).map(shape).collect(), provided.clone())
+    });
+    // A connection that is moving between shards is open on neither.
+    eventually(|| {
+        let samples = Sample::scrape(&nodes);
+        let [open, created, closed] = ["count", "creation_total", "close_total"]
+            .map(|name| sum(&samples, &format!("kafka_server_socket_server_metrics_connection_{name}"), ""));
+        (closed > 0.0 && created == open + closed).then_some(()).ok_or(format!("{created} != {open} + {closed}"))
+    });
 
     nodes.remove(leaders("solo")[0]).kill();
     eventually(|| {
@@ -147,6 +156,7 @@ fn borrowed_names_match_their_exporters() {
             ("kafka_cluster_partition_underreplicated", "orders", 3),
             ("kafka_controller_kafkacontroller_activecontrollercount", "", 1),
             ("kafka_controller_kafkacontroller_fencedbrokercount", "", 1),
+            ("kafka_controller_kafkacontroller_brokerregistrationstate", "", 30 + 30 + 10),
             ("kafka_controller_kafkacontroller_globalpartitioncount", "", 9),
             ("kafka_controller_kafkacontroller_offlinepartitionscount", "", 1),
             ("kafka_controller_kafkacontroller_preferredreplicaimbalancecount", "", 3),

@@ -138,6 +138,29 @@ pub struct RecordError {
     pub message: String,
 }
 
+/// The validation failures that Kafka counts in `BrokerTopicMetrics`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InvalidRecords {
+    /// Batches with an unsupported magic byte.
+    pub magic: u64,
+    /// Batches with a wrong CRC.
+    pub crc: u64,
+    /// Batches with inconsistent offsets or a negative sequence number.
+    pub offset_or_sequence: u64,
+    /// Records without a key for a compacted topic.
+    pub no_key: u64,
+}
+
+impl InvalidRecords {
+    /// Adds the counts of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.magic += other.magic;
+        self.crc += other.crc;
+        self.offset_or_sequence += other.offset_or_sequence;
+        self.no_key += other.no_key;
+    }
+}
+
 /// A batch validation failure.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -150,17 +173,30 @@ pub struct BatchRejection {
     pub record_errors: Vec<RecordError>,
     /// The uncompressed bytes scanned before the failure.
     pub scanned_bytes: usize,
+    /// The failure's contribution to the metrics.
+    pub counts: InvalidRecords,
 }
 
 impl BatchRejection {
     #[cold]
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), record_errors: Vec::new(), scanned_bytes: 0 }
+        Self {
+            code,
+            message: message.into(),
+            record_errors: Vec::new(),
+            scanned_bytes: 0,
+            counts: InvalidRecords::default(),
+        }
     }
 
     #[cold]
     fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::INVALID_RECORD, message)
+    }
+
+    #[cold]
+    fn invalid_offset(message: String) -> Self {
+        Self { counts: InvalidRecords { offset_or_sequence: 1, ..InvalidRecords::default() }, ..Self::invalid(message) }
     }
 }
 
@@ -171,7 +207,8 @@ pub fn validate<'a>(records: &'a [u8], rules: &ProduceRules) -> Result<(RecordBa
     if !batch.has_valid_crc() {
         let message =
             format!("Record is corrupt (stored crc = {}, computed crc = {})", batch.crc(), batch.computed_crc());
-        return Err(BatchRejection::new(ErrorCode::CORRUPT_MESSAGE, message));
+        let counts = InvalidRecords { crc: 1, ..InvalidRecords::default() };
+        return Err(BatchRejection { counts, ..BatchRejection::new(ErrorCode::CORRUPT_MESSAGE, message) });
     }
     let compression = check_attributes(&batch, rules.produce_version)?;
     check_offsets(&batch, rules.records_max)?;
@@ -212,7 +249,7 @@ fn crc_with(batch: &RecordBatch<'_>, timestamp: (TimestampType, i64)) -> u32 {
 }
 
 fn single_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>, BatchRejection> {
-    let (batch, rest) = RecordBatch::split_from(records).map_err(|malformed| match malformed {
+    let reject = |malformed: MalformedBatch| match malformed {
         MalformedBatch::Magic(magic @ 0..=1) if produce_version < PRODUCE_VERSION_OF_FORMAT_V2 => BatchRejection::new(
             ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
             format!("The message format version {magic} is not supported (expected {MAGIC})"),
@@ -225,6 +262,10 @@ fn single_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>,
         malformed @ (MalformedBatch::Magic(_) | MalformedBatch::Length(_)) => {
             BatchRejection::new(ErrorCode::CORRUPT_MESSAGE, malformed.to_string())
         }
+    };
+    let (batch, rest) = RecordBatch::split_from(records).map_err(|malformed| {
+        let magic = matches!(malformed, MalformedBatch::Magic(_)).into();
+        BatchRejection { counts: InvalidRecords { magic, ..InvalidRecords::default() }, ..reject(malformed) }
     })?;
     if rest.is_empty() {
         Ok(batch)
@@ -260,14 +301,14 @@ fn check_offsets(batch: &RecordBatch<'_>, records_max: usize) -> Result<(), Batc
     let (base_offset, last_offset_delta, count) =
         (batch.base_offset(), batch.last_offset_delta(), batch.record_count());
     if base_offset != 0 {
-        return Err(BatchRejection::invalid(format!("The baseOffset should be 0, but it is {base_offset}")));
+        return Err(BatchRejection::invalid_offset(format!("The baseOffset should be 0, but it is {base_offset}")));
     }
     if count <= 0 {
-        return Err(BatchRejection::invalid(format!("Invalid reported count for record batch: {count}")));
+        return Err(BatchRejection::invalid_offset(format!("Invalid reported count for record batch: {count}")));
     }
     if last_offset_delta != count - 1 {
         let message = format!("Inconsistent batch offset range [0, {last_offset_delta}] and count of records {count}");
-        return Err(BatchRejection::invalid(message));
+        return Err(BatchRejection::invalid_offset(message));
     }
     if count as usize > records_max {
         let message = format!("The record count {count} exceeds the maximum of {records_max}");
@@ -295,7 +336,7 @@ fn check_producer(batch: &RecordBatch<'_>) -> Result<(), BatchRejection> {
     }
     if base_sequence < 0 {
         let message = format!("Invalid sequence number {base_sequence} for producerId {producer_id}");
-        return Err(BatchRejection::invalid(message));
+        return Err(BatchRejection::invalid_offset(message));
     }
     Ok(())
 }
@@ -381,7 +422,9 @@ fn reject_records(error: RecordsError) -> BatchRejection {
         }
         _ => Vec::new(),
     };
-    BatchRejection { record_errors, ..BatchRejection::new(code, message) }
+    let offset_or_sequence = matches!(error.fault, RecordFault::OffsetDelta(_)).into();
+    let counts = InvalidRecords { offset_or_sequence, ..InvalidRecords::default() };
+    BatchRejection { record_errors, counts, ..BatchRejection::new(code, message) }
 }
 
 /// Rescans the batch to list records with a missing key or out-of-range timestamp. `scanned_bytes` is the cost of the
@@ -396,6 +439,7 @@ fn reject_with_record_errors(
     let mut record_errors = Vec::new();
     let mut wrong_timestamps = false;
     let mut count = 0;
+    let mut counts = InvalidRecords::default();
     let check_record = |record: RecordSummary| {
         let lacks_key = rules.keys_required && !record.has_key;
         if !lacks_key && bounds.contains(record.timestamp) {
@@ -403,6 +447,7 @@ fn reject_with_record_errors(
         }
         wrong_timestamps |= !lacks_key;
         count += 1;
+        counts.no_key += u64::from(lacks_key);
         if record_errors.len() < RECORD_ERRORS_MAX {
             let message = match lacks_key {
                 true => "Compacted topic cannot accept message without key".to_string(),
@@ -422,13 +467,18 @@ fn reject_with_record_errors(
     }
     if wrong_timestamps {
         let message = "One or more records have been rejected due to invalid timestamp";
-        BatchRejection { record_errors, scanned_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) }
+        BatchRejection {
+            record_errors,
+            scanned_bytes,
+            counts,
+            ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message)
+        }
     } else {
         let message = format!(
             "One or more records have been rejected due to {count} record errors: Compacted topic cannot \
          accept message without key"
         );
-        BatchRejection { record_errors, scanned_bytes, ..BatchRejection::invalid(message) }
+        BatchRejection { record_errors, scanned_bytes, counts, ..BatchRejection::invalid(message) }
     }
 }
 

@@ -83,7 +83,7 @@ fn gaps_count_toward_lengths() {
             ];
             let responses = [FetchableTopicResponse { partitions: (&partitions).into(), ..Default::default() }];
             let response = FetchResponse { responses: (&responses).into(), ..Default::default() };
-            encode_response_with_gaps(77, ApiKey::Fetch, version, &response).unwrap()
+            encode_response_with_gaps(77, ApiKey::Fetch, version, &response, &mut Default::default()).unwrap()
         };
         let filled: Vec<Bytes> = frame(Records::External(second.len()))
             .into_iter()

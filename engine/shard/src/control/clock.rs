@@ -23,6 +23,11 @@ impl Clock {
         self.now
     }
 
+    /// Returns the time of the last event.
+    pub(super) fn now(&self) -> Instant {
+        self.now
+    }
+
     /// Converts a deadline to the monotonic clock.
     pub(super) fn to_monotonic(&self, deadline: Instant) -> Instant {
         self.monotonic.map_or(Instant::ZERO, |monotonic| monotonic + deadline.saturating_duration_since(self.now))

@@ -21,6 +21,7 @@ use corelog_wire::message::Request;
 use super::ControlPlane;
 use crate::config::BrokerConfig;
 use crate::io::{Action, ConnectError, PEER_VERSION_MAX, PeerAddress, PeerIdentity, PeerTarget, Piece};
+use crate::metrics::ReplicationStats;
 use crate::node::Machine;
 use crate::recovery::{StartOptions, run_chain, start_node};
 use crate::server::testing::MemoryDisk;
@@ -152,6 +153,14 @@ impl TestCluster {
     /// Returns the image of the node's shard.
     pub(super) fn image(&self, host: u16) -> &MetadataImage {
         self.processes[&host].machines[0].as_shard().unwrap().metadata().image()
+    }
+
+    pub(super) fn replication(&self, host: u16) -> ReplicationStats {
+        self.processes[&host].machines[0].as_shard().unwrap().metrics().replication
+    }
+
+    pub(super) fn set_free_space(&mut self, host: u16, bytes: u64) {
+        self.events.push_back(((host, SHARD), Event::FreeSpace { bytes, total_bytes: 1 << 40 }));
     }
 
     pub(super) fn controller(&self) -> Option<u16> {

@@ -1,5 +1,7 @@
 //! Membership, fencing and refusals. All times are simulated.
 
+mod metrics;
+
 use alloc::format;
 use alloc::vec::Vec;
 

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
-use corelog_wire::frame::{FrameBuffer, encode_response, encode_response_in, encode_response_with_gaps};
+use corelog_wire::error_code::ErrorCounts;
+use corelog_wire::frame::{FrameBuffer, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::{FieldType, Message};
 
 use crate::config::BrokerConfig;
 use crate::handlers::{HandlerResult, RequestError};
 use crate::io::{FileRange, Piece, Pieces};
+use crate::metrics::RequestStats;
 use crate::quota::Client;
 use crate::types::ListenerId;
 
@@ -16,7 +18,7 @@ use crate::types::ListenerId;
 const THROTTLE_TIME: &str = ".throttle_time_ms";
 
 /// Size of the frame prefix in bytes.
-const LENGTH_AND_CORRELATION_ID: usize = 8;
+const LENGTH_AND_CORRELATION_ID: u8 = 8;
 
 /// The request attributes needed to encode a response.
 #[derive(Clone, Copy, Debug)]
@@ -42,8 +44,7 @@ impl ReplyTo {
 
     /// Encodes a response that reports `throttle_ms`, and throttles the connection.
     pub(crate) fn respond_throttled<'a>(&self, response: &impl Message<'a>, throttle_ms: u32) -> HandlerResult {
-        let pieces = encode_response(self.correlation_id, self.api, self.version, response);
-        self.respond_with(response, pieces.map(|pieces| pieces.into_iter().map(Piece::Memory).collect()), throttle_ms)
+        self.respond_with_gaps(response, &[], throttle_ms)
     }
 
     /// Like [`Self::respond_throttled`], but reuses `memory` to avoid an allocation.
@@ -53,25 +54,36 @@ impl ReplyTo {
         response: &impl Message<'a>,
         throttle_ms: u32,
     ) -> HandlerResult {
-        let pieces = encode_response_in(memory, self.correlation_id, self.api, self.version, response);
-        self.respond_with(response, pieces, throttle_ms)
+        let mut errors = ErrorCounts::default();
+        let pieces = encode_response_in(memory, self.correlation_id, self.api, self.version, response, &mut errors);
+        self.respond_with(response, pieces, errors, throttle_ms)
     }
 
     fn respond_with<'a>(
         &self,
         response: &impl Message<'a>,
         pieces: Result<Pieces, EncodeError>,
+        errors: ErrorCounts,
         throttle_ms: u32,
     ) -> HandlerResult {
         match pieces {
-            Ok(pieces) => HandlerResult::Respond(Frame::new(self, response, pieces, throttle_ms)),
+            Ok(pieces) => HandlerResult::Respond(Frame::new(self, response, pieces, errors, throttle_ms)),
             Err(error) => HandlerResult::Close(RequestError::Encode { api: self.api, version: self.version, error }),
         }
     }
 
     /// Encodes a zero-copy response whose gaps are filled with `ranges`, in order.
     pub(crate) fn respond_from_files<'a>(&self, response: &impl Message<'a>, ranges: &[&FileRange]) -> HandlerResult {
-        let mut ranges = ranges.iter();
+        self.respond_with_gaps(response, ranges, 0)
+    }
+
+    fn respond_with_gaps<'a>(
+        &self,
+        response: &impl Message<'a>,
+        ranges: &[&FileRange],
+        throttle_ms: u32,
+    ) -> HandlerResult {
+        let (mut ranges, mut errors) = (ranges.iter(), ErrorCounts::default());
         let piece = |segment| match segment {
             Segment::Bytes(bytes) => Piece::Memory(bytes),
             Segment::Gap(len) => {
@@ -80,10 +92,10 @@ impl ReplyTo {
                 Piece::File((*range).clone())
             }
         };
-        let segments = encode_response_with_gaps(self.correlation_id, self.api, self.version, response);
+        let segments = encode_response_with_gaps(self.correlation_id, self.api, self.version, response, &mut errors);
         let pieces = segments.map(|segments| segments.into_iter().map(piece).collect());
         assert!(pieces.is_err() || ranges.next().is_none(), "a gap for each range");
-        self.respond_with(response, pieces, 0)
+        self.respond_with(response, pieces, errors, throttle_ms)
     }
 }
 
@@ -92,16 +104,30 @@ impl ReplyTo {
 pub(crate) struct Frame {
     pub(crate) pieces: Pieces,
     /// Position of `throttle_time_ms` in the first piece, if it is the first field of the response.
-    position: Option<usize>,
+    position: Option<u8>,
+    api: ApiKey,
+    errors: ErrorCounts,
     throttle_ms: u32,
 }
 
 impl Frame {
     /// Wraps the encoding of a message that already contains `throttle_ms`.
-    pub(crate) fn new<'a, M: Message<'a>>(to: &ReplyTo, _: &M, pieces: Pieces, throttle_ms: u32) -> Self {
-        let header = usize::try_from(to.api.response_header_version(to.version)).expect("0 or 1");
+    pub(crate) fn new<'a, M: Message<'a>>(
+        to: &ReplyTo,
+        _: &M,
+        pieces: Pieces,
+        errors: ErrorCounts,
+        throttle_ms: u32,
+    ) -> Self {
+        let header = u8::try_from(to.api.response_header_version(to.version)).expect("0 or 1");
         let position = starts_with_throttle_time::<M>(to.version).then_some(LENGTH_AND_CORRELATION_ID + header);
-        Self { pieces, position, throttle_ms }
+        Self { pieces, position, api: to.api, errors, throttle_ms }
+    }
+
+    /// Adds the error codes and the throttle time to the metrics.
+    #[inline]
+    pub(crate) fn record(&self, requests: &mut RequestStats) {
+        requests.record_response(self.api, &self.errors, self.throttle_ms);
     }
 
     pub(crate) fn throttle_ms(&self) -> u32 {
@@ -115,7 +141,8 @@ impl Frame {
             return;
         }
         self.throttle_ms = throttle_ms;
-        if let (Some(position), Some(Piece::Memory(first))) = (self.position, self.pieces.first_mut()) {
+        if let (Some(position), Some(Piece::Memory(first))) = (self.position.map(usize::from), self.pieces.first_mut())
+        {
             let mut bytes = first.to_vec();
             bytes[position..position + 4].copy_from_slice(&throttle_ms.to_be_bytes());
             *first = Bytes::from(bytes);

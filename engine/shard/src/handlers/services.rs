@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 
-use corelog_wire::ids::ClientInstanceId;
+use corelog_wire::ids::{ClientInstanceId, TopicId};
 
 use super::RequestContext;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
@@ -17,6 +17,7 @@ use crate::coordinator::share::ShareCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::{Coordinator, Reply};
 use crate::limits;
+use crate::metrics::{RequestStats, ShareRequestCounts};
 use crate::partition::fetch_session::FetchSessions;
 use crate::partition::high_watermarks::RemoteHighWatermarks;
 use crate::partition::share_state::SHARE_STATE_TOPIC;
@@ -50,6 +51,10 @@ pub(crate) struct Services {
     pub(crate) entropy: Entropy,
     pub(crate) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
+    pub(crate) requests: RequestStats,
+    pub(crate) share_requests: ShareRequestCounts,
+    /// The part of `share_requests` for each existing topic.
+    pub(crate) share_topics: BTreeMap<TopicId, ShareRequestCounts>,
     /// Rate limit for [`Self::create_share_state_topic`].
     next_topic_creation: Instant,
 }
@@ -72,6 +77,9 @@ impl Services {
             entropy,
             clients: BTreeMap::new(),
             outbox: Outbox::default(),
+            requests: RequestStats::default(),
+            share_requests: ShareRequestCounts::default(),
+            share_topics: BTreeMap::new(),
             next_topic_creation: Instant::ZERO,
         }
     }

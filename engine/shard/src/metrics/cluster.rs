@@ -6,6 +6,8 @@ use alloc::vec::Vec;
 
 use corelog_replication::metadata::{BrokerImage, MetadataImage};
 
+use crate::types::Micros;
+
 /// Limit on the entries of [`ClusterStats::topics`] and of [`ClusterStats::offline`].
 const ENTRIES_MAX: usize = 12_000;
 
@@ -20,6 +22,19 @@ pub struct ClusterStats {
     pub offline: Vec<(usize, i32, u64)>,
     /// Partitions that their preferred replica does not lead.
     pub imbalanced_partitions: u64,
+    /// Id, state and, in a cluster, the time since the last heartbeat of each registered broker.
+    pub registrations: Vec<(i32, BrokerState, Option<Micros>)>,
+}
+
+/// The state of a registered broker, with the values of KIP-1131.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BrokerState {
+    /// Fenced.
+    Fenced = 10,
+    /// In controlled shutdown, but not yet fenced.
+    ControlledShutdown = 20,
+    /// Neither fenced nor shutting down.
+    Active = 30,
 }
 
 /// Counters of elections outside the ISR.
@@ -32,13 +47,23 @@ pub struct ElectionCounts {
 }
 
 impl ClusterStats {
-    pub(crate) fn of(image: &MetadataImage) -> Self {
+    /// `session` returns whether a broker is shutting down, and the time since its last heartbeat.
+    pub(crate) fn of(image: &MetadataImage, session: impl Fn(&BrokerImage) -> Option<(bool, Micros)>) -> Self {
         let address = |broker: &BrokerImage| {
             let endpoint = broker.endpoints.first().filter(|_| !broker.is_fenced)?;
             let (open, close) = if endpoint.host.contains(':') { ("[", "]") } else { ("", "") };
             Some((broker.id.0, format!("{open}{}{close}:{}", endpoint.host, endpoint.port)))
         };
         let mut stats = Self { brokers: image.brokers().values().filter_map(address).collect(), ..Self::default() };
+        for broker in image.brokers().values() {
+            let (is_stopping, silence) = session(broker).unzip();
+            let state = match is_stopping {
+                _ if broker.is_fenced => BrokerState::Fenced,
+                Some(true) => BrokerState::ControlledShutdown,
+                _ => BrokerState::Active,
+            };
+            stats.registrations.push((broker.id.0, state, silence));
+        }
         for (position, topic) in image.topics().enumerate() {
             let is_listed = position < ENTRIES_MAX;
             stats.topics.extend(is_listed.then(|| (topic.name().into(), topic.partitions().len() as u64)));

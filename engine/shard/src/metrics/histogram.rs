@@ -10,7 +10,7 @@ const OCTAVE_MAX: u32 = 27;
 /// Number of buckets.
 pub const BUCKETS: usize = (((OCTAVE_MAX - SUB_BUCKETS_LOG2) as usize + 1) << SUB_BUCKETS_LOG2) + 1;
 
-/// Histogram of durations in microseconds.
+/// Histogram of durations in microseconds. Other quantities, such as sizes, keep their own unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
     buckets: [u64; BUCKETS],

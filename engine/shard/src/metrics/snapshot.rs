@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_wire::ids::TopicId;
 
-use super::{ClusterStats, CommitStats, ElectionCounts, LogCounts, PartitionCounts, RequestStats};
+use super::{ClusterStats, CommitStats, ElectionCounts, LogCounts, PartitionCounts, RequestStats, WindowStats};
 
 /// The counters and gauges of one shard.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +47,10 @@ pub struct MetricsSnapshot {
     pub cleaner: CleanerStats,
     /// Totals over all share groups.
     pub share: ShareCounts,
+    /// ShareFetch and ShareAcknowledge requests, including those for deleted topics.
+    pub share_requests: ShareRequestCounts,
+    /// The same for each existing topic that has had one.
+    pub share_topics: Vec<(String, ShareRequestCounts)>,
     /// Open share sessions.
     pub share_sessions: u64,
     /// The loaded share partitions, up to the cardinality limit.
@@ -68,6 +72,29 @@ pub struct ShareCounts {
     pub renewed: u64,
     /// Written to a dead-letter topic.
     pub dead_letters: u64,
+}
+
+/// Completed requests of share consumers, counted once for each topic in them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShareRequestCounts {
+    /// Requests that fetch records.
+    pub fetches: u64,
+    /// Of those, requests in which a partition failed.
+    pub failed_fetches: u64,
+    /// Requests with acknowledgements.
+    pub acknowledgements: u64,
+    /// Of those, requests in which the acknowledgements of a partition failed.
+    pub failed_acknowledgements: u64,
+}
+
+impl ShareRequestCounts {
+    /// Adds the counters of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.fetches += other.fetches;
+        self.failed_fetches += other.failed_fetches;
+        self.acknowledgements += other.acknowledgements;
+        self.failed_acknowledgements += other.failed_acknowledgements;
+    }
 }
 
 /// The progress of a share group in one partition.
@@ -110,12 +137,20 @@ pub struct ReplicationStats {
     pub isr_shrinks: u64,
     /// ISR changes that added a follower.
     pub isr_expands: u64,
+    /// Proposed ISR changes that the controller did not apply.
+    pub failed_isr_updates: u64,
+    /// Followed partitions whose last append failed.
+    pub failed_partitions: u64,
     /// The largest number of offsets by which a follower trails this shard's log end.
     pub follower_lag_max: u64,
     /// Record bytes appended as a follower.
     pub bytes_in: u64,
     /// Record bytes sent to followers.
     pub bytes_out: u64,
+    /// The part of `bytes_in` for replicas that a reassignment is adding.
+    pub reassignment_bytes_in: u64,
+    /// The part of `bytes_out` for such replicas.
+    pub reassignment_bytes_out: u64,
 }
 
 /// Connection and request gauges.
@@ -226,7 +261,7 @@ pub struct NodeStats {
 }
 
 /// Gauges of the control plane, as seen by this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ControlStats {
     /// Whether this node is the active controller.
     pub is_active_controller: bool,
@@ -250,6 +285,24 @@ pub struct ControlStats {
     pub last_offset: u64,
     /// Elections while this node was the active controller.
     pub elections: ElectionCounts,
+    /// The term of the last entry of the metadata log.
+    pub last_term: u64,
+    /// The node that this one voted for in the current term.
+    pub vote: Option<i32>,
+    /// Members of the quorum that do not vote.
+    pub observers: u64,
+    /// Whether this leader has proposed a membership change that is not yet applied.
+    pub is_changing_membership: bool,
+    /// Active controllers that this node has seen, counted once per term.
+    pub new_controllers: u64,
+    /// Metadata records committed as the leader.
+    pub appended_records: WindowStats,
+    /// Metadata records committed as another member.
+    pub fetched_records: WindowStats,
+    /// Microseconds from this leader's append of an entry until its commit.
+    pub commit_latency: WindowStats,
+    /// Microseconds from the start of this node's campaign until it knows a leader.
+    pub election_latency: WindowStats,
 }
 
 /// Totals over consecutively stored partitions of one topic. A topic may have several entries.
@@ -332,6 +385,8 @@ pub struct CleanerStats {
     pub cleanable_partitions: u64,
     /// Partitions that cannot be compacted, for example due to corruption.
     pub uncleanable_partitions: u64,
+    /// Their dirty bytes.
+    pub uncleanable_bytes: u64,
     /// Highest dirty ratio of any partition, from 0 to 1.
     pub max_dirty_ratio: f64,
     /// Unix time of the last completed compaction; 0 if none.

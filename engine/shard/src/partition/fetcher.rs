@@ -52,6 +52,7 @@ struct Shared {
     /// Partitions that subscribe again after a back-off.
     retries: BTreeSet<(Instant, PartitionId)>,
     bytes_in: u64,
+    reassignment_bytes_in: u64,
 }
 
 #[derive(Debug)]
@@ -103,6 +104,11 @@ impl Fetchers {
     /// Record bytes appended.
     pub(super) fn bytes_in(&self) -> u64 {
         self.shared.bytes_in
+    }
+
+    /// Record bytes appended to replicas that a reassignment is adding.
+    pub(super) fn reassignment_bytes_in(&self) -> u64 {
+        self.shared.reassignment_bytes_in
     }
 
     /// Subscribes to a partition that has started following `leader`.
@@ -477,6 +483,7 @@ fn append(
             following.transactions.apply(&batch);
         }
         shared.bytes_in += size as u64;
+        shared.reassignment_bytes_in += if following.is_adding { size as u64 } else { 0 };
         records.advance(size);
     }
     Ok(true)

@@ -44,6 +44,8 @@ pub(super) struct FollowerSessions {
     throttle: Throttle,
     /// Record bytes sent.
     pub(super) bytes_out: u64,
+    /// Of those, bytes for replicas that a reassignment is adding.
+    pub(super) reassignment_bytes_out: u64,
 }
 
 #[derive(Debug)]
@@ -82,6 +84,7 @@ struct Transfer {
     charged: usize,
     is_leader_throttled: bool,
     is_follower_throttled: bool,
+    is_reassignment: bool,
 }
 
 impl FollowerSessions {
@@ -175,7 +178,9 @@ impl FollowerSessions {
         let Some(transfer) = self.reads.remove(&read) else { return };
         let records = result.as_ref().ok().cloned();
         if let Some(session) = self.sessions.get_mut(&transfer.session) {
-            self.bytes_out += session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
+            let bytes = session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
+            self.bytes_out += bytes;
+            self.reassignment_bytes_out += if transfer.is_reassignment { bytes } else { 0 };
         }
     }
 
@@ -196,7 +201,9 @@ impl FollowerSessions {
                         continue;
                     }
                 };
-                self.bytes_out += session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
+                let bytes = session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
+                self.bytes_out += bytes;
+                self.reassignment_bytes_out += if transfer.is_reassignment { bytes } else { 0 };
             }
             if !session.response.is_empty() || session.is_pinged {
                 session.flush(cx);
@@ -362,6 +369,7 @@ impl Session {
             charged: max_bytes,
             is_leader_throttled: leader_rate.is_some(),
             is_follower_throttled: follower_rate.is_some(),
+            is_reassignment: follower.is_adding,
         };
         self.charge(leader_throttle, transfer, max_bytes as i64);
         let request =

@@ -53,6 +53,8 @@ pub(super) struct Follower {
     pub(super) state: SyncState,
     /// Whether it is in the ELR, and so may become the leader without catching up.
     pub(super) is_eligible: bool,
+    /// Whether a reassignment is adding it.
+    pub(super) is_adding: bool,
     pub(super) durable_end: Offset,
     pub(super) log_start: Offset,
     /// The log end offset at `target_since`. The follower lags for as long as it has not reached it.
@@ -123,6 +125,7 @@ impl Leader {
         }
         for follower in &mut self.followers {
             follower.is_eligible = assignment.elr.contains(&follower.broker);
+            follower.is_adding = assignment.adding.contains(&follower.broker);
             follower.state = match follower.state {
                 _ if assignment.isr.contains(&follower.broker) => SyncState::InSync,
                 SyncState::Joining | SyncState::Proposed => SyncState::Joining,
@@ -130,6 +133,14 @@ impl Leader {
             };
         }
         before.map_or(0, |before| self.in_sync().count() as isize - before as isize)
+    }
+
+    /// Returns whether `assignment` ends the pending proposal without its changes. Call this before [`Self::update`].
+    pub(super) fn is_proposal_rejected(&self, assignment: &PartitionAssignment) -> bool {
+        self.proposal.as_ref().filter(|it| it.partition_epoch != assignment.partition_epoch).is_some_and(|it| {
+            it.add.iter().any(|(broker, _)| !assignment.isr.contains(broker))
+                || it.remove.iter().any(|broker| assignment.isr.contains(broker))
+        })
     }
 
     pub(super) fn follower(&mut self, broker: BrokerId) -> Option<&mut Follower> {
@@ -207,6 +218,7 @@ impl Follower {
             broker,
             state: SyncState::OutOfSync,
             is_eligible: false,
+            is_adding: false,
             durable_end: Offset::NONE,
             log_start: Offset::NONE,
             target: log_end,
@@ -266,4 +278,35 @@ pub(super) fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> R
     let after = starts.partition_point(|start| start.epoch <= last_epoch);
     let (epoch, end) = (starts[after - 1].epoch, starts.get(after).map_or(log.log_end, |next| next.start_offset));
     if epoch == last_epoch && offset <= end { Ok(()) } else { Err(UpdateKind::Diverged { epoch: epoch.0, end }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use corelog_wire::ids::TopicId;
+
+    use super::*;
+    use crate::config::TopicConfig;
+    use crate::storage::PartitionId;
+
+    #[test]
+    fn proposal_is_rejected_if_the_next_epoch_lacks_it() {
+        let log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
+        let brokers = [1, 2].map(BrokerId);
+        let assignment = |epoch, in_sync: usize| PartitionAssignment {
+            partition_epoch: PartitionEpoch(epoch),
+            isr: brokers[..in_sync].into(),
+            ..PartitionAssignment::new(PartitionIndex(0), &brokers)
+        };
+        let mut leader = Leader::new(&log);
+        leader.update(Instant::ZERO, &log, &assignment(0, 2), 1);
+        let rejected =
+            |leader: &Leader| [(0, 2), (1, 1), (1, 2)].map(|it| leader.is_proposal_rejected(&assignment(it.0, it.1)));
+        assert_eq!(rejected(&leader), [false; 3]);
+        leader.propose(&log, vec![], vec![brokers[1]]);
+        assert_eq!(rejected(&leader), [false, false, true]);
+        leader.propose(&log, vec![(brokers[1], BrokerEpoch(1))], vec![]);
+        assert_eq!(rejected(&leader), [false, true, false]);
+    }
 }

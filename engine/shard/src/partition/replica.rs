@@ -131,8 +131,10 @@ pub(super) struct Following {
     /// The durable end and log start offsets last reported.
     pub(super) acknowledged: (Offset, Offset),
     pub(super) leader_log_start: Offset,
-    /// Consecutive failed subscriptions.
+    /// Consecutive failed subscriptions, or `u32::MAX` after a failed append.
     pub(super) failures: u32,
+    /// Whether a reassignment is adding this replica.
+    pub(super) is_adding: bool,
     pub(super) transactions: OngoingTransactions,
 }
 

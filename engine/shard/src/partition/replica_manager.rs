@@ -66,6 +66,7 @@ pub(crate) struct Replicas {
     resubmit_at: Option<Instant>,
     isr_shrinks: u64,
     isr_expands: u64,
+    failed_isr_updates: u64,
 }
 
 impl Replicas {
@@ -218,12 +219,17 @@ impl Replicas {
     }
 
     pub(crate) fn stats(&self, logs: &LogStore) -> ReplicationStats {
+        let failures = self.table.ids().filter_map(|id| Some(self.table.following(id)?.failures));
         let mut stats = ReplicationStats {
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
             corrupt_replicas: self.corrupt.len() as u64,
             bytes_in: self.fetchers.bytes_in(),
             bytes_out: self.sessions.bytes_out,
+            reassignment_bytes_in: self.fetchers.reassignment_bytes_in(),
+            reassignment_bytes_out: self.sessions.reassignment_bytes_out,
+            failed_isr_updates: self.failed_isr_updates,
+            failed_partitions: failures.filter(|failures| *failures == u32::MAX).count() as u64,
             ..ReplicationStats::default()
         };
         for (id, leader) in self.table.ids().filter_map(|id| Some((id, self.table.leader(id)?))) {
@@ -303,6 +309,9 @@ impl Replicas {
                 let is_following = self.table.following_mut(id).is_some_and(|following| following.leader == leader);
                 if !is_following || previous_epoch != partition.leader_epoch {
                     self.follow(cx, id, leader);
+                }
+                if let Some(following) = self.table.following_mut(id) {
+                    following.is_adding = partition.adding.contains(&node);
                 }
             }
         }
@@ -433,6 +442,7 @@ impl Replicas {
             self.table.set_role(cx.logs, id, Role::Leader(leader));
         }
         let (leader, log) = (self.table.leader_mut(id).expect("set above"), cx.logs.partition(id));
+        self.failed_isr_updates += u64::from(leader.is_proposal_rejected(partition));
         let change = leader.update(cx.now.monotonic, log, partition, cx.image.min_isr(topic, partition));
         self.isr_expands += u64::from(change > 0);
         self.isr_shrinks += u64::from(change < 0);
@@ -451,6 +461,7 @@ impl Replicas {
             acknowledged,
             leader_log_start: Offset::NONE,
             failures: 0,
+            is_adding: false,
             transactions: Default::default(),
         };
         self.table.set_role(cx.logs, id, Role::Follower(following));

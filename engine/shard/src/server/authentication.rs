@@ -242,7 +242,7 @@ impl Turn<'_, '_> {
         Ok(match (phase, to.api) {
             (Phase::Handshake(count), ApiKey::ApiVersions) if count < limits::UNAUTHENTICATED_API_VERSIONS_MAX => {
                 let response = api_versions::handle(self.env.services, &mut self.env.cx, &request_cx)?;
-                (Phase::Handshake(count + 1), Progress::Respond(pieces(response)))
+                (Phase::Handshake(count + 1), Progress::Respond(self.pieces(response)))
             }
             (Phase::Handshake(_) | Phase::Authenticated, ApiKey::SaslHandshake) => {
                 self.client.session.is_proxied |= request_cx.client_id == Some(CONSOLE_CLIENT_ID);
@@ -251,7 +251,8 @@ impl Turn<'_, '_> {
             (_, ApiKey::SaslHandshake) => {
                 let response =
                     SaslHandshakeResponse { error_code: ErrorCode::ILLEGAL_SASL_STATE, ..Default::default() };
-                self.fail(Failure::new("repeated SaslHandshake"), Some(pieces(to.respond(&response))))
+                let response = self.pieces(to.respond(&response));
+                self.fail(Failure::new("repeated SaslHandshake"), Some(response))
             }
             (phase @ (Phase::Exchange(_) | Phase::Rejected(_)), ApiKey::SaslAuthenticate) => {
                 self.client.reply_to = Some(to);
@@ -264,23 +265,24 @@ impl Turn<'_, '_> {
 
     fn handshake(&mut self, to: ReplyTo, name: &str) -> (Phase, Progress) {
         let names: Vec<_> = self.listener.mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
-        let respond =
-            |error_code| pieces(to.respond(&SaslHandshakeResponse { error_code, mechanisms: (&names).into() }));
+        let respond = |error_code| to.respond(&SaslHandshakeResponse { error_code, mechanisms: (&names).into() });
         let Some(selected) = self.listener.mechanisms.iter().find(|(mechanism, _)| mechanism.name() == name) else {
             let problem = match name {
                 "GSSAPI" => "GSSAPI (Kerberos) is not supported",
                 _ => Mechanism::from_name(name).map_or("unknown mechanism", |_| "the mechanism is not enabled"),
             };
             let failure = Failure::new(format!("{problem}; use {}", names.join(" or ")));
-            return self.fail(failure, Some(respond(ErrorCode::UNSUPPORTED_SASL_MECHANISM)));
+            let response = self.pieces(respond(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
+            return self.fail(failure, Some(response));
         };
         if *self.client.mechanism.get_or_insert(*selected) != *selected {
             let failure = Failure::new("re-authentication with another mechanism");
-            return self.fail(failure, Some(respond(ErrorCode::ILLEGAL_SASL_STATE)));
+            let response = self.pieces(respond(ErrorCode::ILLEGAL_SASL_STATE));
+            return self.fail(failure, Some(response));
         }
         self.client.is_raw = to.version == 0;
         self.client.deadline.get_or_insert(timeout(&self.env.cx));
-        (Phase::Exchange(Exchange::Start(selected.0)), Progress::Respond(respond(ErrorCode::NONE)))
+        (Phase::Exchange(Exchange::Start(selected.0)), Progress::Respond(self.pieces(respond(ErrorCode::NONE))))
     }
 
     fn handle_message(&mut self, phase: Phase, message: &[u8]) -> (Phase, Progress) {
@@ -361,7 +363,7 @@ impl Turn<'_, '_> {
             return [Piece::Memory(Bytes::from(frame))].into_iter().collect();
         };
         let response = SaslAuthenticateResponse { auth_bytes, session_lifetime_ms, ..Default::default() };
-        pieces(to.respond(&SaslAuthenticateResponse { error_message: None, ..response }))
+        self.pieces(to.respond(&SaslAuthenticateResponse { error_message: None, ..response }))
     }
 
     /// Encodes the response to a failed exchange. Frames without a header cannot carry an error.
@@ -372,7 +374,7 @@ impl Turn<'_, '_> {
         let stage = if self.client.has_logged_in { "re-authentication" } else { "authentication" };
         let general =
             format!("Authentication failed during {stage} due to invalid credentials with SASL mechanism {mechanism}");
-        pieces(to.respond(&SaslAuthenticateResponse {
+        self.pieces(to.respond(&SaslAuthenticateResponse {
             error_code: ErrorCode::SASL_AUTHENTICATION_FAILED,
             error_message: Some(failure.message.unwrap_or(&general)),
             ..Default::default()
@@ -397,11 +399,15 @@ impl Turn<'_, '_> {
         self.client.deadline = Some(self.env.cx.now.monotonic.saturating_add(delay));
         (Phase::Failed(response, reason), Progress::Wait)
     }
-}
 
-fn pieces(result: HandlerResult) -> Pieces {
-    let HandlerResult::Respond(frame) = result else { panic!("the responses before authentication can be encoded") };
-    frame.pieces
+    /// Counts a response in the metrics and returns its bytes.
+    fn pieces(&mut self, result: HandlerResult) -> Pieces {
+        let HandlerResult::Respond(frame) = result else {
+            panic!("the responses before authentication can be encoded")
+        };
+        frame.record(&mut self.env.services.requests);
+        frame.pieces
+    }
 }
 
 #[cfg(test)]

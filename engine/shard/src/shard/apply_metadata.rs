@@ -74,6 +74,7 @@ impl Shard {
                     }
                     self.services.coordinator.topic_deleted(topic);
                     self.services.share_coordinator.handle_topic_deleted();
+                    self.services.share_topics.remove(&topic.id());
                 }
                 MetadataChange::TopicCreated(topic) => {
                     self.services.coordinator.topic_created();

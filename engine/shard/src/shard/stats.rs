@@ -52,7 +52,7 @@ impl Shard {
     /// Takes a snapshot without topic and partition metrics; [`Self::collect_partition_stats`] adds those.
     pub fn metrics(&self) -> MetricsSnapshot {
         let mut metrics = MetricsSnapshot {
-            requests: self.server.requests().clone(),
+            requests: self.services.requests.clone(),
             server: self.server_stats(),
             replication: self.replicas.stats(&self.logs),
             logs: self.logs().stats(),
@@ -63,12 +63,16 @@ impl Shard {
         };
         self.collect_group_stats(&mut metrics);
         metrics.share = self.services.shares.counts();
+        metrics.share_requests = self.services.share_requests;
+        for (id, counts) in &self.services.share_topics {
+            metrics.share_topics.extend(self.metadata.image().topic_by_id(*id).map(|it| (it.name().into(), *counts)));
+        }
         metrics.share_sessions = self.services.share_sessions.len() as u64;
         let shares = self.services.shares.stats(&self.logs).filter(|it| it.group.len() <= GROUP_NAME_BYTES_MAX);
         metrics.share_partitions = shares.take(SHARE_PARTITIONS_MAX).collect();
         if self.topology().is_metadata_shard() {
             let image = self.metadata().image();
-            metrics.cluster = self.config.cluster.is_none().then(|| ClusterStats::of(image));
+            metrics.cluster = self.config.cluster.is_none().then(|| ClusterStats::of(image, |_| None));
             metrics.node = Some(NodeStats {
                 node_id: self.node.0,
                 is_standalone: self.config.cluster.is_none(),

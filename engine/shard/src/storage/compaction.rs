@@ -111,6 +111,7 @@ struct Scan {
     dirtiest: Ratio,
     cleanable: u64,
     uncleanable: u64,
+    uncleanable_bytes: u64,
     /// Some dirty segment is not yet sealed in both checkpoint slots.
     needs_checkpoint: bool,
 }
@@ -222,6 +223,8 @@ impl Compactor {
             }
             if partition.compaction.is_uncleanable {
                 scan.uncleanable += 1;
+                let dirty = selection::log_to_clean(partition, bound(partition), None, now.wall_ms);
+                scan.uncleanable_bytes += dirty.map_or(0, |it| it.dirty_bytes);
                 continue;
             }
             let checkpointed = Some(partition.compaction.checkpointed_end());
@@ -248,6 +251,7 @@ impl Compactor {
         }
         self.pacer.stats.cleanable_partitions = scan.cleanable;
         self.pacer.stats.uncleanable_partitions = scan.uncleanable;
+        self.pacer.stats.uncleanable_bytes = scan.uncleanable_bytes;
         self.pacer.stats.max_dirty_ratio = scan.dirtiest.fraction();
         self.due_at = now.monotonic.saturating_add(self.pacer.backoff());
         if now.monotonic >= self.checkpoints_reset_at {

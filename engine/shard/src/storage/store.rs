@@ -38,7 +38,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{RecordBatch, Validated};
+use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 
 /// Journal commits that ending a transaction may take: a prepare record and a marker, each with a closing commit.
 const COMMITS_PER_OPEN_TRANSACTION: usize = 4;
@@ -300,6 +300,11 @@ impl LogStore {
             counts.failed_produce_requests += 1;
             counts.bytes_rejected += oversized_bytes as u64;
         }
+    }
+
+    /// Counts the validation failures of a produced batch.
+    pub(crate) fn record_invalid(&mut self, invalid: &InvalidRecords) {
+        self.counts.invalid.add(invalid);
     }
 
     /// Returns a snapshot of the store's metrics.

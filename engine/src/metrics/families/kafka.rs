@@ -2,12 +2,19 @@
 //!
 //! Names and labels are those of the JMX exporter with Strimzi's rules. `tools/tests/cli/monitoring/families.txt` lists them.
 
+use std::collections::BTreeMap;
 use std::fmt::Error;
 
-use corelog_shard::metrics::{ControlStats, PartitionCounts, PartitionStats, ReplicationStats};
+use corelog_shard::metrics::{
+    ApiStats, BrokerState, ControlStats, Histogram, PartitionCounts, PartitionStats, ReplicationStats,
+    ShareRequestCounts,
+};
+use corelog_shard::types::Instant;
+use corelog_wire::record_batch::InvalidRecords;
 
 use super::Families;
-use crate::metrics::aggregator::{Page, QUANTILES};
+use crate::metrics::aggregator::{Page, QUANTILES, Quantiles, RecentRequests, TOPICS_MAX};
+use crate::stats::ListenerStats;
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     topics(page, out)?;
@@ -15,11 +22,64 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     partitions(page, out)?;
     replication(page, out)?;
     node(page, out)?;
-    let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
-    for (shard, stats) in page.snapshots() {
-        for (listener, connections) in &stats.listener_connections {
-            let labels = [("listener", listener.as_str()), ("networkProcessor", &*shard.to_string())];
-            family.sample(&labels, *connections)?;
+    share_requests(page, out)?;
+    connections(page, out)
+}
+
+/// Name suffix, help text and accessor of a per-listener metric.
+type ListenerFamily = (&'static str, &'static str, fn(&ListenerStats, Instant) -> f64);
+
+const LISTENERS: [ListenerFamily; 5] = [
+    ("count", "Open connections.", |it, _| it.open as f64),
+    ("creation_total", "Established connections.", |it, now| it.created.stats(now).total as f64),
+    ("creation_rate", "Established connections per second.", |it, now| it.created.stats(now).rate),
+    ("close_total", "Closed connections.", |it, now| it.closed.stats(now).total as f64),
+    ("close_rate", "Closed connections per second.", |it, now| it.closed.stats(now).rate),
+];
+
+fn connections(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+    for (name, help, value) in LISTENERS {
+        let name = format!("kafka_server_socket_server_metrics_connection_{name}");
+        let mut family = match name.strip_suffix("_total") {
+            Some(name) => out.counter(name, help)?,
+            None => out.gauge(&name, help)?,
+        };
+        for (shard, reactor) in page.snapshots() {
+            for listener in &reactor.listeners {
+                let labels = [("listener", listener.name.as_str()), ("networkProcessor", &*shard.to_string())];
+                match value(listener, Instant(page.now_us)) {
+                    rate if name.ends_with("_rate") => family.sample_f64(&labels, rate)?,
+                    count => family.sample(&labels, count as u64)?,
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Name suffix, help text and accessor of a counter of share requests.
+type ShareFamily = (&'static str, &'static str, fn(&ShareRequestCounts) -> u64);
+
+const SHARE_REQUESTS: [ShareFamily; 4] = [
+    ("totalsharefetch", "Share fetches, counted per topic.", |it| it.fetches),
+    ("failedsharefetch", "Failed share fetches, counted per topic.", |it| it.failed_fetches),
+    ("totalshareacknowledgement", "Requests with acknowledgements, counted per topic.", |it| it.acknowledgements),
+    ("failedshareacknowledgement", "Requests with failed acknowledgements, counted per topic.", |it| {
+        it.failed_acknowledgements
+    }),
+];
+
+fn share_requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+    let mut topics = BTreeMap::<&str, ShareRequestCounts>::new();
+    for (topic, counts) in page.snapshots().flat_map(|(_, reactor)| &reactor.shard.share_topics) {
+        topics.entry(topic).or_default().add(counts);
+    }
+    for (name, help, count) in SHARE_REQUESTS {
+        let name = format!("kafka_server_brokertopicmetrics_{name}requests");
+        let mut family = out.counter(&name, help)?;
+        family.sample(&[], page.snapshots().map(|(_, reactor)| count(&reactor.shard.share_requests)).sum())?;
+        for (&topic, counts) in topics.iter().take(TOPICS_MAX) {
+            family.sample(&[("topic", topic)], count(counts))?;
         }
     }
     Ok(())
@@ -54,6 +114,16 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             family.sample(&[("topic", name)], count(&topic.counts))?;
         }
     }
+    let mut invalid = InvalidRecords::default();
+    page.snapshots().for_each(|(_, reactor)| invalid.add(&reactor.shard.logs.counts.invalid));
+    for (name, help, count) in [
+        ("invalidmagicnumber", "Produced batches with an unsupported magic byte.", invalid.magic),
+        ("invalidmessagecrc", "Produced batches with a wrong CRC.", invalid.crc),
+        ("invalidoffsetorsequence", "Produced batches with invalid offsets or sequences.", invalid.offset_or_sequence),
+        ("nokeycompactedtopic", "Records without a key that were produced to a compacted topic.", invalid.no_key),
+    ] {
+        out.counter(&format!("kafka_server_brokertopicmetrics_{name}records"), help)?.sample(&[], count)?;
+    }
     let mut family = out.gauge("corelog_topic_leaders", "Partitions of a topic that this node leads.")?;
     for (name, topic) in &page.topics {
         family.sample(&[("topic", name)], topic.partitions)?;
@@ -67,6 +137,16 @@ fn request_names(api: &str) -> impl Iterator<Item = &str> {
     [api].into_iter().chain((api == "Fetch").then_some("FetchConsumer"))
 }
 
+/// Name suffix, help text, recorded units per exported unit, and accessors of a histogram of `RequestMetrics`.
+type RequestFamily =
+    (&'static str, &'static str, f64, fn(&ApiStats) -> &Histogram, fn(&RecentRequests) -> Option<Quantiles>);
+
+const REQUEST_HISTOGRAMS: [RequestFamily; 3] = [
+    ("totaltimems", "Milliseconds from receipt to response send", 1e3, |it| &it.latency, |it| it.latency_us),
+    ("requestbytes", "Request size in bytes", 1.0, |it| &it.bytes, |it| it.bytes),
+    ("throttletimems", "Throttle time in milliseconds", 1.0, |it| &it.throttle, |it| it.throttle_ms),
+];
+
 fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.counter("kafka_network_requestmetrics_requests", "Completed requests.")?;
     for (api, stats) in page.requests.iter() {
@@ -76,23 +156,30 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             }
         }
     }
-    let name = "kafka_network_requestmetrics_totaltimems";
-    let help = "Request latency in milliseconds, from receipt to response send, over roughly the last minute.";
-    let mut family = out.gauge(name, help)?;
-    for times in &page.recent {
-        for (quantile, us) in QUANTILES.iter().zip(times.quantiles_us) {
-            for request in request_names(times.api) {
-                family.sample_f64(&[("request", request), ("quantile", quantile)], us as f64 / 1e3)?;
-            }
+    let mut family = out.counter("kafka_network_requestmetrics_errors", "Error codes in responses, including NONE.")?;
+    for (api, stats) in page.requests.iter() {
+        for (error, count) in stats.errors() {
+            family.sample(&[("request", api.name()), ("error", &error.to_string())], count)?;
         }
     }
-    // The JMX exporter appends `_total` since version 1.0. As counters, both would be the same family.
-    for suffix in ["count", "count_total"] {
-        let name = format!("{name}_{suffix}");
-        let mut family = out.gauge(&name, "Completed requests since startup.")?;
-        for (api, stats) in page.requests.iter() {
-            for request in request_names(api.name()) {
-                family.sample(&[("request", request)], stats.latency.count())?;
+    for (name, help, divisor, histogram, quantiles) in REQUEST_HISTOGRAMS {
+        let name = format!("kafka_network_requestmetrics_{name}");
+        let mut family = out.gauge(&name, &format!("{help}, over roughly the last minute."))?;
+        for recent in &page.recent {
+            for ((quantile, _), value) in QUANTILES.into_iter().zip(quantiles(recent).into_iter().flatten()) {
+                for request in request_names(recent.api) {
+                    family.sample_f64(&[("request", request), ("quantile", quantile)], value as f64 / divisor)?;
+                }
+            }
+        }
+        // The JMX exporter appends `_total` since version 1.0. As counters, both would be the same family.
+        for suffix in ["count", "count_total"] {
+            let name = format!("{name}_{suffix}");
+            let mut family = out.gauge(&name, "Completed requests since startup.")?;
+            for (api, stats) in page.requests.iter() {
+                for request in request_names(api.name()) {
+                    family.sample(&[("request", request)], histogram(stats).count())?;
+                }
             }
         }
     }
@@ -168,7 +255,14 @@ const REPLICATION_GAUGES: [ReplicationFamily; 8] = [
     }),
 ];
 
-const REPLICATION_COUNTERS: [ReplicationFamily; 4] = [
+const REPLICATION_COUNTERS: [ReplicationFamily; 7] = [
+    ("replicamanager_failedisrupdates", "Proposed ISR changes that were not applied.", |it| it.failed_isr_updates),
+    ("brokertopicmetrics_reassignmentbytesin", "Bytes appended to replicas that a reassignment adds.", |it| {
+        it.reassignment_bytes_in
+    }),
+    ("brokertopicmetrics_reassignmentbytesout", "Bytes sent to replicas that a reassignment adds.", |it| {
+        it.reassignment_bytes_out
+    }),
     ("replicamanager_isrshrinks", "ISR changes of led partitions that removed a follower.", |it| it.isr_shrinks),
     ("replicamanager_isrexpands", "ISR changes of led partitions that added a follower.", |it| it.isr_expands),
     ("brokertopicmetrics_replicationbytesin", "Bytes of record batches appended as a follower.", |it| it.bytes_in),
@@ -186,6 +280,8 @@ fn replication(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in REPLICATION_COUNTERS {
         out.counter(&format!("kafka_server_{name}"), help)?.sample(&[], shards().map(value).sum())?;
     }
+    out.gauge("kafka_server_replicafetchermanager_failedpartitionscount", "Followers whose last append failed.")?
+        .sample(&[("clientId", "Replica")], shards().map(|it| it.failed_partitions).sum())?;
     let help = "Largest lag of a follower of this node, in offsets. Kafka reports it on the follower instead.";
     out.gauge("kafka_server_replicafetchermanager_maxlag", help)?
         .sample(&[("clientId", "Replica")], shards().map(|it| it.follower_lag_max).max().unwrap_or(0))
@@ -198,10 +294,13 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let control = page.snapshots().find_map(|(_, reactor)| reactor.shard.control);
     // A control plane that has not responded yet must not make its node look like the active controller.
     let control = control.unwrap_or(if node.is_standalone { standalone } else { ControlStats::default() });
+    let registrations = page.cluster().map_or(&[][..], |cluster| &cluster.registrations);
+    let stopping = registrations.iter().filter(|(_, state, _)| *state == BrokerState::ControlledShutdown).count();
     for (name, help, value) in [
         ("activecontrollercount", "Active controllers", 1),
         ("activebrokercount", "Registered brokers that are not fenced", control.active_brokers),
         ("fencedbrokercount", "Registered brokers that are fenced", control.fenced_brokers),
+        ("controlledshutdownbrokercount", "Unfenced brokers in controlled shutdown", stopping as u64),
         ("globaltopiccount", "Topics in the cluster", node.topics),
         ("globalpartitioncount", "Partitions in the cluster", node.partitions),
         ("offlinepartitionscount", "Partitions without a leader", control.offline_partitions),
@@ -216,6 +315,16 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             format!("{help}; 0 unless this is the active controller."),
         );
         out.gauge(&name, &help)?.sample(&[], if control.is_active_controller { value } else { 0 })?;
+    }
+    let name = "kafka_controller_kafkacontroller_brokerregistrationstate";
+    let mut family = out.gauge(name, "10: fenced, 20: in controlled shutdown, 30: active.")?;
+    for (id, state, _) in registrations {
+        family.sample(&[("broker", &id.to_string())], *state as u64)?;
+    }
+    let name = "kafka_controller_kafkacontroller_timesincelastheartbeatreceivedms";
+    let mut family = out.gauge(name, "Milliseconds since a broker's last heartbeat or this controller's election.")?;
+    for (id, silence) in registrations.iter().filter_map(|(id, _, silence)| Some((id, (*silence)?))) {
+        family.sample(&[("broker", &id.to_string())], silence.as_millis())?;
     }
     let name = "kafka_controller_controllerstats_uncleanleaderelections";
     out.counter(name, "Elections of a replica that may lack committed records.")?
@@ -236,6 +345,9 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let uncleanable = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
     let name = "kafka_log_logcleanermanager_uncleanable_partitions_count";
     out.gauge(name, "Partitions that cannot be compacted.")?.sample(&[], uncleanable)?;
+    let bytes = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_bytes).sum();
+    out.gauge("kafka_log_logcleanermanager_uncleanable_bytes", "Dirty bytes of partitions that cannot be compacted.")?
+        .sample(&[], bytes)?;
     out.gauge("corelog_metadata_offset", "Last applied offset of the metadata log.")?.sample(&[], node.metadata_offset)
 }
 
@@ -255,8 +367,30 @@ fn quorum(control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {
         ("current_epoch", "Term of the metadata quorum.", control.term),
         ("high_watermark", "Offset after the last applied entry of the metadata log.", control.metadata_offset + 1),
         ("log_end_offset", "Offset after the last entry of the metadata log.", control.last_offset + 1),
+        ("log_end_epoch", "Term of the last entry of the metadata log.", control.last_term),
     ] {
         out.gauge(&format!("kafka_server_raftmetrics_{name}"), help)?.sample(&[], value)?;
     }
-    Ok(())
+    out.gauge("kafka_server_raftmetrics_current_vote", "Node id that this node voted for in this term, or -1.")?
+        .sample_i64(&[], control.vote.map_or(-1, i64::from))?;
+    if control.is_active_controller {
+        out.gauge("kafka_server_raftmetrics_number_of_observers", "Members of the metadata quorum that do not vote.")?
+            .sample(&[], control.observers)?;
+        out.gauge("kafka_server_raftmetrics_uncommitted_voter_change", "1 while a membership change is uncommitted.")?
+            .sample(&[], control.is_changing_membership.into())?;
+    }
+    let (commit, election) = (control.commit_latency, control.election_latency);
+    let millis = |us: Option<f64>| us.map_or(f64::NAN, |us| us / 1e3);
+    for (name, help, value) in [
+        ("append_records_rate", "Metadata records committed per second as the leader.", control.appended_records.rate),
+        ("fetch_records_rate", "Metadata records committed per second as a follower.", control.fetched_records.rate),
+        ("commit_latency_avg", "Mean milliseconds from append to commit on the leader.", millis(commit.mean)),
+        ("commit_latency_max_total", "Maximum milliseconds from append to commit on the leader.", millis(commit.max)),
+        ("election_latency_avg", "Mean milliseconds from candidacy to a known leader.", millis(election.mean)),
+        ("election_latency_max_total", "Maximum milliseconds from candidacy to a known leader.", millis(election.max)),
+    ] {
+        out.gauge(&format!("kafka_server_raftmetrics_{name}"), help)?.sample_f64(&[], value)?;
+    }
+    let name = "kafka_controller_kafkacontroller_newactivecontrollerscount";
+    out.gauge(name, "Controller elections that this node has seen.")?.sample(&[], control.new_controllers)
 }

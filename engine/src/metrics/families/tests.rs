@@ -2,7 +2,8 @@ use corelog_shard::types::Offset;
 use std::collections::BTreeSet;
 
 use corelog_shard::metrics::{
-    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, TopicStats,
+    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, ShareRequestCounts,
+    TopicStats, WindowStats,
 };
 use corelog_wire::ids::TopicId;
 
@@ -124,8 +125,15 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
             follower_lag_max: 6 * n,
             bytes_in: 7 * n,
             bytes_out: 8 * n,
+            reassignment_bytes_in: 9 * n,
+            reassignment_bytes_out: 10 * n,
+            failed_isr_updates: 11 * n,
+            failed_partitions: 12 * n,
             ..ReplicationStats::default()
         };
+        reactor.shard.logs.counts.invalid.crc = n;
+        reactor.shard.cleaner.uncleanable_bytes = 2 * n;
+        reactor.shard.share_topics.push(("q".to_owned(), ShareRequestCounts { fetches: n, ..Default::default() }));
         let replica = &mut reactor.shard.partitions[0];
         (replica.is_leader, replica.is_in_sync) = (false, index == 1);
         aggregator.record(index, reactor);
@@ -138,6 +146,7 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
         offline_partitions: 5,
         active_brokers: 2,
         fenced_brokers: 1,
+        commit_latency: WindowStats { mean: Some(1_500.0), ..WindowStats::default() },
         ..ControlStats::default()
     });
     aggregator.record(2, control);
@@ -156,6 +165,15 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
         "kafka_controller_kafkacontroller_fencedbrokercount 1",
         "kafka_controller_kafkacontroller_offlinepartitionscount 5",
         "kafka_server_raftmetrics_current_leader 7",
+        "kafka_server_raftmetrics_commit_latency_avg 1.5",
+        "kafka_server_raftmetrics_election_latency_avg NaN",
+        "kafka_server_brokertopicmetrics_reassignmentbytesin_total 27",
+        "kafka_server_brokertopicmetrics_reassignmentbytesout_total 30",
+        "kafka_server_replicamanager_failedisrupdates_total 33",
+        "kafka_server_replicafetchermanager_failedpartitionscount{clientId=\"Replica\"} 36",
+        "kafka_server_brokertopicmetrics_invalidmessagecrcrecords_total 3",
+        "kafka_server_brokertopicmetrics_totalsharefetchrequests_total{topic=\"q\"} 3",
+        "kafka_log_logcleanermanager_uncleanable_bytes 6",
         "kafka_log_log_logendoffset{topic=\"a\\\"b\",partition=\"0\"} 5",
     ] {
         assert!(page.lines().any(|have| have == line), "{line} is not in\n{page}");

@@ -240,6 +240,7 @@ fn append(
                     // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
                     let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
                     cx.logs.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
+                    cx.logs.record_invalid(&rejection.counts);
                     return with_error(result.with_rejection(rejection));
                 }
             };

@@ -29,6 +29,7 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
+use crate::metrics::ShareRequestCounts;
 use crate::quota::Kind;
 use crate::security::{Authorizer, Resource};
 use crate::share::sessions::{SessionRequest, TopicPartition};
@@ -70,6 +71,8 @@ struct Entry {
     partition: TopicPartition,
     /// Whether the response includes the partition although it has no records or error.
     is_listed: bool,
+    is_fetched: bool,
+    has_acknowledgements: bool,
     error: ErrorCode,
     acknowledge_error: ErrorCode,
     acquisition: Acquisition,
@@ -220,6 +223,7 @@ fn begin(
     for (index, partition) in all.into_iter().enumerate() {
         let (owner, acknowledgements) = (locate(cx, request_cx, partition), acknowledged.remove(&partition));
         let is_listed = acknowledgements.is_some();
+        let has_acknowledgements = acknowledgements.as_ref().is_some_and(|it| !it.as_ref().is_ok_and(Vec::is_empty));
         let acknowledge_error = match (owner, acknowledgements.unwrap_or(Ok(Vec::new()))) {
             (_, Ok(acknowledgements)) if acknowledgements.is_empty() => ErrorCode::NONE,
             (Err(error), _) | (_, Err(error)) => error,
@@ -234,7 +238,16 @@ fn begin(
         targets.extend(owner.ok().filter(|_| is_fetched).map(|owner| (owner, (index, partition))));
         let error = owner.err().filter(|_| is_fetched).unwrap_or(ErrorCode::NONE);
         let (acquisition, confirmation) = (Acquisition::default(), ErrorCode::REQUEST_TIMED_OUT);
-        entries.push(Entry { partition, is_listed, error, acknowledge_error, acquisition, confirmation });
+        entries.push(Entry {
+            partition,
+            is_listed,
+            is_fetched,
+            has_acknowledgements,
+            error,
+            acknowledge_error,
+            acquisition,
+            confirmation,
+        });
     }
     if epoch == CLOSE_EPOCH {
         for owner in ShardTopology::all(cx.topology.shard_count) {
@@ -373,6 +386,23 @@ impl DelayedShareFetch {
         }
     }
 
+    /// Counts the request once for each existing topic in it.
+    fn record_metrics(&self, services: &mut Services, cx: &Context<'_>) {
+        for entries in self.entries.chunk_by(|a, b| a.partition.0 == b.partition.0) {
+            let any = |is_counted: fn(&Entry) -> bool| u64::from(entries.iter().any(is_counted));
+            let counts = ShareRequestCounts {
+                fetches: any(|it| it.is_fetched),
+                failed_fetches: any(|it| !it.error.is_none()),
+                acknowledgements: any(|it| it.has_acknowledgements),
+                failed_acknowledgements: any(|it| !it.acknowledge_error.is_none()),
+            };
+            if let Some(topic) = cx.metadata.image().topic_by_id(entries[0].partition.0) {
+                services.share_requests.add(&counts);
+                services.share_topics.entry(topic.id()).or_default().add(&counts);
+            }
+        }
+    }
+
     /// Returns the leaders of the partitions that this broker does not lead (KIP-951).
     fn leader_of(cx: &Context<'_>, entry: &Entry) -> LeaderIdAndEpoch {
         let has_moved = [entry.error, entry.acknowledge_error].contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -392,6 +422,7 @@ impl DelayedOperation for DelayedShareFetch {
             // Clients would treat a timeout as fatal.
             (entry.acquisition, entry.error) = (Acquisition::default(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+        self.record_metrics(services, cx);
         self.entries.retain(|it| it.is_listed || !it.error.is_none() || !it.acquisition.ranges.is_empty());
         let leaders: Vec<_> = self.entries.iter().map(|entry| Self::leader_of(cx, entry)).collect();
         let referenced: BTreeSet<_> = leaders.iter().map(|it| it.leader_id).filter(|id| *id >= 0).collect();

@@ -223,6 +223,18 @@ fn unauthenticated_connections_are_limited() {
 }
 
 #[test]
+fn failed_login_is_counted_as_an_error() {
+    let mut f = Fixture::new(&[]);
+    let id = f.host.open(1);
+    f.handshake(id, "PLAIN");
+    f.send(id, "\0a\0wrong").unwrap_err();
+    let requests = f.host.shard().metrics().requests;
+    let errors: Vec<_> = requests.iter().flat_map(|(api, stats)| stats.errors().map(move |it| (api, it))).collect();
+    let failure = (ApiKey::SaslAuthenticate, (ErrorCode::SASL_AUTHENTICATION_FAILED, 1));
+    assert_eq!(errors, [(ApiKey::SaslHandshake, (ErrorCode::NONE, 1)), failure]);
+}
+
+#[test]
 fn plain_checks_password_and_authorization_id() {
     let mut f = Fixture::new(&[]);
     let (id, reply) = f.begin("PLAIN", "a\0a\0hunter2");

@@ -81,6 +81,8 @@ fn producer_over_quota_is_throttled() {
         assert_eq!(produce(&mut host, id, 1, 5_000), Some(0));
         let throttle_ms = produce(&mut host, id, 1, 7_000).unwrap();
         assert!((2_000..3_000).contains(&throttle_ms), "{throttle_ms}");
+        let throttle = host.shard().metrics().requests.get(ApiKey::Produce).throttle.clone();
+        assert_eq!((throttle.count(), throttle.sum_us()), (2, throttle_ms as u64));
         assert!(host.paused.contains(&id), "input is paused after the response");
         assert_eq!(produce(&mut host, id, 1, 10), None, "requests wait while throttled");
         host.advance_ms(throttle_ms as u64 - 1);
@@ -100,6 +102,7 @@ fn acks_0_producer_is_throttled() {
     let id = host.open(1);
     set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
     assert_eq!(produce(&mut host, id, 0, 15_000), None);
+    assert!(host.shard().metrics().requests.get(ApiKey::Produce).throttle.sum_us() > 0);
     assert!(host.paused.contains(&id) && !host.closed.contains(&id));
     host.advance_ms(20_000);
     assert!(!host.paused.contains(&id));

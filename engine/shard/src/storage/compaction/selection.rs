@@ -14,6 +14,8 @@ pub(super) struct LogToClean {
     pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
     pub(super) bound: Offset,
+    /// Size of the cleanable segments that are not clean.
+    pub(super) dirty_bytes: u64,
     /// Dirty bytes as a fraction of all bytes below `bound`.
     pub(super) ratio: Ratio,
     /// Whether `min.cleanable.dirty.ratio` or `max.compaction.lag.ms` is exceeded.
@@ -34,7 +36,8 @@ pub(super) fn log_to_clean(
     let min_lag_ms = config.min_compaction_lag_ms;
     let is_recent = |index| min_lag_ms > 0 && p.newest_ms(index) > now_ms.saturating_sub(min_lag_ms);
     let active = p.active().base_offset;
-    let mut log_to_clean = LogToClean { first_dirty, bound: first_dirty, ratio: Ratio::default(), is_due: false };
+    let mut log_to_clean =
+        LogToClean { first_dirty, bound: first_dirty, dirty_bytes: 0, ratio: Ratio::default(), is_due: false };
     let (mut clean_bytes, mut dirty_bytes) = (0, 0);
     let mut oldest_ms = i64::MAX;
     for (index, segment) in p.segments.iter().enumerate() {
@@ -59,7 +62,7 @@ pub(super) fn log_to_clean(
     log_to_clean.ratio = Ratio::of(dirty_bytes, clean_bytes + dirty_bytes);
     let exceeds_max_lag = oldest_ms < now_ms.saturating_sub(config.max_compaction_lag_ms);
     log_to_clean.is_due = log_to_clean.ratio > config.min_cleanable_dirty_ratio || exceeds_max_lag && dirty_bytes > 0;
-    (dirty_bytes > 0).then_some(log_to_clean)
+    (dirty_bytes > 0).then_some(LogToClean { dirty_bytes, ..log_to_clean })
 }
 
 /// Groups consecutive segments, up to the one containing `last`, so that each group fits one output segment. Returns
@@ -144,6 +147,7 @@ mod tests {
         assert_eq!(summary(&p), Some((0, 30, 100, true)));
         p.compaction.first_dirty = Offset(20);
         assert_eq!(summary(&p), Some((20, 30, 50, false)), "the ratio must be exceeded");
+        assert_eq!(log_to_clean(&p, p.durable_end, None, NOW).map(|d| d.dirty_bytes), Some(200));
         p.config.min_cleanable_dirty_ratio = Ratio::new(0.49);
         assert_eq!(summary(&p), Some((20, 30, 50, true)));
         p.durable_end = Offset(29);

@@ -178,6 +178,7 @@ fn per_partition_errors() {
             ("b", 0, ErrorCode::NONE, 0),
         ]
     );
+    assert!(host.shard().metrics().requests.get(ApiKey::Produce).errors().eq([(ErrorCode::NONE, 4), (unknown, 2)]));
 }
 
 #[test]
@@ -237,6 +238,21 @@ fn rejects_invalid_requests() {
     }
     let partition = host.partition(topic_id, 0);
     assert_eq!(host.logs().log_end_offset(partition), Offset(0), "nothing is stored");
+}
+
+#[test]
+fn invalid_records_are_counted_by_cause() {
+    let mut host = TestBroker::new();
+    host.create_topic("t", 1, &[("cleanup.policy", "compact")]);
+    let id = host.open(1);
+    // Byte 7 is in the base offset, 16 is the magic byte, and 17 is in the CRC. No record has a key.
+    for (at, flip, times) in [(16, 3, 1), (17, 1, 2), (7, 1, 3), (0, 0, 2)] {
+        let mut records = batch(&["a", "b"]);
+        records[at] ^= flip;
+        (0..times).for_each(|_| host.send_produce(id, "t", 1, &records));
+    }
+    let expected = record_batch::InvalidRecords { magic: 1, crc: 2, offset_or_sequence: 3, no_key: 4 };
+    assert_eq!(host.logs().counts().invalid, expected);
 }
 
 #[test]
