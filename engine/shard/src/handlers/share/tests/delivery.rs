@@ -3,6 +3,7 @@
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
+use crate::metrics::ShareRequestCounts;
 use crate::server::testing::{SMALL_SEGMENTS, filler, on_shard};
 use crate::storage::{Marker, Read, ReadRequest};
 use crate::types::{Offset, ProducerEpoch};
@@ -69,6 +70,24 @@ impl Fixture {
         }
         letters
     }
+}
+
+#[test]
+fn requests_are_counted_per_topic() {
+    let mut f = Fixture::new(&[]);
+    f.produce(2);
+    let mut a = f.member("a");
+    f.fetch(&mut a, &[]);
+    f.fetch(&mut a, &[(0, 0, &[ACCEPT])]);
+    assert_eq!(f.acknowledge(&mut a, &[(1, 1, &[9])]), ErrorCode::INVALID_REQUEST);
+    // Two partitions that do not exist.
+    f.partitions = 3;
+    f.try_fetch(&mut a, &[]);
+    let counts = ShareRequestCounts { fetches: 3, failed_fetches: 1, acknowledgements: 2, failed_acknowledgements: 1 };
+    assert_eq!(f.host.shard().metrics().share_topics, [("t".to_string(), counts)]);
+    f.host.delete_topic("t");
+    let metrics = f.host.shard().metrics();
+    assert_eq!((metrics.share_requests, metrics.share_topics), (counts, vec![]));
 }
 
 /// Kafka 4.4.0: MaxRecords 3 on a batch of 10 acquires 10 in mode 0 and 3 in mode 1. The whole batch is sent.
