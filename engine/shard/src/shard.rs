@@ -205,7 +205,8 @@ impl Shard {
             Event::FreeSpace { bytes, total_bytes } => {
                 let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
-                self.logs.reserve_for_transactions(self.services.transactions.ongoing() + self.replicas.ongoing());
+                let coordinated = self.services.transactions.reserve_weight() + self.replicas.reserve_weight();
+                self.logs.reserve_for_transactions(coordinated);
             }
             Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);

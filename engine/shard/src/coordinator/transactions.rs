@@ -157,9 +157,9 @@ impl TransactionCoordinator {
         self.partitions.get(&index)?.entries.get(id)?.committed.as_ref()
     }
 
-    /// Returns the number of ongoing transactions.
-    pub(crate) fn ongoing(&self) -> usize {
-        self.shared.ongoing
+    /// Returns the total reserve weight of the ongoing transactions.
+    pub(crate) fn reserve_weight(&self) -> usize {
+        self.shared.reserve_weight
     }
 
     /// Iterates over the committed states. Fails while a partition is loading.

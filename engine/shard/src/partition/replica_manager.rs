@@ -161,9 +161,9 @@ impl Replicas {
         }
     }
 
-    /// Returns the number of ongoing transactions in the partitions of `__transaction_state` that this shard follows.
-    pub(crate) fn ongoing(&self) -> usize {
-        self.table.ids().filter_map(|id| self.table.following(id)).map(|it| it.transactions.count()).sum()
+    /// Returns the reserve weight of the transactions in the partitions of `__transaction_state` that this shard follows.
+    pub(crate) fn reserve_weight(&self) -> usize {
+        self.table.ids().filter_map(|id| self.table.following(id)).map(|it| it.transactions.weight()).sum()
     }
 
     pub(crate) fn corrupt_replicas(&self) -> usize {

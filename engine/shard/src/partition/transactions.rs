@@ -3,7 +3,7 @@
 //! Invariant: a transactional batch is appended only while the coordinator has the partition in the producer's current
 //! transaction. Otherwise no marker would ever end it.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::{Arc, Weak};
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -46,34 +46,46 @@ pub(crate) fn is_coordinator_deposed(
 /// Returns whether a batch holds only records of the transaction coordinator that end transactions.
 pub(crate) fn ends_transactions(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
     log.topic == TRANSACTION_STATE_TOPIC
-        && batch.records(batch.payload()).all(|record| record.ok().and_then(|it| is_ongoing(it.value?)) == Some(false))
+        && batch.records(batch.payload()).all(|record| record.ok().and_then(|it| record_weight(it.value?)) == Some(0))
 }
 
-/// Returns whether a record value of `__transaction_state` has the status Ongoing, or `None` if it is malformed.
+/// Returns the journal reserve for an ongoing transaction, in multiples of that for one partition with records.
 ///
-/// Every other status ends a transaction, or is the epoch bump with which librdkafka completes an abort.
-fn is_ongoing(value: &[u8]) -> Option<bool> {
-    const ONGOING: i8 = 1;
-    Some(TransactionLogValue::from_bytes(value).ok()?.transaction_status == ONGOING)
+/// Each of its `partitions` gets a marker, even without records. Markers and coordinators are spread alike over the shards.
+pub(crate) fn reserve_weight(partitions: usize) -> usize {
+    const MARKERS_PER_UNIT: usize = 64;
+    1 + partitions / MARKERS_PER_UNIT
 }
 
-/// The ongoing transactions in the `__transaction_state` records that a follower has fetched, by the checksum of their key.
+/// Returns the [`reserve_weight`] of a record value of `__transaction_state`, or `None` if it is malformed.
+///
+/// It is 0 unless the status is Ongoing. Every other status ends a transaction, or is the epoch bump with which librdkafka
+/// completes an abort.
+fn record_weight(value: &[u8]) -> Option<usize> {
+    const ONGOING: i8 = 1;
+    let value = TransactionLogValue::from_bytes(value).ok()?;
+    let topics = value.transaction_partitions.iter().flat_map(|topics| topics.iter());
+    let partitions = topics.map(|topic| topic.partition_ids.len()).sum();
+    Some(if value.transaction_status == ONGOING { reserve_weight(partitions) } else { 0 })
+}
+
+/// The weights of the ongoing transactions that a follower of `__transaction_state` has fetched, by the checksum of their key.
 #[derive(Debug, Default)]
-pub(super) struct OngoingTransactions(BTreeSet<u32>);
+pub(super) struct OngoingTransactions(BTreeMap<u32, usize>);
 
 impl OngoingTransactions {
     pub(super) fn apply(&mut self, batch: &RecordBatch<'_>) {
         for record in batch.records(batch.payload()).map_while(Result::ok) {
             let key = crc32c::crc32c(record.key.unwrap_or_default());
-            match record.value.and_then(is_ongoing) {
-                Some(true) => self.0.insert(key),
-                Some(false) | None => self.0.remove(&key),
+            match record.value.and_then(record_weight) {
+                Some(0) | None => self.0.remove(&key),
+                Some(weight) => self.0.insert(key, weight),
             };
         }
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.0.len()
+    pub(super) fn weight(&self) -> usize {
+        self.0.values().sum()
     }
 }
 
@@ -209,7 +221,7 @@ mod tests {
             let mut builder = BatchBuilder::new();
             builder.append(&NewRecord { key: Some(key.as_bytes()), value: value.as_deref(), ..Default::default() });
             ongoing.apply(&RecordBatch::split_from(&builder.build()).unwrap().0);
-            ongoing.count()
+            ongoing.weight()
         });
         assert_eq!(counts, [0, 1, 1, 2, 1, 0]);
     }

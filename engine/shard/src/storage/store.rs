@@ -221,7 +221,7 @@ impl LogStore {
     }
 
     /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
-    /// `coordinated` ones whose state it stores.
+    /// those whose state it stores, which weigh as much as `coordinated` of the former.
     pub(crate) fn reserve_for_transactions(&mut self, coordinated: usize) {
         let open = coordinated + self.producer_limit.count_open(&self.partitions);
         self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * open);

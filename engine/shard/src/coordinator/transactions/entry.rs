@@ -20,6 +20,7 @@ use crate::coordinator::runtime::{BatchKind, ChangeSet, NewRecord};
 use crate::io::LogLevel;
 use crate::limits;
 use crate::partition::calls::{Call, CallId, CallOwner};
+use crate::partition::transactions::reserve_weight;
 use crate::storage::Marker;
 use crate::types::{Instant, LeaderEpoch, Micros, ProducerEpoch, RequestId};
 
@@ -56,8 +57,8 @@ pub(super) struct Shared {
     pub(super) awaiting_ids: BTreeSet<Key>,
     /// Estimated bytes used by all entries.
     pub(super) memory: usize,
-    /// The number of entries with an ongoing transaction.
-    pub(super) ongoing: usize,
+    /// The sum of [`reserve_weight`] over the ongoing transactions.
+    pub(super) reserve_weight: usize,
     pub(super) is_stopping: bool,
 }
 
@@ -148,8 +149,7 @@ pub(super) struct Entry {
     /// Delays a timeout or expiration after a failure.
     retry_at: Instant,
     memory: usize,
-    /// Counted in [`Shared::ongoing`].
-    is_ongoing: bool,
+    reserve_weight: usize,
 }
 
 impl Entry {
@@ -267,7 +267,7 @@ impl Entry {
             shared.timers.remove(&(timer, key.clone()));
         }
         shared.memory -= self.memory;
-        shared.ongoing -= usize::from(self.is_ongoing);
+        shared.reserve_weight -= self.reserve_weight;
     }
 
     pub(super) fn handle_marker_result(
@@ -330,9 +330,10 @@ impl Entry {
         let states = self.committed.iter().chain(self.writes.iter().flat_map(|write| &write.state));
         let memory = ENTRY_OVERHEAD + scope.key.1.len() + states.map(|it| it.partitions.memory()).sum::<usize>();
         scope.shared.memory = scope.shared.memory + memory - core::mem::replace(&mut self.memory, memory);
-        let is_ongoing = self.latest().is_some_and(|state| state.status == Status::Ongoing);
-        scope.shared.ongoing += usize::from(is_ongoing);
-        scope.shared.ongoing -= usize::from(core::mem::replace(&mut self.is_ongoing, is_ongoing));
+        let ongoing = self.latest().filter(|state| state.status == Status::Ongoing);
+        let weight = ongoing.map_or(0, |it| reserve_weight(it.partitions.topics().map(|topic| topic.1.len()).sum()));
+        scope.shared.reserve_weight += weight;
+        scope.shared.reserve_weight -= core::mem::replace(&mut self.reserve_weight, weight);
     }
 
     /// Sends the due markers of a committed prepare record, and completes the transaction after the last one.

@@ -25,17 +25,22 @@ use crate::types::{ConnectionId, Offset, ProducerEpoch};
 
 const TIMEOUT_MS: u64 = 5_000;
 
-/// A broker with a four-partition topic `t`, and a client on its last shard.
+/// A broker with a topic `t`, by default of four partitions, and a client on its last shard.
 struct Fixture {
     host: TestBroker,
     client: ConnectionId,
     topic: TopicId,
+    partitions: Vec<i32>,
     /// The member id and generation of offset commits.
     member: (&'static str, i32),
 }
 
 impl Fixture {
     fn new(shards: u32) -> Self {
+        Self::with_partitions(shards, 4)
+    }
+
+    fn with_partitions(shards: u32, partitions: i32) -> Self {
         let mut host = TestBroker::with_shards(shards, |config| {
             config.set("transaction.state.log.num.partitions", "6").unwrap();
             config.set("transactional.id.expiration.ms", "60000").unwrap();
@@ -45,7 +50,13 @@ impl Fixture {
         host.commit();
         host.reply(client);
         host.create_topic(OFFSETS_TOPIC, 1, &[]);
-        Self { topic: host.create_topic("t", 4, &[]), host, client, member: ("", -1) }
+        Self {
+            topic: host.create_topic("t", partitions, &[]),
+            partitions: (0..partitions).collect(),
+            host,
+            client,
+            member: ("", -1),
+        }
     }
 
     fn restart(&mut self) {
@@ -91,7 +102,7 @@ impl Fixture {
     }
 
     fn send_add(&mut self, id: &str, producer: Producer) {
-        let topics = [AddPartitionsToTxnTopic { name: "t", partitions: (&[0, 1, 2, 3]).into() }];
+        let topics = [AddPartitionsToTxnTopic { name: "t", partitions: self.partitions.as_slice().into() }];
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: id,
             v3_and_below_producer_id: producer.id,
@@ -470,17 +481,20 @@ fn the_reserve_grows_with_the_open_transactions() {
 /// No partition has records of these transactions, as if they were on other shards.
 #[test]
 fn the_reserve_grows_with_the_coordinated_transactions() {
-    let mut f = Fixture::new(1);
-    let producers: Vec<_> = (0..1_000).map(|id| (format!("{id}"), f.init(&format!("{id}")).unwrap())).collect();
-    producers.iter().for_each(|(id, producer)| assert_eq!(f.add(id, *producer), ErrorCode::NONE));
-    f.host.event(crate::io::Event::FreeSpace { bytes: 1 << 40, total_bytes: 1 << 40 });
-    f.host.commit();
-    f.host.fill_disk();
-    for (id, producer) in &producers {
-        f.commit(id, *producer);
+    for (transactions, partitions) in [(1_000, 4), (100, 500)] {
+        let mut f = Fixture::with_partitions(1, partitions);
+        let ids = (0..transactions).map(|id| format!("{id}"));
+        let producers: Vec<_> = ids.map(|id| (f.init(&id).unwrap(), id)).collect();
+        producers.iter().for_each(|(producer, id)| assert_eq!(f.add(id, *producer), ErrorCode::NONE));
+        f.host.event(crate::io::Event::FreeSpace { bytes: 1 << 40, total_bytes: 1 << 40 });
         f.host.commit();
+        f.host.fill_disk();
+        for (producer, id) in &producers {
+            f.commit(id, *producer);
+            f.host.commit();
+        }
+        assert_eq!(f.markers(), transactions);
     }
-    assert_eq!(f.markers(), 1_000);
 }
 
 #[test]
