@@ -48,7 +48,8 @@ fn serves_each_listener(backend: &str) {
         let _connection = TcpStream::connect(external).unwrap();
         let connections = |listener: &str| -> f64 {
             let metrics = http_get(broker.metrics(), "/metrics").unwrap();
-            let lines = metrics.lines().filter(|line| line.contains(&format!("listener=\"{listener}\"")));
+            let series = format!("kafka_server_socket_server_metrics_connection_count{{listener=\"{listener}\"");
+            let lines = metrics.lines().filter(|line| line.starts_with(&series));
             lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
         };
         poll(Duration::from_secs(20), || (["INTERNAL", "EXTERNAL"].map(connections) == [0.0, 1.0]).then_some(()))
