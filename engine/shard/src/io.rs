@@ -628,7 +628,7 @@ impl OpenMode {
 
 /// The OS error of a failed step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} failed (errno {errno})")]
+#[error("{what} (errno {errno})")]
 pub struct IoError {
     /// Index of the step within its operation.
     pub step: usize,

@@ -182,7 +182,7 @@ impl Disk for DirectDisk {
         list(&self.files.directory, path).map_err(|errno| IoError {
             step: 0,
             errno: errno as i32,
-            what: format!("list the directory {path:?}: {}", errno.desc()),
+            what: format!("cannot list the directory {path:?}: {}", errno.desc()),
         })
     }
 

@@ -590,5 +590,5 @@ pub(crate) fn io_error(step: usize, errno: Errno, what: &Step, files: &DiskFiles
         Step::RemoveFile { path } => format!("remove {path}"),
         Step::RemoveDir { path } => format!("remove the directory {path}"),
     };
-    IoError { step, errno: errno as i32, what: format!("{what}: {}", errno.desc()) }
+    IoError { step, errno: errno as i32, what: format!("cannot {what}: {}", errno.desc()) }
 }

@@ -377,7 +377,7 @@ fn errors_name_the_step_and_the_file() {
     let dir = scratch();
     let mut disk = DirectDisk::open(dir.path()).unwrap();
     let error = disk.run(Step::Open { file: FileId(1), path: "topics/x".into(), mode: OpenMode::READ }).unwrap_err();
-    assert_eq!(error.what, "open topics/x for direct I/O: No such file or directory");
+    assert_eq!(error.what, "cannot open topics/x for direct I/O: No such file or directory");
     let error = disk.run(Step::Open { file: FileId(1), path: "../x".into(), mode: OpenMode::READ }).unwrap_err();
     assert_eq!(error.errno, Errno::EINVAL as i32);
     let mut on_ring = RingRunner::new(dir.path(), Features::NEWEST);

@@ -70,7 +70,7 @@ impl RecoveryEvent {
             Self::DeletedTopic => "records of a deleted topic",
             Self::DeletedDir => "a directory of a deleted topic",
             Self::UnknownDir => "a directory missing from the checkpoint",
-            Self::ShardCountChanged => "a changed shard count",
+            Self::ShardCountChanged => "a changed number of shards or log directories",
             Self::OrphanedLayout => "orphaned shard directories",
         }
     }

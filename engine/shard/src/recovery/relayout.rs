@@ -56,9 +56,9 @@ impl Recovery<'_> {
         superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?;
         self.remove_other_layouts(new)?;
         let message = format!(
-            "data directory converted to {} shards instead of {}, with {partitions} non-empty partitions and {} log \
-             directories",
-            new.shards, old.shards, new.log_dirs
+            "data directory converted from {} to {} shards and from {} to {} log directories, with {partitions} non-empty \
+             partitions",
+            old.shards, new.shards, old.log_dirs, new.log_dirs
         );
         self.report.lines.push((LogLevel::Info, message));
         Ok(new)

@@ -163,7 +163,7 @@ fn enospc_keeps_old_layout() {
 fn new_layout_needs_one_checkpoint_slot() {
     let (disk, mut model) = idle_disk(2, (1, 2));
     let (node, report) = Node::start_with(disk, &model.config, model.now, false, 2).map_err(|(_, e)| e).unwrap();
-    let logged = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
+    let logged = |(_, line): &(_, String)| line.contains("converted from 1 to 2 shards ");
     assert!(report.lines.iter().any(logged), "{:?}", report.lines);
     let disk = node.disk.kill(1);
     let slots = ["shard-1.1/checkpoint-a", "shard-1.1/checkpoint-b"];
