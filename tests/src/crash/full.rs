@@ -16,8 +16,8 @@ use crate::harness::client::{Client, WAIT_MAX};
 
 const DISK_BYTES: u64 = 24 << 20;
 
-/// Free space needed for the next cycle.
-const HEADROOM_BYTES: i64 = 8 << 20;
+/// Free space needed for the next cycle. It allows for the files that restarts add to a full journal.
+const HEADROOM_BYTES: i64 = 5 << 20;
 
 /// Cycles per disk. Acknowledged records accumulate and would eventually fill it.
 pub const CYCLES_MAX: usize = 10;

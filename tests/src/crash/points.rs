@@ -208,7 +208,8 @@ impl CrashPointSweep {
     pub fn finish(&self) {
         let passed = std::fs::read_to_string(self.passed.path()).expect("read the crash point log");
         let known: BTreeSet<String> = points().collect();
-        let is_rare = |point: &str| RARE.iter().any(|operation| point.ends_with(operation));
+        // Only a write above 1 MiB has a point between its pieces, such as that of a checkpoint late in a long run.
+        let is_rare = |point: &str| point.starts_with("during write") || RARE.iter().any(|it| point.ends_with(it));
         let unknown: BTreeSet<_> = passed.lines().filter(|point| !known.contains(*point) && !is_rare(point)).collect();
         assert!(unknown.is_empty(), "unlisted crash points: {unknown:#?}");
     }
