@@ -395,20 +395,23 @@ fn dump(disk: &FaultDisk) -> Result<String, String> {
 
 #[test]
 fn corrupt_segment_is_reported_and_left_unchanged() {
-    let mut broker = dirty(21, COMPACT, |_| ());
-    let disk = broker.stop(&mut |_, _| {});
-    let log = "topics/compacted-0/00000000000000000000.log";
-    let mut corrupted = disk.clone();
-    corrupted.corrupt(log, |bytes| bytes[200] ^= 1);
-    let mut broker = Broker::start(corrupted, broker.model, 21);
-    for _ in 0..3 {
-        broker.clean(&mut |_, _| {});
+    // Byte 12 is in the first leader epoch, which the checksum does not cover.
+    for at in [12, 200] {
+        let mut broker = dirty(21, COMPACT, |_| ());
+        let disk = broker.stop(&mut |_, _| {});
+        let log = "topics/compacted-0/00000000000000000000.log";
+        let mut corrupted = disk.clone();
+        corrupted.corrupt(log, |bytes| bytes[at] ^= 1);
+        let mut broker = Broker::start(corrupted, broker.model, 21);
+        for _ in 0..3 {
+            broker.clean(&mut |_, _| {});
+        }
+        let is_reported = |(level, text): &&(LogLevel, String)| *level == LogLevel::Error && text.contains(log);
+        assert_eq!(broker.node.messages.iter().filter(is_reported).count(), 1, "{:?}", broker.node.messages);
+        let stats = broker.node.shard().logs().cleaner_stats();
+        assert!(stats.uncleanable_partitions == 1 && stats.cleanings > 0, "{stats:?}");
+        assert_eq!(broker.node.disk.bytes(log).map(|bytes| bytes[at]), disk.bytes(log).map(|bytes| bytes[at] ^ 1));
     }
-    let is_reported = |(level, text): &&(LogLevel, String)| *level == LogLevel::Error && text.contains(log);
-    assert_eq!(broker.node.messages.iter().filter(is_reported).count(), 1, "{:?}", broker.node.messages);
-    let stats = broker.node.shard().logs().cleaner_stats();
-    assert!(stats.uncleanable_partitions == 1 && stats.cleanings > 0, "{stats:?}");
-    assert_eq!(broker.node.disk.bytes(log).map(|bytes| bytes[200]), disk.bytes(log).map(|bytes| bytes[200] ^ 1));
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! Sequential, verifying reader of the segments being compacted.
 //!
-//! A batch with an invalid length, offset or checksum fails the compaction, so corruption is never copied.
+//! A batch with an invalid length, offset, leader epoch or checksum fails the compaction, so corruption is never copied.
 
 use crate::io::FileId;
 use crate::storage::log::aborted::{AbortedFile, AbortedSearch};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
+use crate::storage::read::check_batch;
 use crate::types::Offset;
 use alloc::format;
 use alloc::string::String;
@@ -91,12 +92,9 @@ impl Source {
             }
             Err(error) => return corrupt(&format!("{error}")),
         };
-        let follows = segment.can_follow(self.expected, Offset(batch.base_offset()))
-            && batch.last_offset_delta() >= 0
-            && Offset(batch.next_offset()) <= segment.next_offset;
-        match follows && batch.has_valid_crc() {
-            true => Next::Batch(batch.size()),
-            false => corrupt("invalid offset or checksum"),
+        match check_batch(p, segment.base_offset, &batch, Some(self.expected), true) {
+            Ok(()) => Next::Batch(batch.size()),
+            Err(error) => corrupt(&format!("{error}")),
         }
     }
 
