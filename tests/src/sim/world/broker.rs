@@ -420,10 +420,7 @@ impl World {
         self.check_coordinated_groups(node);
         let Some(process) = &self.nodes[node].process else { return };
         let config = self.nodes[node].config.clone().for_shard(process.shards().count() as u32);
-        // Recovery loads the whole journal, and one iteration's batches and chunks may overshoot the budget.
-        let journal = &config.journal;
-        let at_start = journal.files_max as u64 * journal.file_bytes;
-        let tail_bytes_max = (config.memory.tail.max(at_start) + 2 * journal.file_bytes) as usize;
+        let (journal, tail_budget) = (&config.journal, config.memory.tail);
         for shard in process.shards() {
             let used = queues(&shard.server_stats()).into_iter().filter(|(_, waiting)| *waiting > 0);
             used.for_each(|(label, _)| self.report.increment(label));
@@ -440,6 +437,10 @@ impl World {
             {
                 self.history.fail(format!("the scrubber of node {node} reported an intact file"));
             }
+            // Recovery loads the whole journal, including any files above its limit, and one iteration's batches and chunks
+            // may overshoot the budget.
+            let at_start = u64::from(logs.journal_files()).max(journal.files_max as u64) * journal.file_bytes;
+            let tail_bytes_max = (tail_budget.max(at_start) + 2 * journal.file_bytes) as usize;
             if logs.tail_memory() > tail_bytes_max {
                 let bytes = logs.tail_memory();
                 self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
