@@ -109,8 +109,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "unstable-offset-returned",
         breaks: "`require_stable` ignores pending offsets",
         file: "engine/shard/src/coordinator/offsets.rs",
-        original: "self.pending.get(topic).is_some_and(|of_topic| of_topic.contains_key(&partition))",
-        mutated: "!MUTANT && self.pending.get(topic).is_some_and(|of_topic| of_topic.contains_key(&partition))",
+        original: "pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))",
+        mutated: "!MUTANT && pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))",
     },
 ];
 
