@@ -1,14 +1,16 @@
 //! Compares the segment files of all replicas after a clean shutdown of a converged cluster.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::MetadataImage;
 use corelog_shard::storage::paths::partition_dir;
+use corelog_shard::types::Offset;
 
 use super::super::disk::FaultDisk;
 use super::super::snapshots::{batches_of, marker_of};
-use super::ReplicaChecker;
+use super::{Key, ReplicaChecker};
 
 /// Decompression limit for a batch.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -19,12 +21,20 @@ const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 type Contents = BTreeMap<Vec<u8>, (i64, i32, Vec<u8>)>;
 
 impl ReplicaChecker {
+    /// Returns the offset below which each partition is on all of its replicas. All nodes must be running.
+    pub(in super::super) fn replicated_ends(&self, image: &MetadataImage) -> BTreeMap<Key, Offset> {
+        let partitions = image.topics().flat_map(|topic| topic.partitions().iter().map(|it| (topic.id(), it)));
+        partitions.map(|(id, it)| ((id, it.index.0), self.replicated(id, it))).collect()
+    }
+
     /// Checks that all replicas of each partition have the same contents from the highest log start offset on.
     ///
+    /// Entries written at or after `ends` are skipped: coordinators still append while the nodes stop.
     /// `corrupt` lists the segments with injected corruption. Their partitions are not compared on those nodes.
     pub(in super::super) fn compare_files<'a>(
         &self,
         image: &MetadataImage,
+        ends: &BTreeMap<Key, Offset>,
         disk: impl Fn(BrokerId) -> &'a FaultDisk,
         corrupt: &[(BrokerId, String)],
     ) -> Result<(), String> {
@@ -32,10 +42,11 @@ impl ReplicaChecker {
             let is_compacted = topic.configs().get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
             for assignment in topic.partitions() {
                 let dir = partition_dir(topic.name(), assignment.index.0);
-                let from = self.partitions[&(topic.id(), assignment.index.0)].log_start.0;
+                let key = (topic.id(), assignment.index.0);
+                let (from, end) = (self.partitions[&key].log_start.0, ends[&key].0);
                 let mut replicas = Vec::new();
                 for id in assignment.replicas.iter() {
-                    match read(disk(*id), &dir, from, is_compacted) {
+                    match read(disk(*id), &dir, from..end, is_compacted) {
                         Ok(contents) => replicas.push((id, contents)),
                         Err(_)
                             if corrupt
@@ -46,10 +57,9 @@ impl ReplicaChecker {
                 }
                 for pair in replicas.windows(2) {
                     let [(a, first), (b, second)] = pair else { continue };
-                    if let Some(key) = first.keys().chain(second.keys()).find(|key| first.get(*key) != second.get(*key))
-                    {
-                        let [first, second] =
-                            [first, second].map(|it| it.get(key).map(|(offset, epoch, _)| (offset, epoch)));
+                    let mut entries = first.keys().chain(second.keys()).map(|key| [first.get(key), second.get(key)]);
+                    if let Some(pair) = entries.find(|it| it[0] != it[1] && it.iter().flatten().all(|it| it.0 < end)) {
+                        let [first, second] = pair.map(|it| it.map(|(offset, epoch, _)| (offset, epoch)));
                         return Err(format!(
                             "{dir}: node {a} has offset and epoch {first:?} where node {b} has {second:?}"
                         ));
@@ -61,14 +71,14 @@ impl ReplicaChecker {
     }
 }
 
-fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Contents, String> {
+fn read(disk: &FaultDisk, dir: &str, compared: Range<i64>, is_compacted: bool) -> Result<Contents, String> {
     let mut contents = Contents::new();
     // The offset, leader epoch, key and value of each record, by the producer whose transaction it is open in, or -1.
     let mut records = BTreeMap::<i64, Vec<_>>::new();
     let prefix = format!("{dir}/");
     for path in disk.paths().into_iter().filter(|path| path.starts_with(&prefix) && path.ends_with(".log")) {
         let bytes = disk.bytes(&path).expect("listed file exists");
-        for batch in batches_of(&bytes).into_iter().filter(|batch| batch.last_offset() >= from) {
+        for batch in batches_of(&bytes).into_iter().filter(|batch| batch.last_offset() >= compared.start) {
             let (offset, epoch) = (batch.base_offset(), batch.partition_leader_epoch());
             if !batch.has_valid_crc() {
                 return Err(format!("{path}: CRC mismatch at offset {offset}"));
@@ -96,8 +106,8 @@ fn read(disk: &FaultDisk, dir: &str, from: i64, is_compacted: bool) -> Result<Co
     records.sort_unstable();
     for (offset, epoch, key, value) in records {
         match value {
-            Some(value) => contents.insert(key, (offset, epoch, value)),
-            None => contents.remove(&key),
+            None if offset < compared.end => contents.remove(&key),
+            value => contents.insert(key, (offset, epoch, value.unwrap_or_default())),
         };
     }
     Ok(contents)

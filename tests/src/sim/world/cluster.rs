@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use corelog_client::group_member::GroupProtocol;
 use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
-use super::super::plan::{ClientPlan, Direction, TARGET_TRANSACTIONAL_ID, Target};
+use super::super::plan::{Direction, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::OBSERVED_GROUP;
@@ -49,9 +48,8 @@ impl World {
         self.audit();
         self.disconnect_clients(Duration::from_secs(1));
         self.run_phase("converging", |world| {
-            let pending = world.pending_expiry().or_else(|| world.pending_replication(true));
-            let pending = pending.or_else(|| world.stray_replica()).or_else(|| world.request_state());
-            pending.or_else(|| world.unrepaired_replica())
+            let pending = world.pending_replication(true).or_else(|| world.stray_replica());
+            pending.or_else(|| world.request_state()).or_else(|| world.unrepaired_replica())
         });
         if self.plan.scenario.is_some() && (0..3).any(|partition| self.history.is_lossy(TARGET_TOPIC, partition)) {
             self.history.fail("the scenario left a partition without an intact, eligible replica".to_owned());
@@ -75,16 +73,6 @@ impl World {
             trace::record(self.now_us, || format!("phase: {name}"));
             self.run_while_pending(PHASE_TIMEOUT, &format!("the start of {name}"), pending);
         }
-    }
-
-    /// Describes a consumer group whose members would expire, and so be written, during the final shutdown.
-    fn pending_expiry(&self) -> Option<String> {
-        let is_modern =
-            |plan: &ClientPlan| matches!(plan, ClientPlan::Member(it) if it.protocol != GroupProtocol::Classic);
-        self.plan.clients.iter().find(|(_, plan)| is_modern(plan))?;
-        let shards = self.nodes.iter().flat_map(|node| &node.process).flat_map(|process| process.shards());
-        let group = shards.flat_map(|shard| shard.groups()).find(|group| group.members() > 0)?;
-        Some(format!("group {} has members", group.group()))
     }
 
     /// Describes a node that should be running but is not a registered, unfenced member with current metadata.
@@ -172,6 +160,7 @@ impl World {
     /// Stops all nodes at once and compares their files.
     fn stop_and_compare(&mut self) {
         let image = self.history.metadata.clone();
+        let ends = self.checker.replicated_ends(&image);
         for node in 0..self.nodes.len() {
             self.nodes[node].is_enabled = false;
             self.request_stop(node);
@@ -181,7 +170,7 @@ impl World {
         });
         let disk = |id: BrokerId| self.nodes[id.0 as usize].disk.as_ref().expect("a stopped node has a disk");
         if self.history.violation().is_none()
-            && let Err(message) = self.checker.compare_files(&image, disk, &self.history.corrupt_segments)
+            && let Err(message) = self.checker.compare_files(&image, &ends, disk, &self.history.corrupt_segments)
         {
             self.history.fail(message);
         }
