@@ -38,7 +38,8 @@ fn cluster_invariants_hold() {
 fn sasl_invariants_hold() {
     let run = |arguments: &[&str]| simulate(&[&["--sasl", "--jobs", "2"], arguments].concat());
     run(&["--seeds", by_tier("1", "3", "100")]);
-    let cluster = ["--cluster", "--seeds", by_tier("2", "6", "300")];
+    // Seed 10 also has ACLs.
+    let cluster = ["--cluster", "--from", "9", "--seeds", by_tier("2", "6", "300")];
     assert_eq!(run(&cluster), run(&cluster), "nonces must be deterministic");
 }
 

@@ -119,6 +119,8 @@ struct Topic {
     partitions: Vec<Partition>,
     /// Deletion was requested.
     may_be_deleted: bool,
+    /// The highest partition count that CreatePartitions has requested.
+    requested_partitions: i32,
 }
 
 /// A group's position in a partition.
@@ -232,7 +234,15 @@ impl History {
         self.creating.remove(&rules.name);
         self.topic_changes.push((rules.name.clone(), partitions as usize));
         let partitions = vec![Partition::default(); partitions as usize];
-        self.topics.insert(rules.name.clone(), Topic { rules, partitions, may_be_deleted: false });
+        self.topics
+            .insert(rules.name.clone(), Topic { rules, partitions, may_be_deleted: false, requested_partitions: 0 });
+    }
+
+    /// Records that the topic may have this many partitions from now on.
+    pub fn begin_extend(&mut self, topic: &str, partitions: i32) {
+        if let Some(topic) = self.topics.get_mut(topic) {
+            topic.requested_partitions = topic.requested_partitions.max(partitions);
+        }
     }
 
     /// Records an acknowledged increase of the partition count.
@@ -294,6 +304,11 @@ impl History {
         self.acknowledged += records.len() as u64;
         if self.is_lossy(topic, partition) {
             return;
+        }
+        // The response to CreatePartitions may be late or lost.
+        let added = |it: &Topic| it.partitions.len() as i32..it.requested_partitions;
+        if self.topics.get(topic).is_some_and(|it| added(it).contains(&partition)) {
+            self.extend(topic, partition + 1);
         }
         let seen = (first..).zip(records.iter().map(|record| *record as u32));
         self.record_offsets(topic, partition, seen, "acknowledged");

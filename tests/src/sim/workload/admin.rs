@@ -114,6 +114,7 @@ impl Admin {
                 let (name, partitions) = &mut self.topics[index];
                 *partitions += 1;
                 let (name, partitions) = (name.clone(), *partitions);
+                cx.history.begin_extend(&name, partitions);
                 let call = admin::create_partitions(vec![(name.clone(), partitions)], false);
                 self.send(Operation::CreatePartitions(name, partitions), call, cx);
             }

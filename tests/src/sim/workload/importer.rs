@@ -19,6 +19,7 @@ use corelog_wire::record_batch::{
 };
 
 use super::super::random::Random;
+use super::super::trace::{self, Level};
 use super::WorkloadContext;
 use super::batch::{Batch, parse_produce_response};
 
@@ -261,7 +262,7 @@ impl Log {
         response: &Response,
         cx: &mut WorkloadContext<'_>,
     ) -> Result<(), String> {
-        let requested = std::slice::from_ref(partition);
+        let (requested, now_us) = (std::slice::from_ref(partition), cx.now.as_micros() as u64);
         let error = match operation {
             Operation::Produce => match parse_produce_response(response).map_err(|error| error.to_string())?.0 {
                 ErrorCode::POLICY_VIOLATION => return Ok(()),
@@ -270,6 +271,7 @@ impl Log {
             Operation::Import => {
                 match log_copy::decode_import(response, requested).map_err(|error| error.to_string())?.remove(0) {
                     Ok(copied) => {
+                        trace::record_at(Level::Replicas, now_us, || format!("{partition}: copied {copied:?}"));
                         let allowed = self.acknowledged_end..=self.sent_end;
                         (self.acknowledged_end, self.copied) = (copied.end, Some(copied.clone()));
                         let is_valid = allowed.contains(&copied.end) && copied.start <= self.source_start;
@@ -284,7 +286,13 @@ impl Log {
             }
             Operation::Read(offset) => {
                 match log_copy::decode_fetch(response, requested).map_err(|error| error.to_string())?.remove(0) {
-                    Ok(chunk) => return self.check_read(offset, chunk),
+                    Ok(chunk) => {
+                        trace::record_at(Level::Replicas, now_us, || {
+                            let (bytes, stable) = (chunk.records.len(), chunk.last_stable);
+                            format!("{partition}: read {bytes} bytes at {offset}, stable up to {stable}")
+                        });
+                        return self.check_read(offset, chunk);
+                    }
                     // A deposed leader may lack acknowledged records.
                     Err(rejection) if rejection.error == ErrorCode::OFFSET_OUT_OF_RANGE => {
                         ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -301,6 +309,7 @@ impl Log {
         let (mut expected, mut end) = (self.from(offset).iter(), offset);
         while let Some((bytes, is_aborted)) = chunk.take_batch().map_err(|error| error.to_string())? {
             let found = view(&bytes);
+            end = found.next_offset();
             // A new leader starts its epoch with an empty batch if a gap follows.
             let is_in_gap =
                 expected.as_slice().first().is_some_and(|(next, _)| found.next_offset() <= view(next).base_offset());
@@ -314,7 +323,6 @@ impl Log {
             if !source.is_some_and(|source| is_same(&source.0) && source.1 == is_aborted) {
                 return Err(format!("read {:?} instead of {source:?}", (found, is_aborted)));
             }
-            end = found.next_offset();
         }
         if self.is_complete() && offset == self.audited_end.max(self.source_start) {
             self.audited_end = end;

@@ -127,7 +127,10 @@ impl World {
             }
             ClientPlan::QueueObserver(queues) => Role::QueueObserver(QueueObserver::new(queues.clone())),
             ClientPlan::TransactionObserver => Role::TransactionObserver(TransactionObserver::default()),
-            ClientPlan::AclProber => Role::AclProber(AclProber::default()),
+            ClientPlan::AclProber => {
+                config.security.sasl = self.sasl.as_ref().map(|sasl| sasl.prober.clone());
+                Role::AclProber(AclProber::default())
+            }
             ClientPlan::Importer => Role::Importer(Importer::new(self.senders)),
             ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),

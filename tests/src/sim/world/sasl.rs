@@ -22,6 +22,7 @@ use corelog_wire::sasl::{Mechanism, SecretBytes, derive};
 
 use super::super::plan::Plan;
 use super::super::random::Random;
+use super::super::workload::PROBER;
 use super::{SimEvent, World, link_of};
 
 const USER: &str = "alice";
@@ -39,8 +40,11 @@ impl Plan {
     #[must_use]
     pub fn with_sasl(mut self) -> Self {
         let lifetime_ms = *Random::for_stream(self.seed, 2).one_of(&[0, 3_000, 20_000]);
-        let users = format!("{} required user_{USER}={PASSWORD};", Mechanism::Plain.login_module());
+        let users =
+            format!("{} required user_{USER}={PASSWORD} user_{PROBER}={PASSWORD};", Mechanism::Plain.login_module());
         for config in self.nodes.iter_mut().map(|node| &mut node.config) {
+            let mut authorizer = config.authorizer.clone();
+            authorizer.super_users = [format!("User:{USER}")].into();
             for (key, value) in [
                 ("listener.security.protocol.map", "PLAINTEXT:SASL_PLAINTEXT"),
                 ("sasl.enabled.mechanisms", &Mechanism::ALL.map(Mechanism::name).join(",")),
@@ -60,6 +64,7 @@ impl Plan {
                 (config.memory, config.request_bytes_max) = (memory, request_bytes_max);
                 (config.journal, config.topic_defaults) = (journal, topic_defaults);
             }
+            config.authorizer = authorizer;
         }
         self
     }
@@ -91,6 +96,8 @@ struct Observed {
 /// The SASL state of a run.
 pub(super) struct SaslState {
     credentials: [Sasl; 4],
+    /// The credential of the only client that is not a super user.
+    pub(super) prober: Sasl,
     /// The time of the token provider.
     wall_ms: Arc<AtomicI64>,
     lifetime_max_ms: i64,
@@ -110,8 +117,9 @@ impl SaslState {
             Credential::Scram(ScramHash::Sha512, USER.into(), SecretBytes::new(PASSWORD)),
             Credential::OAuthBearer(Box::new(token), Vec::new()),
         ];
-        let credentials = credentials.map(|credential| Sasl::new(credential, derive(&plan.seed.to_le_bytes(), &[])));
-        Some(Self { credentials, wall_ms, lifetime_max_ms, links: BTreeMap::new() })
+        let login = |credential| Sasl::new(credential, derive(&plan.seed.to_le_bytes(), &[]));
+        let prober = login(Credential::Plain(PROBER.into(), SecretBytes::new(PASSWORD)));
+        Some(Self { credentials: credentials.map(login), prober, wall_ms, lifetime_max_ms, links: BTreeMap::new() })
     }
 
     /// Returns the credential of the client with this sequence number.
