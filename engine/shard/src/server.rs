@@ -367,6 +367,7 @@ impl KafkaServer {
         }
         self.deliver_service_triggers(env);
         self.retry_reads(env);
+        self.scheduler.check_memory(&env.cx, &self.memory);
     }
 
     /// Resets the per-iteration budget of woken long polls.
@@ -664,7 +665,7 @@ impl KafkaServer {
         if env.cx.topology.owns_connection(id.connection) {
             self.flush(env, id.connection);
         } else {
-            self.poll_read(env, id, self.memory.budget(&env.cx, None));
+            self.poll_read(env, id, self.memory.budget(&env.cx, None, &self.scheduler));
         }
     }
 
@@ -719,7 +720,7 @@ impl KafkaServer {
                 }
             }
             let Some(number) = connection.oldest() else { break };
-            let budget = self.memory.budget(&env.cx, Some(connection));
+            let budget = self.memory.budget(&env.cx, Some(connection), &self.scheduler);
             if !self.poll_read(env, RequestId { connection: id, number }, budget) {
                 break;
             }

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::connection::Connection;
+use super::scheduler::Scheduler;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
 use crate::io::Piece;
@@ -71,9 +72,11 @@ impl ReadMemory {
     }
 
     /// Returns the budget for an operation of `connection`, which is `None` for a sub-request.
-    pub(super) fn budget(&self, cx: &Context<'_>, connection: Option<&Connection>) -> ReadBudget {
+    ///
+    /// Released memory goes first to requests that the hard limit has blocked, or a stream of fetches would starve them.
+    pub(super) fn budget(&self, cx: &Context<'_>, connection: Option<&Connection>, queues: &Scheduler) -> ReadBudget {
         ReadBudget {
-            used_bytes: self.counted_bytes(),
+            used_bytes: if queues.blocked_on_memory() > 0 { usize::MAX } else { self.counted_bytes() },
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
             is_pipelining: connection.is_some_and(Connection::has_queued_fetch),

@@ -46,6 +46,8 @@ pub(super) struct Scheduler {
     verifying: BTreeMap<ConnectionId, Vec<Source>>,
     /// Connections whose next response may be large, while the read memory is exhausted.
     blocked_on_memory: VecDeque<ConnectionId>,
+    /// Whether read memory was released after the last attempt to dispatch from `blocked_on_memory`.
+    has_memory: bool,
     /// Connections whose next Produce request waits for other shards to release forwarded frames.
     blocked_on_forwarding: VecDeque<ConnectionId>,
     /// Connections whose next response may be large, while this iteration's budget for such responses is exhausted.
@@ -247,8 +249,13 @@ impl Scheduler {
         }
     }
 
+    /// Asks for another iteration if blocked connections can use memory that was released since [`Self::poll`].
+    pub(super) fn check_memory(&mut self, cx: &Context<'_>, memory: &ReadMemory) {
+        self.has_memory = !self.blocked_on_memory.is_empty() && !memory.is_over_hard_limit(cx);
+    }
+
     pub(super) fn has_ready(&self) -> bool {
-        !self.ready.is_empty() || !self.blocked_on_budget.is_empty()
+        !self.ready.is_empty() || !self.blocked_on_budget.is_empty() || self.has_memory
     }
 
     pub(super) fn has_suspended(&self) -> bool {

@@ -322,7 +322,9 @@ impl World {
     fn check_no_timeout(&mut self, client: usize, link: u64) {
         let is_open = self.links.get(&link).is_some_and(|link| link.state == State::Open);
         let mut failures = self.actors[client].client.failures().map(|(_, error)| error);
+        // The prober's timeout is shorter than ordinary back-pressure from a slow disk.
         if self.now_us >= self.timeouts_forbidden_from
+            && !matches!(self.actors[client].role, Role::AclProber(_))
             && is_open
             && let Some(error) = failures.find(|error| matches!(error, ConnectionError::TimedOut(_)))
         {

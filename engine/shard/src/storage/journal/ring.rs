@@ -195,14 +195,7 @@ impl Ring {
         while self.extra_reserve < self.extra_reserve_wanted && self.ready() > ROTATION_FILES_MIN && self.spare() > 1 {
             self.extra_reserve += 1;
         }
-        let extends_reserve =
-            self.extra_reserve < self.extra_reserve_wanted && self.may_grow && self.ready() <= self.geometry.files_max;
-        let has_enough = self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard;
-        if self.preparing.is_some() || has_enough && !extends_reserve || now < self.prepare_retry_at {
-            return;
-        }
-        let is_requested = self.ready() < self.requested + 2 && self.requested > 0 || extends_reserve;
-        if !is_requested && (self.ready() >= self.geometry.files_max || !self.may_prepare()) {
+        if self.preparing.is_some() || now < self.prepare_retry_at || !self.needs_file() {
             return;
         }
         let (slot, file, steps) = self.start_preparation(ids);
@@ -210,6 +203,17 @@ impl Ring {
         let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
         self.preparing = Some(Preparing { op, slot, file, was_open, removing: false });
         actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    /// Returns whether another file is both wanted and allowed.
+    fn needs_file(&self) -> bool {
+        let extends_reserve =
+            self.extra_reserve < self.extra_reserve_wanted && self.may_grow && self.ready() <= self.geometry.files_max;
+        if extends_reserve || self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard {
+            return extends_reserve;
+        }
+        let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
+        is_requested || self.ready() < self.geometry.files_max && self.may_prepare()
     }
 
     /// Returns whether a preparation or its cleanup is in flight.
@@ -250,7 +254,7 @@ impl Ring {
 
     /// Returns the time of the next preparation retry, if one is needed.
     pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
-        (self.is_low_on_files() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_retry_at)
+        (self.is_low_on_files() && self.preparing.is_none() && self.needs_file()).then_some(self.prepare_retry_at)
     }
 
     /// Marks the next slot as being prepared and returns the I/O steps.
