@@ -111,13 +111,20 @@ impl Connect {
         let is_port_in_use = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)
         };
-        let is_security =
-            |error: &ConnectionError| matches!(error, ConnectionError::Tls(_) | ConnectionError::TlsRequired);
+        let is_security = |error: &ConnectionError| {
+            matches!(
+                error,
+                ConnectionError::Tls(_) | ConnectionError::TlsRequired | ConnectionError::ClosedAfterHandshake(_)
+            )
+        };
         if let Some((address, reason)) = failures.iter().find(|(_, error)| is_security(error)) {
             return Failure::new(format!("cannot connect to {address}: {reason} (see --command-config)"));
         }
         let hint = match failures.iter().any(|(_, error)| is_port_in_use(error)) {
             true => "use --bootstrap HOST:PORT",
+            false if failures.iter().any(|(_, error)| matches!(error, ConnectionError::Closed)) => {
+                "if one is running, its log has the reason"
+            }
             false => "start one with `corelog start`, or use --bootstrap HOST:PORT",
         };
         let message = match failures.as_slice() {

@@ -689,6 +689,12 @@ pub trait Disk {
     /// The entries of a directory in no particular order; an empty list when it does not exist.
     fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, IoError>;
 
+    /// Returns the length of a file in bytes, or 0 if it does not exist.
+    fn file_len(&mut self, path: &str) -> Result<u64, IoError> {
+        let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+        Ok(self.list(dir)?.iter().find(|entry| entry.name == name).map_or(0, |entry| entry.len))
+    }
+
     /// Returns the file system's direct I/O alignment: a power of two, at least 512 bytes.
     fn block_size(&self) -> usize;
 }

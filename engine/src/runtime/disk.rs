@@ -186,6 +186,16 @@ impl Disk for DirectDisk {
         })
     }
 
+    fn file_len(&mut self, path: &str) -> Result<u64, IoError> {
+        match checked_path(path).and_then(|path| fstatat(&self.files.directory, path.as_c_str(), AtFlags::empty())) {
+            Ok(status) => Ok(status.st_size as u64),
+            Err(Errno::ENOENT) => Ok(0),
+            Err(errno) => {
+                Err(IoError { step: 0, errno: errno as i32, what: format!("cannot stat {path:?}: {}", errno.desc()) })
+            }
+        }
+    }
+
     fn block_size(&self) -> usize {
         self.files.block
     }

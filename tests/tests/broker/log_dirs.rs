@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use corelog_tests::harness::broker::{Broker, Options, new_work_dir};
 use corelog_tests::harness::client::{Client, batch_of_size, decode};
@@ -99,4 +100,37 @@ fn missing_or_foreign_directory_stops_startup() {
     }
     assert_eq!(root.path().join("e").read_dir().unwrap().count(), 0);
     assert_eq!(placement(&options(root.path(), "ab").start(), "t"), before);
+}
+
+#[test]
+fn partial_restore_stops_startup() {
+    let root = new_work_dir();
+    let copy = |from: &str, to: &str| {
+        assert!(Command::new("cp").current_dir(root.path()).args(["-a", from, to]).status().unwrap().success());
+    };
+    // With one core, the second directory has segments but no journal.
+    let options = |dirs| options(root.path(), dirs).cores(1);
+    let mut broker = options("ab").start();
+    fill(&broker, "t");
+    assert!(broker.stop().success());
+    copy("a", "x");
+    copy("b", "y");
+    broker = options("ab").start();
+    fill(&broker, "later");
+    assert!(broker.stop().success());
+    copy("b", "z");
+    broker = options("ab").start();
+    let errors = Client::connect(broker.address()).unwrap().produce_to_all("t", PARTITIONS, &batch_of_size(900_000));
+    assert_eq!(errors.unwrap(), [ErrorCode::NONE; 6]);
+    let before = placement(&broker, "later");
+    assert!(broker.stop().success());
+
+    // Repeated attempts must not catch up with the newer directory.
+    let is_newer = ("xb", "b is newer than");
+    for (dirs, expected) in [is_newer, is_newer, ("az", "is truncated or older than the checkpoint")] {
+        let failure = options(dirs).try_start(new_work_dir(), broker.address()).err().expect(dirs);
+        assert!(failure.stderr.contains(expected), "{dirs}: {failure:?}");
+    }
+    assert_eq!(placement(&options("ab").start(), "later"), before);
+    assert_eq!(counts(&placement(&options("xy").start(), "t")), [("x", 3), ("y", 3)]);
 }

@@ -2,12 +2,15 @@
 //!
 //! A directory that the superblock counts must have its marker. An empty one is most likely an unmounted disk, so it is
 //! never initialized without `--accept-loss`. A new directory holds no records until a layout change has counted it.
+//!
+//! The other directories also record the last incarnation. If only the first were restored from a backup, recovery would
+//! otherwise discard their newer records and topics.
 
-use super::{Recovery, StartError, data_loss, run_chain, start_error};
+use super::{Recovery, StartError, StartErrorKind, data_loss, run_chain, start_error};
 use crate::config::BrokerConfig;
-use crate::io::Step;
+use crate::io::{ENOSPC, OpenMode, Step};
 use crate::storage::ab_file::read_file;
-use crate::storage::log_dirs::{LogDirMarker, MARKER};
+use crate::storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER};
 use crate::storage::paths;
 use crate::storage::superblock::{self, Contents};
 use crate::storage::writeback::steps::write_small_file;
@@ -32,6 +35,14 @@ impl Recovery<'_> {
             if found.is_some_and(|found| found != expected) {
                 return Err(start_error(format!("log directory {path} belongs to another broker or data directory")));
             }
+            if found.is_some() && self.recorded_incarnation(number)? > Some(contents.incarnation) {
+                let message = format!(
+                    "log directory {path} is newer than {} (partial restore?); restore all log directories from one \
+                     backup, into empty directories",
+                    config.data_dir
+                );
+                return Err(StartError { message, kind: StartErrorKind::Corrupt });
+            }
             if !is_known {
                 self.check_unused(number, path)?;
             } else if found.is_some() {
@@ -49,6 +60,30 @@ impl Recovery<'_> {
             run_chain(self.disk, steps.into_iter().chain([Step::SyncAll, sync_dir()])).map_err(start_error)?;
         }
         Ok(())
+    }
+
+    /// Records this incarnation in the other log directories. Call once it is durable in the superblock.
+    pub(super) fn record_incarnation(&mut self) -> Result<(), StartError> {
+        for number in 1..self.log_dirs {
+            let path = |incarnation: u64| paths::in_log_dir(number, format!("{INCARNATION_PREFIX}{incarnation}"));
+            let (file, to) = (self.ids.file(), path(self.incarnation));
+            let mut steps = match self.recorded_incarnation(number)? {
+                Some(previous) => vec![Step::Rename { from: path(previous), to }],
+                None => vec![Step::Open { file, path: to, mode: OpenMode::BUFFERED }, Step::Close { file }],
+            };
+            steps.push(Step::SyncDir { path: paths::log_dir(number) });
+            match run_chain(self.disk, steps) {
+                // The broker must start on a full disk, so that topics can be deleted.
+                Err(error) if error.errno != ENOSPC => return Err(start_error(error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn recorded_incarnation(&mut self, number: u8) -> Result<Option<u64>, StartError> {
+        let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
+        Ok(entries.iter().filter_map(|entry| entry.name.strip_prefix(INCARNATION_PREFIX)?.parse().ok()).max())
     }
 
     /// Refuses a new directory that holds the data of Kafka or of another broker.

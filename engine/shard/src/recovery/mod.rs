@@ -233,6 +233,7 @@ pub fn recover(
     let was_clean = superblock.begin_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     recovery.report.was_clean = was_clean || recovery.report.is_new;
     recovery.incarnation = superblock.contents().incarnation;
+    recovery.record_incarnation()?;
     recovery.read_repair_marker()?;
     if recovery.remove_other_layouts(layout)? {
         recovery.report.events.insert(RecoveryEvent::OrphanedLayout);

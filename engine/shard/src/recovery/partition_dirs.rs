@@ -165,15 +165,16 @@ impl UnclaimedDirs {
     }
 }
 
-/// Checks that the segment that write-back will append to exists. Its absence would be fatal later.
+/// Checks that the segment that write-back will append to exists and reaches the flushed position. Its absence would be
+/// fatal later, and appending to a shorter one, such as an older copy, would leave a hole.
 fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
     }
     let (file, path) = (recovery.ids.file(), paths::file(dir, p.flushed.segment, "log"));
-    let open = Step::Open { file, path, mode: OpenMode { create: false, ..OpenMode::WRITE } };
+    let open = Step::Open { file, path: path.clone(), mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(recovery.disk, [open, Step::Close { file }]) {
-        Ok(_) => Ok(true),
+        Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= p.flushed.position),
         Err(error) if error.errno == ENOENT => Ok(false),
         Err(error) => Err(start_error(error)),
     }
@@ -187,7 +188,7 @@ fn written_end(p: &PartitionLog) -> Offset {
     }
 }
 
-/// Handles a missing directory or active segment by advancing the log start offset. Segments held entirely by the
+/// Handles a missing directory or a missing or short active segment by advancing the log start offset. Segments held entirely by the
 /// journal survive. Returns whether the offset moved.
 fn skip_lost_segments(
     recovery: &mut Recovery<'_>,
@@ -205,7 +206,11 @@ fn skip_lost_segments(
         true => paths::file(path, p.flushed.segment, "log"),
         false => String::from(path),
     };
-    let line = format!("{missing_path} is missing; it held acknowledged records");
+    let state = match p.has_partial_dir && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
+        true => "truncated or older than the checkpoint",
+        false => "missing",
+    };
+    let line = format!("{missing_path} is {state}; it held acknowledged records");
     let hint = match missing {
         0 | 1 => String::new(),
         _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),

@@ -275,6 +275,29 @@ fn reads_queue_for_memory() {
 }
 
 #[test]
+fn fetches_do_not_starve_large_responses() {
+    let mut host = TestBroker::with(|config| config.memory.reads = 1);
+    host.create_topic("t", 1, &[("segment.bytes", "32768")]);
+    let records = batch(&[&"x".repeat(limits::RESPONSE_COUNTED_BYTES_MIN + 4_000)]);
+    (0..2).for_each(|_| host.produce("t", 1, &records));
+    host.restart();
+    let [first, second, other] = [1, 2, 3].map(|number| host.open(number));
+    host.slow.insert(first);
+    fetch(&mut host, first, "t", 0, 1, 0);
+    host.commit();
+    host.reply(first);
+    host.send(other, 9, &MetadataRequest::default());
+    host.slow.insert(second);
+    fetch(&mut host, second, "t", 0, 1, 0);
+    host.commit();
+    assert_eq!((host.try_reply(other), host.try_reply(second)), (None, None), "the unsent response holds the memory");
+    host.drain(first);
+    host.commit();
+    host.reply(other);
+    host.reply(second);
+}
+
+#[test]
 fn large_responses_wait_while_clients_do_not_read() {
     const CLIENTS: u64 = 30;
     const REQUESTS: usize = 10;

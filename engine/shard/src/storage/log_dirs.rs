@@ -13,6 +13,10 @@ use corelog_wire::ids::TopicId;
 /// The name of the marker file.
 pub const MARKER: &str = "log-dir.metadata";
 
+/// With a number appended, the name of an empty file that records the last incarnation to use a directory other than the
+/// first. Renaming it is atomic and needs no free space.
+pub const INCARNATION_PREFIX: &str = "incarnation-";
+
 /// The identity of a log directory other than the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogDirMarker {

@@ -397,6 +397,27 @@ fn closed_journal_prepares_no_file() {
 }
 
 #[test]
+fn failed_preparation_is_not_retried_once_the_file_is_unneeded() {
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    fixture.journal.roll_file();
+    fixture.append_and_submit(Durability::Fsync, 10);
+    fixture.journal.request_reserve(14);
+    fixture.submit_at(Instant(1));
+    let (op, steps) = fixture.in_flight.pop().unwrap();
+    assert!(matches!(steps[0], Step::Open { .. }), "the reserve needs another file: {steps:?}");
+    let error = IoError { step: 0, errno: ENOSPC, what: "open".to_string() };
+    let mut actions = Vec::new();
+    assert_eq!(fixture.journal.completed(op, &Err(error), &mut fixture.ids, &mut actions), Ok(true));
+    let Some(Action::Io { op: removal, .. }) = actions.pop() else { panic!("the partial file is removed") };
+    assert_eq!(fixture.journal.completed(removal, &Ok(Vec::new()), &mut fixture.ids, &mut actions), Ok(true));
+    fixture.submit_at(Instant(2));
+    assert_eq!(fixture.journal.next_deadline(), Some(Instant(2) + PREPARE_RETRY));
+    fixture.journal.request_reserve(0);
+    assert_eq!(fixture.journal.next_deadline(), None, "a deadline without work would make the shard spin");
+}
+
+#[test]
 fn commit_buffers_are_reused() {
     let mut fixture = Fixture::new(3, 1024);
     fixture.append_and_submit(Durability::Fsync, 10);
