@@ -108,6 +108,13 @@ fn partial_restore_stops_startup() {
     let copy = |from: &str, to: &str| {
         assert!(Command::new("cp").current_dir(root.path()).args(["-a", from, to]).status().unwrap().success());
     };
+    // Writes more than a journal file holds, so that a checkpoint relies on the segments.
+    let append = |broker: &Broker| {
+        let (mut client, batch) = (Client::connect(broker.address()).unwrap(), batch_of_size(60_000));
+        (0..30).for_each(|_| {
+            assert_eq!(client.produce_to_all("small", PARTITIONS, &batch).unwrap(), [ErrorCode::NONE; 6])
+        });
+    };
     // With one core, the second directory has segments but no journal.
     let options = |dirs| options(root.path(), dirs).cores(1);
     let mut broker = options("ab").start();
@@ -117,11 +124,12 @@ fn partial_restore_stops_startup() {
     copy("b", "y");
     broker = options("ab").start();
     fill(&broker, "later");
+    assert_eq!(Client::connect(broker.address()).unwrap().create_topic("small", PARTITIONS).unwrap(), ErrorCode::NONE);
+    append(&broker);
     assert!(broker.stop().success());
     copy("b", "z");
     broker = options("ab").start();
-    let errors = Client::connect(broker.address()).unwrap().produce_to_all("t", PARTITIONS, &batch_of_size(900_000));
-    assert_eq!(errors.unwrap(), [ErrorCode::NONE; 6]);
+    append(&broker);
     let before = placement(&broker, "later");
     assert!(broker.stop().success());
 

@@ -277,10 +277,8 @@ fn reads_queue_for_memory() {
 #[test]
 fn fetches_do_not_starve_large_responses() {
     let mut host = TestBroker::with(|config| config.memory.reads = 1);
-    host.create_topic("t", 1, &[("segment.bytes", "32768")]);
-    let records = batch(&[&"x".repeat(limits::RESPONSE_COUNTED_BYTES_MIN + 4_000)]);
-    (0..2).for_each(|_| host.produce("t", 1, &records));
-    host.restart();
+    host.create_topic("t", 1, &[]);
+    host.produce("t", 1, &batch(&[&"x".repeat(limits::RESPONSE_COUNTED_BYTES_MIN)]));
     let [first, second, other] = [1, 2, 3].map(|number| host.open(number));
     host.slow.insert(first);
     fetch(&mut host, first, "t", 0, 1, 0);
@@ -292,7 +290,7 @@ fn fetches_do_not_starve_large_responses() {
     host.commit();
     assert_eq!((host.try_reply(other), host.try_reply(second)), (None, None), "the unsent response holds the memory");
     host.drain(first);
-    host.commit();
+    host.tick();
     host.reply(other);
     host.reply(second);
 }
