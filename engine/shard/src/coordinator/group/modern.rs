@@ -326,13 +326,13 @@ impl<P: Protocol> Group<P> {
     /// Looks up a member, which must own `instance_id` if that is given.
     ///
     /// # Errors
-    /// `UNKNOWN_MEMBER_ID` or `FENCED_INSTANCE_ID`.
+    /// `UNKNOWN_MEMBER_ID` or `FENCED_INSTANCE_ID`. As in a classic group, an empty `id` is unknown, not fenced.
     pub(crate) fn find(&self, id: &str, instance_id: Option<&str>) -> Result<(&MemberId, &Member<P>), Rejection> {
         let unknown = |message| Rejection::new(ErrorCode::UNKNOWN_MEMBER_ID, message);
         if let Some(instance_id) = instance_id {
             let owner =
                 self.static_id(instance_id).ok_or_else(|| unknown(format!("Instance id {instance_id} is unknown.")))?;
-            if **owner != *id {
+            if **owner != *id && !id.is_empty() {
                 let message =
                     format!("Static member {id} with instance id {instance_id} was fenced by member {owner}.");
                 return Err(Rejection::new(ErrorCode::FENCED_INSTANCE_ID, message));

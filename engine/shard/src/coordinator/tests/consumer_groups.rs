@@ -152,6 +152,17 @@ fn static_replacement_inherits_epoch_and_partitions() {
     assert_eq!(it.send(&with_instance(beat("a", 2))), Err(ErrorCode::FENCED_INSTANCE_ID));
 }
 
+#[test]
+fn classic_heartbeat_without_member_id_is_not_fenced() {
+    let mut it = Fixture::new();
+    it.send(&with_instance(join("a"))).unwrap();
+    let group_instance_id = with_instance(join("a")).instance_id;
+    for (member_id, error) in [("", ErrorCode::UNKNOWN_MEMBER_ID), ("b", ErrorCode::FENCED_INSTANCE_ID)] {
+        let reply = it.call(3, &HeartbeatRequest { group_id: "g", generation_id: 2, member_id, group_instance_id });
+        assert_eq!(decode::<HeartbeatResponse>(ApiKey::Heartbeat, 3, &reply).error_code, error);
+    }
+}
+
 /// Kafka 4.4.0.
 #[test]
 fn unsubscribing_revokes_inside_the_assignment_interval() {

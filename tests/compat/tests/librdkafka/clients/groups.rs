@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use corelog_tests::harness::broker::{Broker, Options};
+use corelog_tests::harness::broker::{Broker, Options, http_get};
+use corelog_tests::harness::wait_until;
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
@@ -231,6 +232,39 @@ fn static_member_keeps_assignment() {
     };
     let code = fenced.rdkafka_error_code();
     assert!(matches!(code, Some(RDKafkaErrorCode::Fatal | RDKafkaErrorCode::FencedInstanceId)), "{fenced}");
+}
+
+/// librdkafka clears its member id when its session times out, and sends heartbeats without one until it is polled.
+/// Kafka 4.4.0 fences such a member (`findings/librdkafka-static-member-outage.sh`).
+#[test]
+fn static_member_survives_outage_longer_than_its_session() {
+    let mut broker = Options::new()
+        .set("group.min.session.timeout.ms", "1000")
+        .set("group.initial.rebalance.delay.ms", "100")
+        .metrics()
+        .start();
+    let topic = new_topic(&broker, "outage");
+    let settings = [("group.instance.id", "one"), ("session.timeout.ms", "3000"), ("reconnect.backoff.max.ms", "200")];
+    let mut member = Member::join(&broker, &topic, &settings);
+    poll_until(&mut [&mut member], |members| members[0].assignment().len() == 4);
+
+    let address = broker.address();
+    broker.kill();
+    wait_until("the session times out", || member.consumer.assignment_lost());
+    broker.restart_at(address);
+    wait_until("a heartbeat is rejected", || {
+        let metrics = http_get(broker.metrics(), "/metrics").expect("metrics");
+        assert_eq!(member.consumer.client().fatal_error(), None);
+        metrics.contains("request=\"Heartbeat\",error=\"UNKNOWN_MEMBER_ID\"")
+    });
+
+    write(&broker, &topic, 1);
+    wait_until("the member consumes again", || {
+        // Reports the lost connections first.
+        let _ = member.poll();
+        assert_eq!(member.consumer.client().fatal_error(), None);
+        distinct(&[&mut member]) == 4
+    });
 }
 
 /// Waits for fresh statistics and returns the rebalance count.

@@ -225,6 +225,8 @@ impl<T> Members<T> {
     /// A static member learns its new id before the generation is persisted, so after a coordinator failure the log may
     /// hold the old id. While that id is unconfirmed, a mismatch from a later generation gets `UNKNOWN_MEMBER_ID`,
     /// which makes the client rejoin, instead of the fatal `FENCED_INSTANCE_ID`.
+    ///
+    /// An empty `id` is never fenced, unlike in Kafka: librdkafka sends one between its session timeout and its rejoin.
     pub(super) fn validate(
         &self,
         id: &str,
@@ -233,7 +235,7 @@ impl<T> Members<T> {
     ) -> Result<(), ErrorCode> {
         if let Some(instance_id) = instance_id {
             let current = self.static_ids.get(instance_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-            if **current != *id {
+            if **current != *id && !id.is_empty() {
                 let is_unconfirmed =
                     is_later_generation && self.by_id.get(current).is_some_and(|member| member.is_unconfirmed);
                 return Err(if is_unconfirmed { ErrorCode::UNKNOWN_MEMBER_ID } else { ErrorCode::FENCED_INSTANCE_ID });

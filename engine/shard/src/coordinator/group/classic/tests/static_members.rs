@@ -48,6 +48,17 @@ fn follower_restart_avoids_rebalance() {
     assert_eq!(fixture.sync_response(waiter).error, fenced);
 }
 
+/// Kafka 4.4.0 responds with `FENCED_INSTANCE_ID`.
+#[test]
+fn empty_member_id_is_unknown() {
+    let (mut fixture, ids) = stable();
+    let (now, generation, unknown) = (fixture.now, fixture.group.generation, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(fixture.group.heartbeat(now, "", Some("follower"), generation), unknown);
+    assert_eq!(fixture.group.check_commit(now, "", Some("follower"), generation, false), Err(unknown));
+    assert_eq!(fixture.group.check_commit(now, "", Some("follower"), -1, true), Err(unknown));
+    assert_eq!(fixture.group.heartbeat(now, &ids[1], Some("follower"), generation), OK);
+}
+
 #[test]
 fn restarted_leader_skips_assignment() {
     let (mut fixture, ids) = stable();
