@@ -64,9 +64,13 @@ impl Options {
         Self::default()
     }
 
-    /// Adds `--set key=value`.
-    pub fn set(self, key: &str, value: &str) -> Self {
-        self.argument("--set").argument(&format!("{key}={value}"))
+    /// Adds `--set key=value`, replacing an earlier value.
+    pub fn set(mut self, key: &str, value: &str) -> Self {
+        let prefix = format!("{key}=");
+        if let Some(at) = self.arguments.windows(2).position(|it| it[0] == "--set" && it[1].starts_with(&prefix)) {
+            self.arguments.drain(at..at + 2);
+        }
+        self.argument("--set").argument(&(prefix + value))
     }
 
     /// Sets the number of shards.

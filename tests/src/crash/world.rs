@@ -18,6 +18,7 @@ use crate::sim::random::Random;
 /// Maximum core count after a restart.
 const CORES_MAX: usize = 3;
 const CHECKS_PER_FULL_READ: usize = 20;
+const SYNCFS_THRESHOLD: &str = "corelog.syncfs.partitions.min";
 
 /// Returns options with a journal and segments small enough to roll constantly.
 #[must_use]
@@ -43,7 +44,7 @@ fn sized(journal_bytes: u32, files: u32, message_bytes: u32, segment_bytes: u32)
         .set("message.max.bytes", &message_bytes.to_string())
         .set("log.segment.bytes", &segment_bytes.to_string())
         .set("log.cleaner.backoff.ms", "20")
-        .set("corelog.syncfs.partitions.min", "3")
+        .set(SYNCFS_THRESHOLD, "3")
         .set("offsets.topic.num.partitions", "2")
 }
 
@@ -232,6 +233,8 @@ impl World {
 
     /// Checks the broker's state before and after retrying unacknowledged batches. Periodically rereads the whole log.
     ///
+    /// Also picks whether the next run's write-back mostly uses `syncfs` or syncs each file and directory.
+    ///
     /// # Panics
     /// If an invariant is violated.
     pub fn check(&mut self) {
@@ -246,6 +249,8 @@ impl World {
         if self.checks.is_multiple_of(CHECKS_PER_FULL_READ) {
             self.check_all(&mut client);
         }
+        let threshold = *self.random.one_of(&["3", "1000"]);
+        self.broker.change_options(|options| options.set(SYNCFS_THRESHOLD, threshold));
     }
 
     /// Restarts the broker cleanly, checks everything and returns the record count.
