@@ -8,9 +8,11 @@ use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
+use corelog_wire::buffer::ALIGN;
 
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
+use super::super::indexes;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
@@ -345,6 +347,8 @@ impl World {
                 Action::Authenticated(_) => {}
                 Action::Log { level, message } => {
                     self.report.count_log_line(&message);
+                    let unrepaired = indexes::failed_rewrite(&message).map(|segment| (node, segment.to_owned()));
+                    self.history.torn_indexes.extend(unrepaired);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
                     trace::record_at(detail, self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
                 }
@@ -441,7 +445,9 @@ impl World {
             // may overshoot the budget.
             let at_start = u64::from(logs.journal_files()).max(journal.files_max as u64) * journal.file_bytes;
             let tail_bytes_max = (tail_budget.max(at_start) + 2 * journal.file_bytes) as usize;
-            if logs.tail_memory() > tail_bytes_max {
+            // A chunk takes at least a page, which adds up if one iteration writes to many partitions (seed 828).
+            let pages = || logs.iter().filter(|partition| partition.dirty_bytes() > 0).count() * ALIGN;
+            if logs.tail_memory() > tail_bytes_max && logs.tail_memory() > tail_bytes_max + pages() {
                 let bytes = logs.tail_memory();
                 self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
             }
