@@ -642,6 +642,14 @@ impl History {
         });
     }
 
+    /// Checks that an unclean recovery raised a partition's leader epoch. Call before [`Self::recovered`].
+    pub fn check_epoch_raised(&mut self, topic: &str, partition: i32, leader_epoch: i32) {
+        let known = self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize));
+        self.check(known.is_none_or(|known| leader_epoch > known.leader_epoch), || {
+            format!("{topic}-{partition} kept leader epoch {leader_epoch} after an unclean shutdown")
+        });
+    }
+
     /// Checks a partition recovered after a shutdown of kind `end`, and forgets records whose loss is permitted.
     pub fn recovered(
         &mut self,

@@ -117,7 +117,7 @@ impl World {
         }
         if self.plan.is_cluster() {
             (0..cores).for_each(|core| self.inspect(node, core));
-        } else if let Err(message) = self.check_recovered_state(node, last_shutdown) {
+        } else if let Err(message) = self.check_recovered_state(node, last_shutdown, report.was_clean) {
             self.history.fail(format!("{message} after {last_shutdown:?}"));
         }
         if last_shutdown == ShutdownKind::Killed {
@@ -181,7 +181,12 @@ impl World {
     }
 
     /// Checks a recovered node against the history.
-    fn check_recovered_state(&mut self, node: usize, last_shutdown: ShutdownKind) -> Result<(), String> {
+    fn check_recovered_state(
+        &mut self,
+        node: usize,
+        last_shutdown: ShutdownKind,
+        was_clean: bool,
+    ) -> Result<(), String> {
         let process = self.nodes[node].process.as_ref().expect("process is running");
         let first = process.shard(METADATA_SHARD);
         let mut found = Vec::new();
@@ -198,6 +203,9 @@ impl World {
             }
         }
         for (topic, partition, (log_start, high_watermark), leader_epoch) in found {
+            if !was_clean {
+                self.history.check_epoch_raised(&topic, partition, leader_epoch);
+            }
             self.history.recovered(&topic, partition, last_shutdown, log_start, high_watermark, leader_epoch);
         }
         Ok(())
