@@ -13,7 +13,7 @@ topic=compacted-$run
 
 tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" --create --topic "$topic" --partitions 1 \
     --config cleanup.policy=compact --config segment.ms=200 --config min.cleanable.dirty.ratio=0.01 \
-    --config delete.retention.ms=0
+    --config delete.retention.ms=0 --config min.compaction.lag.ms=0
 assert_output "topics --create with compaction" "Created topic compacted."
 # Write 100 values for each of ten keys, then one tombstone.
 seq 0 999 | sed 's/.*\(.\)$/key-\1:&/' | within 120 kcat -b "$broker" -P -t "$topic" -K: -z lz4

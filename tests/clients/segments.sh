@@ -159,7 +159,9 @@ fi
 
 find "$data" -type f -name '*.log' -path '*/__transaction_state-*/*' -size +0 | sort >"$scratch/transactions"
 if [ -z "$sealed" ] && [ -s "$scratch/transactions" ]; then
-    dump --transaction-log-decoder --files "$(joined <"$scratch/transactions")" | grep '^| offset: ' >"$scratch/decoded" || true
+    dump --transaction-log-decoder --files "$(joined <"$scratch/transactions")" >"$scratch/dumped"
+    assert_equal "no errors in the records of transactions" "" "$(grep -v '^Dumping ' "$scratch/dumped" | grep -iE "$error_patterns" | head -5)"
+    grep '^| offset: ' "$scratch/dumped" >"$scratch/decoded" || true
     state='\{"type":"0","data":\{"transactionalId":".*"\}\} payload: \{"version":"1","data":\{"producerId":[0-9]+,.*'
     assert_equal "every record of transactions is decoded" "" "$(grep -vE " key: $state\$" "$scratch/decoded" | head -5 | cut -c 1-200)"
     # A completion can share the record of the next change.
