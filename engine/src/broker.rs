@@ -360,6 +360,13 @@ fn cores(config: &BrokerConfig, requested: Option<u32>, allowed: usize) -> Resul
     Ok(requested)
 }
 
+/// Returns a random id whose base64 form does not start with a dash, which Kafka's tools would take for an option.
+fn random_uuid() -> std::io::Result<[u8; 16]> {
+    let mut id = random()?;
+    id[0] &= 0x7f;
+    Ok(id)
+}
+
 /// Recovers the data directory, retrying while a journal is locked.
 fn recover(
     options: &BrokerOptions,
@@ -369,21 +376,18 @@ fn recover(
     known_cluster: Option<ClusterId>,
 ) -> Result<(Vec<Machine>, StartReport, DiskFiles), BrokerError> {
     let no_random = |error| BrokerError::System("cannot read random numbers", error);
-    let (random, entropy): ([u8; 40], _) = (random().map_err(no_random)?, random().map_err(no_random)?);
-    let part = |at: usize| random[at..at + 16].try_into().expect("sixteen bytes");
-    let mut cluster_id: [u8; 16] = part(0);
-    // Keep the base64 form from starting with a dash, which command-line tools take for an option.
-    cluster_id[0] &= 0x7f;
+    let (seed, entropy) = (u64::from_ne_bytes(random().map_err(no_random)?), random().map_err(no_random)?);
+    let (cluster_id, directory_id) = (random_uuid().map_err(no_random)?, random_uuid().map_err(no_random)?);
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
         let disk = DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(options.config.log_dir_count()));
         let mut disk = disk.map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
         let start_options = StartOptions {
             now: clock::now(),
-            seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
+            seed,
             entropy,
             cluster_id: known_cluster.map_or(cluster_id, |id| id.0),
-            directory_id: part(16),
+            directory_id,
             advertised: advertised.to_vec(),
             shards,
             accept_loss: options.accept_loss,
@@ -584,6 +588,14 @@ mod tests {
             std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).unwrap();
         }
         assert!(resolve(&Endpoint::parse("localhost:0").unwrap()).unwrap().is_ipv4());
+    }
+
+    #[test]
+    fn random_ids_do_not_start_with_a_dash() {
+        // One in 64 unrestricted ids does.
+        for _ in 0..2_000 {
+            assert!(!ClusterId(random_uuid().unwrap()).to_string().starts_with('-'));
+        }
     }
 
     #[test]
