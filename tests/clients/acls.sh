@@ -17,7 +17,7 @@ acls() { tool org.apache.kafka.tools.AclCommand --bootstrap-server "$broker" "$@
 topics() { tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" "$@"; }
 configs() { tool org.apache.kafka.tools.ConfigCommand --bootstrap-server "$broker" "$@"; }
 produce() {
-    input=$scratch/record tool org.apache.kafka.tools.ConsoleProducer --bootstrap-server "$broker" --topic "$topic" --sync
+    input=$scratch/record tool "${console_producer[@]}" --bootstrap-server "$broker" --topic "$topic" --sync
 }
 consume() {
     tool org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server "$broker" --topic "$topic" --group "$group" \

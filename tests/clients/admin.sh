@@ -187,7 +187,7 @@ assert_output "configs --describe of a client's quotas" \
 # perf CLIENT_ID: runs a producer and prints whether it was throttled.
 perf() {
     tool org.apache.kafka.tools.ProducerPerformance --topic "$records" --num-records 3000 --record-size 1000 --throughput -1 \
-        --bootstrap-server "$broker" --command-property "client.id=$1" batch.size=16384 --print-metrics
+        --bootstrap-server "$broker" --command-property "client.id=$1" batch.size=262144 --print-metrics
     sed -n 's/^producer-metrics:produce-throttle-time-max:.*: \([0-9.]*\)$/\1/p' "$scratch/out" | awk '{ print ($1 > 0 ? "throttled" : "not throttled") }'
 }
 assert_equal "a producer above its quota" "throttled" "$(perf "slow-$run")"

@@ -26,6 +26,16 @@ assert_equal() {
     assert_same_file "$1" "$scratch/expected" "$scratch/actual"
 }
 
+# assert_eventually LABEL EXPECTED COMMAND...: repeats a command until it prints EXPECTED, for up to 90 s.
+assert_eventually() {
+    local label=$1 expected=$2 deadline=$((SECONDS + 90))
+    shift 2
+    until "$@" >"$scratch/polled" || true; [ "$(cat "$scratch/polled")" = "$expected" ] || [ $SECONDS -gt $deadline ]; do
+        sleep 0.2
+    done
+    assert_equal "$label" "$expected" "$(cat "$scratch/polled")"
+}
+
 finish() {
     if [ "$failures" -gt 0 ]; then
         echo "$failures failed"

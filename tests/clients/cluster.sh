@@ -60,16 +60,10 @@ stop_node() {
     unset "pids[$1]"
 }
 
-# eventually LABEL EXPECTED COMMAND...: repeats a command until it prints EXPECTED. Later checks depend on it, so a
-# timeout ends the suite.
+# Like assert_eventually. Later checks depend on the result, so a timeout ends the suite.
 eventually() {
-    local label=$1 expected=$2 deadline=$((SECONDS + 90))
-    shift 2
-    until "$@" >"$scratch/polled" || true; [ "$(cat "$scratch/polled")" = "$expected" ] || [ $SECONDS -gt $deadline ]; do
-        sleep 0.3
-    done
-    assert_equal "$label" "$expected" "$(cat "$scratch/polled")"
-    [ "$(cat "$scratch/polled")" != "$expected" ] || return 0
+    assert_eventually "$@"
+    [ "$(cat "$scratch/polled")" != "$2" ] || return 0
     tail -n 15 "$scratch/stderr" "$scratch"/[123].log
     exit 1
 }
@@ -164,8 +158,8 @@ with_plan --execute --throttle 1024
 with_plan --execute --additional --throttle 1000000000
 eventually "a higher throttle completes the reassignment" "moved 3 3,2 2,3" partitions --topic "moved-$run"
 eventually "reassign-partitions --list, completed" "No partition reassignments found." output_of reassign --list
-with_plan --verify
-assert_matches "reassign-partitions --verify, completed" "^Reassignment of partition moved-0 is completed"
+verified() { with_plan --verify && plain | grep '^Reassignment'; }
+eventually "reassign-partitions --verify, completed" "Reassignment of partition moved-0 is completed." verified
 eventually "verifying removes the throttle" "" throttles
 end_offset() { output_of tool $tools.GetOffsetShell --bootstrap-server "$bootstrap" --topic "moved-$run"; }
 eventually "the new leader has all records" "moved:0:20000" end_offset

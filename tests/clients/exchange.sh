@@ -21,7 +21,7 @@ write() {
         go) within 120 "$go_client" "$broker" write "$2" "$3" <"$scratch/lines" ;;
         node) within 120 node "$node_client/client.js" "$broker" write "$2" "$3" <"$scratch/lines" ;;
         java)
-            input=$scratch/lines tool org.apache.kafka.tools.ConsoleProducer --bootstrap-server "$broker" --topic "$2" \
+            input=$scratch/lines tool "${console_producer[@]}" --bootstrap-server "$broker" --topic "$2" \
                 --compression-codec "$3"
             assert_equal "console producer with $3" 0 "$status"
             ;;

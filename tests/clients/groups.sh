@@ -204,9 +204,9 @@ stored() {
     # The formatter puts no line between records.
     sed 's/}{"key"/}\n{"key"/g' "$scratch/out" | grep "console-$run" >"$scratch/stored" || true
 }
-stored OffsetsMessageFormatter
-assert_equal "console consumer with the offsets formatter" "0 40 consumer offset
-1 10 consumer offset" "$(python3 - "$scratch/stored" <<'END'
+stored_offsets() {
+    stored OffsetsMessageFormatter
+    python3 - "$scratch/stored" <<'END'
 import json, sys
 last = {}
 with open(sys.argv[1]) as file:
@@ -217,9 +217,11 @@ with open(sys.argv[1]) as file:
 for partition in sorted(last):
     print(partition, last[partition], "consumer offset")
 END
-)"
-stored GroupMetadataMessageFormatter
-assert_equal "console consumer with the group metadata formatter" "a generation with range, then one without members" "$(python3 - "$scratch/stored" <<'END'
+}
+assert_eventually "console consumer with the offsets formatter" $'0 40 consumer offset\n1 10 consumer offset' stored_offsets
+stored_generations() {
+    stored GroupMetadataMessageFormatter
+    python3 - "$scratch/stored" <<'END'
 import json, sys
 with open(sys.argv[1]) as file:
     records = [json.loads(line) for line in file]
@@ -233,9 +235,11 @@ if full and not last["members"] and last["protocol"] is None and last["generatio
 else:
     print(values)
 END
-)"
+}
+assert_eventually "console consumer with the group metadata formatter" \
+    "a generation with range, then one without members" stored_generations
 
-tool org.apache.kafka.tools.EndToEndLatency --bootstrap-server "$broker" --topic "$topic" --num-records 200 --producer-acks all \
+seconds=300 tool org.apache.kafka.tools.EndToEndLatency --bootstrap-server "$broker" --topic "$topic" --num-records 200 --producer-acks all \
     --record-size 100
 assert_matches "end-to-end latency" "^Percentiles: 50th = [0-9]+, 99th = [0-9]+, 99.9th = [0-9]+$"
 tool org.apache.kafka.tools.ConsumerPerformance --bootstrap-server "$broker" --topic "$topic" --num-records 250 \

@@ -32,6 +32,8 @@ for codec in none gzip snappy lz4 zstd; do
 done
 perf "java-acks-1-$run" acks=1 enable.idempotence=false
 perf "java-acks-0-$run" acks=0 enable.idempotence=false
+end_offset() { offsets_of --topic "java-acks-0-$run" && cut -d: -f3 "$scratch/out"; }
+assert_eventually "records without acknowledgement are written" $count end_offset
 before=$(date +%s%3N)
 
 # offsets LABEL TIME EXPECTED: checks kafka-get-offsets for all topics of this run.

@@ -30,7 +30,7 @@ done
 
 for acks in 0 1 all; do
     topic=kcat-acks-$acks-$run
-    within 120 kcat -b "$broker" -L -t "$topic" >"$scratch/created" # creates it: with acks=0 no error would be seen
+    within 120 kcat -b "$broker" -L -m 60 -t "$topic" >"$scratch/created" # creates it: with acks=0 no error would be seen
     produce -t "$topic" -K: -X "acks=$acks" -l "$scratch/lines"
     for _ in $(seq 50); do # acks=0 does not wait for the write
         consume -t "$topic" -o beginning -f '%o %k:%s\n' >"$scratch/read"

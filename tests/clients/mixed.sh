@@ -29,17 +29,6 @@ write() {
     done
     lines=$((lines + $1))
 }
-# assert_eventually LABEL EXPECTED COMMAND...: retries until the command prints EXPECTED.
-assert_eventually() {
-    local label=$1 expected=$2 actual=
-    shift 2
-    for _ in $(seq 300); do
-        actual=$("$@" 2>&1) || true
-        [ "$actual" != "$expected" ] || break
-        sleep 0.1
-    done
-    assert_equal "$label" "$expected" "$actual"
-}
 # Prints the client ID of each partition's owner, sorted.
 readers() { corelog group describe "$group" | awk '$1 == "'"$topic"'" { print $7 }' | sort | tr '\n' ' '; }
 count() { cat "$@" | wc -l; }

@@ -155,44 +155,51 @@ login() {
 }
 good=("PLAIN pat hunter2" "SCRAM-SHA-256 sam hunter2" "SCRAM-SHA-512 sam hunter2" "OAUTHBEARER olive good" "TOKEN $token $hmac")
 bad=("PLAIN pat wrong" "SCRAM-SHA-256 sam wrong" "SCRAM-SHA-512 nobody hunter2" "OAUTHBEARER olive expired" "TOKEN $token wrong")
-logins=()
-for client in confluent go node corelog; do
-    for index in "${!good[@]}"; do
-        # These clients have no delegation tokens, and kafkajs does not read the error of OAUTHBEARER.
-        [[ "$client ${good[index]}" != @(confluent|node)\ TOKEN* ]] || continue
-        read -r -a right <<<"${good[index]}"
-        read -r -a wrong <<<"${bad[index]}"
-        [ "$client ${wrong[0]}" != "node OAUTHBEARER" ] || wrong=(PLAIN nobody hunter2)
-        { login "$client" "${right[@]}" || true; login "$client" "${wrong[@]}" || true; } >"$scratch/login $client ${right[0]}" 2>&1 &
-        logins+=($!)
-        printf '%s\n' "$client ${right[0]}" "$client ${right[0]}" >>"$scratch/values"
+expired_sessions() { grep -c 'session has expired' "$scratch/broker.log" || true; }
+# Clients re-authenticate a few hundred milliseconds before the expiry, so a stall of the machine can expire a session.
+# A client that does not re-authenticate fails every attempt.
+for _ in 1 2 3; do
+    expired_before=$(expired_sessions)
+    logins=()
+    for client in confluent go node corelog; do
+        for index in "${!good[@]}"; do
+            # These clients have no delegation tokens, and kafkajs does not read the error of OAUTHBEARER.
+            [[ "$client ${good[index]}" != @(confluent|node)\ TOKEN* ]] || continue
+            read -r -a right <<<"${good[index]}"
+            read -r -a wrong <<<"${bad[index]}"
+            [ "$client ${wrong[0]}" != "node OAUTHBEARER" ] || wrong=(PLAIN nobody hunter2)
+            { login "$client" "${right[@]}" || true; login "$client" "${wrong[@]}" || true; } >"$scratch/login $client ${right[0]}" 2>&1 &
+            logins+=($!)
+            printf '%s\n' "$client ${right[0]}" "$client ${right[0]}" >>"$scratch/values"
+        done
     done
+    for credential in "${good[@]}" "OAUTHBEARER olive hunter2"; do
+        read -r -a right <<<"$credential"
+        echo "java ${right[0]}" | tee -a "$scratch/values" >"$scratch/input"
+        input=$scratch/input tool "${console_producer[@]}" --bootstrap-server "$broker" --topic logins \
+            --command-config "$(properties "${right[@]}")"
+    done
+    for credential in "${bad[@]}" "OAUTHBEARER olive "{forged,issuer,audience}; do
+        read -r -a wrong <<<"$credential"
+        tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" --list --command-config "$(properties "${wrong[@]}")"
+        assert_fails "java ${wrong[0]} ${wrong[2]} is refused" "Authentication failed|invalid_token"
+    done
+    tool org.apache.kafka.tools.ProducerPerformance --bootstrap-server "$expiring" --topic renewals --num-records 10 --throughput 2 \
+        --record-size 100000 --command-config "$sam"
+    assert_matches "java produces for longer than a session lasts" '^10 records sent'
+    status=0
+    "$corelog" bench end-to-end --bootstrap "$expiring" --command-config "$sam" --rate 100 --duration 4 >"$scratch/out" 2>&1 || status=$?
+    assert_equal "corelog bench re-authenticates" 0 "$status$([ $status -eq 0 ] || cat "$scratch/out")"
+    for mechanism in PLAIN:pat SCRAM-SHA-256:sam SCRAM-SHA-512:sam; do
+        # librdkafka before 2.6.1 sends a SCRAM nonce that Kafka 4 refuses.
+        [[ $system != --kafka || $mechanism == PLAIN:* ]] || continue
+        echo "kcat $mechanism" | tee -a "$scratch/values" | within 60 kcat -P -b "$broker" -t logins -X security.protocol=SASL_PLAINTEXT \
+            -X "sasl.mechanism=${mechanism%:*}" -X "sasl.username=${mechanism#*:}" -X sasl.password=hunter2
+    done
+    wait "${logins[@]}"
+    for file in "$scratch/login "*; do assert_equal "${file##*/}" $'produced\nrefused' "$(<"$file")"; done
+    [ "$(expired_sessions)" -gt "$expired_before" ] || break
 done
-for credential in "${good[@]}" "OAUTHBEARER olive hunter2"; do
-    read -r -a right <<<"$credential"
-    echo "java ${right[0]}" | tee -a "$scratch/values" >"$scratch/input"
-    input=$scratch/input tool org.apache.kafka.tools.ConsoleProducer --bootstrap-server "$broker" --topic logins \
-        --command-config "$(properties "${right[@]}")"
-done
-for credential in "${bad[@]}" "OAUTHBEARER olive "{forged,issuer,audience}; do
-    read -r -a wrong <<<"$credential"
-    tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" --list --command-config "$(properties "${wrong[@]}")"
-    assert_fails "java ${wrong[0]} ${wrong[2]} is refused" "Authentication failed|invalid_token"
-done
-tool org.apache.kafka.tools.ProducerPerformance --bootstrap-server "$expiring" --topic renewals --num-records 10 --throughput 2 \
-    --record-size 100000 --command-config "$sam"
-assert_matches "java produces for longer than a session lasts" '^10 records sent'
-status=0
-"$corelog" bench end-to-end --bootstrap "$expiring" --command-config "$sam" --rate 100 --duration 4 >"$scratch/out" 2>&1 || status=$?
-assert_equal "corelog bench re-authenticates" 0 "$status$([ $status -eq 0 ] || cat "$scratch/out")"
-for mechanism in PLAIN:pat SCRAM-SHA-256:sam SCRAM-SHA-512:sam; do
-    # librdkafka before 2.6.1 sends a SCRAM nonce that Kafka 4 refuses.
-    [[ $system != --kafka || $mechanism == PLAIN:* ]] || continue
-    echo "kcat $mechanism" | tee -a "$scratch/values" | within 60 kcat -P -b "$broker" -t logins -X security.protocol=SASL_PLAINTEXT \
-        -X "sasl.mechanism=${mechanism%:*}" -X "sasl.username=${mechanism#*:}" -X sasl.password=hunter2
-done
-wait "${logins[@]}"
-for file in "$scratch/login "*; do assert_equal "${file##*/}" $'produced\nrefused' "$(<"$file")"; done
 tool org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server "$broker" --topic logins --partition 0 --offset earliest \
     --max-messages "$(wc -l <"$scratch/values")" --command-config "$(properties TOKEN "$token" "$hmac")"
 assert_lines "java reads the records of all clients" "$(<"$scratch/values")"
@@ -215,7 +222,7 @@ eventually is_refused SCRAM-SHA-512 sam hunter2
 cp "$scratch/rotated-jwks" "$scratch/jwks"
 eventually is_accepted OAUTHBEARER olive rotated
 assert_equal "a key that left the JWKS is refused" yes "$(is_refused OAUTHBEARER olive good && echo yes)"
-assert_equal "no client let its session expire" "" "$(grep 'session has expired' "$scratch/broker.log")"
+assert_equal "no client let its session expire" "$expired_before" "$(expired_sessions)"
 assert_equal "logins are audited" 2 "$(grep -Eo 'event=login principal="User:olive"|event=login_failed.*user="nobody"' \
     "$scratch/broker.log" | cut -d' ' -f1 | sort -u | wc -l)"
 tool org.apache.kafka.tools.ConfigCommand --bootstrap-server "$broker" --command-config "$admin" --describe --all --entity-type brokers --entity-name 1

@@ -114,15 +114,8 @@ until grep -q ^ready "$scratch/ready"; do
     sleep 0.1
 done
 
-# eventually LABEL EXPECTED COMMAND...: the command prints EXPECTED within a minute.
-eventually() {
-    local label=$1 expected=$2 deadline=$((SECONDS + 60)) actual
-    shift 2
-    while actual=$("$@" || true) && [ "$actual" != "$expected" ] && [ $SECONDS -lt $deadline ]; do sleep 0.2; done
-    assert_equal "$label" "$expected" "$actual"
-}
 is_logged() { grep -Eq "$1" "$scratch/log" && echo logged; }
-assert_logged() { $is_kafka || eventually "the log explains: $1" logged is_logged "$1"; }
+assert_logged() { $is_kafka || assert_eventually "the log explains: $1" logged is_logged "$1"; }
 
 # properties NAME [PROPERTY]...: writes the client properties for NAME.pem, or without a certificate for `-`.
 config=$scratch/client.properties
@@ -152,7 +145,7 @@ for listener in PEM MUTUAL; do
         cli "$broker" topic create "$topic"
         case $client in
             java)
-                input=$scratch/lines java_tool "$broker" org.apache.kafka.tools.ConsoleProducer --topic "$topic"
+                input=$scratch/lines java_tool "$broker" "${console_producer[@]}" --topic "$topic"
                 java_tool "$broker" org.apache.kafka.tools.consumer.ConsoleConsumer --topic "$topic" --from-beginning --max-messages "$count"
                 ;;
             kcat)
@@ -237,7 +230,7 @@ assert_principal() {
     cli "127.0.0.1:$plain" topic create "$topic"
     java_tool "127.0.0.1:$plain" org.apache.kafka.tools.AclCommand --add --topic "$topic" --operation Describe --allow-principal "User:$3"
     properties "$1"
-    eventually "principal $3" "$topic" visible "$2" "$topic"
+    assert_eventually "principal $3" "$topic" visible "$2" "$topic"
 }
 visible() { cli "$1" topic list && cut -f1 "$scratch/out" | grep -x "$2"; }
 assert_principal alice "127.0.0.1:$mutual" "CN=Alice,OU=Users,O=Example"
@@ -271,19 +264,19 @@ for path in renamed.p12 ca.crt missing.p12; do
 done
 assert_equal "the old certificate stays" "$(cat "$pki/server.crt")" "$(presented "$mutual")"
 configs --alter --add-config "$store.location=$pki/renewed.p12,$store.password=$password"
-eventually "kafka-configs replaces the certificate" "$(cat "$pki/renewed.crt")" presented "$mutual"
+assert_eventually "kafka-configs replaces the certificate" "$(cat "$pki/renewed.crt")" presented "$mutual"
 configs --describe
 # Kafka 4.4.0 showed the static location here.
 $is_kafka || assert_matches "the location is described" "^ $store.location=$pki/renewed.p12 sensitive=false"
 assert_matches "the password is not" "^ $store.password=null sensitive=true"
 configs --alter --delete-config "$store.location"
-eventually "the static certificate returns" "$(cat "$pki/server.crt")" presented "$mutual"
+assert_eventually "the static certificate returns" "$(cat "$pki/server.crt")" presented "$mutual"
 if ! $is_kafka; then
     cat "$pki/server.key" "$pki/renewed.crt" >"$pki/watched.pem"
     assert_logged "listener PEM keeps its previous TLS settings: .*does not match the certificate"
     assert_equal "a bad file keeps the old certificate" "$(cat "$pki/server.crt")" "$(presented "$pem")"
     cp "$pki/renewed.pem" "$pki/watched.pem"
-    eventually "a changed file is reloaded" "$(cat "$pki/renewed.crt")" presented "$pem"
+    assert_eventually "a changed file is reloaded" "$(cat "$pki/renewed.crt")" presented "$pem"
     assert_equal "HTTPS on the admin listener" ready "$(curl -sS --noproxy '*' --cacert "$pki/ca.crt" "https://127.0.0.1:$admin/readyz")"
     assert_equal "no password is logged" "" "$(grep -e $password -e key-secret "$scratch/log")"
 fi

@@ -3,6 +3,8 @@
 # shellcheck shell=bash
 
 ran=0
+# The default request timeout of 1.5 s is shorter than a slow fsync.
+console_producer=(org.apache.kafka.tools.ConsoleProducer --request-timeout-ms 30000)
 coproc TOOLS { exec java -Xmx384m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$jars/*" "$clients/java/Tools.java" 2>"$scratch/tools-stderr"; }
 tools_in=${TOOLS[1]} tools_out=${TOOLS[0]}
 

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time that an interrupted run allows for ending its transactions, which would otherwise block consumers until they
 /// time out.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Options of `corelog bench transactions`.
 #[derive(Clone, Debug, Args)]

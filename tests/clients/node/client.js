@@ -21,6 +21,8 @@ const [broker, command, topicArg, codecOrCount] = process.argv.slice(2)
 const run = `${Math.floor(Date.now() / 1000)}-${process.pid}`
 const [ca, identity] = [process.env.TLS_CA, process.env.TLS_IDENTITY].map(path => path && fs.readFileSync(path))
 const ssl = ca && { ca, key: identity, cert: identity }
+// Broker-side timeout of admin requests, in ms. The default of 5 s is too short for a busy disk.
+const timeout = 24_000
 const kafka = new Kafka({ brokers: [broker], ssl, connectionTimeout: 25_000, clientId: 'node', logLevel: logLevel.NOTHING, requestTimeout: 25_000 })
 let failures = 0
 
@@ -89,7 +91,7 @@ async function consume(topic, count, groupId = `node-once-${run}-${Math.random()
 async function codecs(admin) {
   await Promise.all(Object.keys(CODECS).map(async codec => {
     const topic = `node-${codec}-${run}`
-    await admin.createTopics({ topics: [{ topic, numPartitions: 1 }] })
+    await admin.createTopics({ timeout, topics: [{ topic, numPartitions: 1 }] })
     const sent = numbered(codec, 1000)
     await produce(topic, sent, { codec })
     const read = await consume(topic, 1000)
@@ -99,7 +101,7 @@ async function codecs(admin) {
   }))
   await Promise.all([0, 1, -1].map(async acks => {
     const topic = `node-acks${acks}-${run}`
-    await admin.createTopics({ topics: [{ topic, numPartitions: 1 }] })
+    await admin.createTopics({ timeout, topics: [{ topic, numPartitions: 1 }] })
     const sent = numbered('acks', 200)
     await produce(topic, sent, { acks, idempotent: acks === -1 })
     check(`acks ${acks}`, sent, (await consume(topic, 200)).map(record => record.value))
@@ -109,17 +111,17 @@ async function codecs(admin) {
 // kafkajs sends all records of a call in one request, here of 36 MB.
 async function largeRequest(admin) {
   const topic = `node-large-${run}`
-  await admin.createTopics({ topics: [{ topic, numPartitions: 48 }] })
+  await admin.createTopics({ timeout, topics: [{ topic, numPartitions: 48 }] })
   await produce(topic, Array(36_000).fill('x'.repeat(500)), { partitions: 48 })
   const ends = await admin.fetchTopicOffsets(topic)
   check('one large request', Array(48).fill('750'), ends.map(partition => partition.high))
-  await admin.deleteTopics({ topics: [topic] })
+  await admin.deleteTopics({ timeout, topics: [topic] })
 }
 
 async function groups(admin) {
   const topic = `node-group-${run}`
   const groupId = `node-${run}`
-  await admin.createTopics({ topics: [{ topic, numPartitions: 4 }] })
+  await admin.createTopics({ timeout, topics: [{ topic, numPartitions: 4 }] })
   const send = (prefix, count) => produce(topic, numbered(prefix, count), { partitions: 4 })
   const unique = (...members) => new Set(members.flatMap(member => member.read.map(record => record.value))).size
   await send('first', 400)
@@ -149,7 +151,7 @@ async function groups(admin) {
 async function administration(admin) {
   const topic = `node-admin-${run}`
   const groupId = `node-admin-${run}`
-  const wanted = { topics: [{ topic, numPartitions: 2, configEntries: [{ name: 'retention.ms', value: '1234567' }] }] }
+  const wanted = { timeout, topics: [{ topic, numPartitions: 2, configEntries: [{ name: 'retention.ms', value: '1234567' }] }] }
   check('create a topic', true, await admin.createTopics(wanted))
   check('create an existing topic', false, await admin.createTopics(wanted))
   check('list topics', true, (await admin.listTopics()).includes(topic))
@@ -163,7 +165,7 @@ async function administration(admin) {
   check('describe configs', '1234567', await retention())
   await admin.alterConfigs({ validateOnly: false, resources: [{ ...resource, configEntries: [{ name: 'retention.ms', value: '7654321' }] }] })
   check('alter configs', '7654321', await retention())
-  await admin.createPartitions({ topicPartitions: [{ topic, count: 3 }] })
+  await admin.createPartitions({ timeout, topicPartitions: [{ topic, count: 3 }] })
   await produce(topic, numbered('record', 30), { partitions: 3 })
   const ends = await admin.fetchTopicOffsets(topic)
   check('end offsets', ['10', '10', '10'], ends.map(partition => partition.high))
@@ -182,7 +184,7 @@ async function administration(admin) {
   const gone = await admin.deleteGroups([groupId]).then(() => 'deleted', error => error.groups[0].error.type)
   check('delete an unknown group', 'GROUP_ID_NOT_FOUND', gone)
   check('describe the cluster', 1, (await admin.describeCluster()).brokers.length)
-  check('delete a topic', undefined, await admin.deleteTopics({ topics: [topic] }))
+  check('delete a topic', undefined, await admin.deleteTopics({ timeout, topics: [topic] }))
 }
 
 async function main() {

@@ -64,7 +64,8 @@ impl Transcript {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_micros();
         let group = format!("answers-{now}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start_or_external();
+        let options = Options::new().cores(1).set("offsets.commit.timeout.ms", "60000");
+        let broker = options.set("group.initial.rebalance.delay.ms", "5000").start_or_external();
         let mut client = Client::connect(broker.address()).expect("connect");
         client.await_coordinator(&group).expect("a coordinator");
         let mut transcript = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };

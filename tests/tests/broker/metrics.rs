@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_tests::harness::broker::{Broker, Options, http_get};
 use corelog_tests::harness::client::Client;
+use corelog_tests::harness::{WAIT_MAX, poll};
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
@@ -22,8 +23,13 @@ fn get(address: SocketAddr, path: &str) -> (String, String) {
 
 /// The samples of `/metrics`, by name and labels.
 fn samples(broker: &Broker) -> BTreeMap<String, f64> {
-    let (status, page) = get(broker.metrics(), "/metrics");
-    assert_eq!(status, "HTTP/1.1 200 OK");
+    let complete_page = || {
+        let (status, page) = get(broker.metrics(), "/metrics");
+        assert_eq!(status, "HTTP/1.1 200 OK");
+        let is_stale = |line: &str| line.starts_with("corelog_shard_responding") && line.ends_with(" 0");
+        (!page.lines().any(is_stale)).then_some(page)
+    };
+    let page = poll(WAIT_MAX, complete_page).expect("every shard responds");
     let sample = |line: &str| {
         let (name, value) = line.rsplit_once(' ').expect("a name and a value");
         (name.to_owned(), value.parse().expect("a number"))

@@ -87,7 +87,7 @@ impl Session {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros();
         let name = format!("txn-{now}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let options = Options::new().cores(2).set("transaction.state.log.num.partitions", "4");
-        let broker = start(options.set("offsets.topic.num.partitions", "4"));
+        let broker = start(options.set("offsets.topic.num.partitions", "4").set("offsets.commit.timeout.ms", "60000"));
         let mut s = Self { client: Client::connect(broker.address()).unwrap(), broker, name, record_age_ms: 0 };
         assert_eq!(s.client.create_topic(&s.name, PARTITIONS).unwrap(), NONE);
         for key_type in [TRANSACTION_KEY, GROUP_KEY] {
@@ -389,7 +389,7 @@ fn metrics_count_only_late_transactions() {
         let line = format!("\nkafka_server_replicamanager_partitionswithlatetransactionscount {count}\n");
         http_get(s.broker.metrics(), "/metrics").unwrap().contains(&line)
     };
-    assert!(has_late(&s, 1));
+    until(|| has_late(&s, 1), |has_one| *has_one);
     s.end(5, p, ABORT).unwrap();
     until(|| has_late(&s, 0), |has_none| *has_none);
 }

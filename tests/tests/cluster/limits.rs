@@ -2,17 +2,23 @@
 
 use corelog_client::admin::{self, NewTopic};
 use corelog_tests::crash::mounts::{self, Mounted};
+use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::client::{Client, batch_of_size};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::wait_until;
 use corelog_wire::error_code::ErrorCode;
 
+/// Options for tests that do not retry, and whose large writes could stall a node for longer than the default session.
+fn with_long_session() -> Options {
+    Cluster::small().set("broker.session.timeout.ms", "30000")
+}
+
 /// Node 3 has too little memory to accept the batches from a client, but must still store them.
 #[test]
 #[ignore = "full tier"]
 fn large_batches_are_replicated() {
-    let mut cluster = Cluster::new(3, Cluster::small().set("message.max.bytes", "134217728"));
+    let mut cluster = Cluster::new(3, with_long_session().set("message.max.bytes", "134217728"));
     for (id, memory) in [(1, "512M"), (2, "512M"), (3, "128M")] {
         cluster.spawn(id, cluster.options(id).cores(2).argument(&format!("--memory={memory}")));
     }
@@ -43,7 +49,7 @@ fn large_batches_are_replicated() {
 #[test]
 #[ignore = "full tier"]
 fn one_request_of_36_megabytes_is_replicated() {
-    let cluster = Cluster::start_with(3, Cluster::small().argument("--memory=512M"));
+    let cluster = Cluster::start_with(3, with_long_session().argument("--memory=512M"));
     let mut admin = ClusterClient::new(&cluster.bootstrap());
     admin.wait_for_brokers(&[1, 2, 3]);
     admin.create_topic_with_min_isr("t", 40, 3, 3);
@@ -89,7 +95,7 @@ fn leader_refuses_records_that_its_followers_cannot_store() {
     image.as_file().set_len(160 << 20).unwrap();
     Mounted::format(image.path()).unwrap();
     let disk = Mounted::new(image.path()).unwrap();
-    let mut cluster = Cluster::new(1, Cluster::small().set("log.segment.bytes", "4194304"));
+    let mut cluster = Cluster::new(1, with_long_session().set("log.segment.bytes", "4194304"));
     cluster.add(1);
     cluster.spawn(2, cluster.options(2).data_dir(&disk.data_dir()));
     cluster.wait_ready();

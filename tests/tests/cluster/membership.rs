@@ -102,6 +102,7 @@ fn forced_quorum_recovers_from_the_loss_of_a_majority() {
     client.create_topic("t", 1, 3);
     let expected = values("v", 10);
     client.produce("t", 0, &expected);
+    client.wait_in_sync("t", 3);
     cluster.node_mut(3).kill();
     [1, 2].into_iter().for_each(|id| drop(cluster.remove(id)));
     cluster.node_mut(3).change_options(|options| options.argument("--force-new-quorum"));

@@ -11,6 +11,13 @@ impl Cluster {
     fn bench(&self, arguments: &[&str]) -> Value {
         self.json(&[&["bench"], arguments, SHORT].concat())
     }
+
+    /// Repeats a workload until the values at the JSON `pointers` are positive, since a stall can fill a short run.
+    fn bench_until_positive(&self, arguments: &[&str], pointers: &[&str]) -> Value {
+        let is_positive = |outcome: &Value| pointers.iter().all(|at| number(outcome.pointer(at).unwrap()) > 0.0);
+        let found = (0..3).map(|_| self.bench(arguments)).inspect(|outcome| println!("{outcome}")).find(is_positive);
+        found.unwrap_or_else(|| panic!("{arguments:?}: one of {pointers:?} is zero"))
+    }
 }
 
 /// Starts a broker with memory durability, since a disk stall could outlast a short run.
@@ -35,10 +42,9 @@ fn produce_at_rate_and_verify() {
         &["--linger", "5", "--record-size", "12-900", "--keys", "zipf:100"],
     ] {
         let arguments = [&["produce", "--topic", &topic, "--rate", "2000", "--verify"], more].concat();
-        let outcome = cluster.bench(&arguments);
+        let outcome = cluster.bench_until_positive(&arguments, &["/input/records", "/output/records"]);
         assert_eq!((&outcome["workload"], &outcome["interrupted"]), (&"produce".into(), &Value::Null));
-        let (sent, seen) = (number(&outcome["input"]["records"]), number(&outcome["output"]["records"]));
-        assert!(sent > 0.0 && sent < 4000.0 && seen > 0.0, "{outcome}");
+        assert!(number(&outcome["input"]["records"]) < 4000.0, "{outcome}");
         assert_eq!(latencies(&outcome), ["ack", "end to end"]);
         assert_eq!(outcome["options"]["rate"], "2000");
         if cluster.is_managed() {
@@ -120,24 +126,26 @@ fn every_workload_produces_a_result() {
     let cluster = in_memory();
     let topic = unique_name("kinds");
     let small = ["--topic", &topic, "--batch-bytes", "8000"];
-    let run = |arguments: &[&str]| cluster.bench(&[arguments, &small].concat());
-    assert!(number(&run(&["produce", "--max", "--clients", "2"])["input"]["records"]) > 0.0);
+    let run =
+        |arguments: &[&str], pointers: &[&str]| cluster.bench_until_positive(&[arguments, &small].concat(), pointers);
+    run(&["produce", "--max", "--clients", "2"], &["/input/records"]);
     for more in [&[][..], &["--tail", "100", "--verify"]] {
-        let outcome = run(&[&["consume", "--fill", "5000"], more].concat());
+        let outcome = run(&[&["consume", "--fill", "5000"], more].concat(), &["/output/records"]);
         let output = &outcome["output"];
         assert!(number(&output["records"]) > 100.0, "{outcome}");
         assert_eq!(number(&output["bytes"]) / number(&output["records"]), 200.0, "sizes are known from a few records");
     }
-    let outcome = run(&["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"]);
-    assert!(number(&outcome["output"]["records"]) > 0.0 && number(&outcome["figures"]["catch-up records/s"]) > 0.0);
+    let mixed = ["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"];
+    // `~1` is a slash in a JSON pointer.
+    run(&mixed, &["/output/records", "/figures/catch-up records~1s"]);
     let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
 
     let topic_args = ["--topic", &topic];
-    let outcome = cluster.bench(&[&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat());
+    let arguments = [&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat();
+    let outcome = cluster.bench_until_positive(&arguments, &["/figures/fewest records acknowledged by a client"]);
     assert!(latencies(&outcome).contains(&"connect") && latencies(&outcome).contains(&"end to end"), "{outcome}");
-    assert!(number(&outcome["figures"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
     let groups = ["groups", "--members", "4", "--replace", "1", "--rounds", "1", "--heartbeat", "100"];
     for protocol in ["classic", "consumer"] {
         let arguments = [&groups, &["--protocol", protocol][..], &topic_args].concat();

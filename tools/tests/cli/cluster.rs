@@ -23,6 +23,12 @@ pub(crate) struct CommandOutput {
     pub(crate) err: String,
 }
 
+/// Removes the notices that a slow machine causes from a command's stderr.
+pub(crate) fn without_stall_notices(err: &str) -> String {
+    let is_notice = |line: &str| line.ends_with("; still trying\n") || line.contains("waiting for the other members");
+    err.split_inclusive('\n').filter(|line| !is_notice(line)).collect()
+}
+
 impl Cluster {
     pub(crate) fn start() -> Self {
         Self::start_with(&[])
@@ -38,7 +44,8 @@ impl Cluster {
     /// Always starts a child process, for tests that control the broker.
     pub(crate) fn spawn(more: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let arguments = [&["--set", "group.initial.rebalance.delay.ms=500"], more].concat();
+        let settings = ["--set", "group.initial.rebalance.delay.ms=500", "--set", "offsets.commit.timeout.ms=60000"];
+        let arguments = [&settings, more].concat();
         let broker = Broker::start_on(2, &dir.path().join("data"), &arguments);
         Self { bootstrap: broker.address().to_owned(), broker: Some((broker, dir)) }
     }
@@ -64,7 +71,7 @@ impl Cluster {
         command
     }
 
-    /// Runs a command to completion with `input` on stdin.
+    /// Runs a command to completion with `input` on stdin. Omits stall notices from its stderr.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
         let mut command = self.command(arguments);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -74,7 +81,8 @@ impl Cluster {
         let writing = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let output = child.wait_with_output().unwrap();
         writing.join().unwrap();
-        CommandOutput { status: output.status.code().unwrap(), out: text(&output.stdout), err: text(&output.stderr) }
+        let err = without_stall_notices(&text(&output.stderr));
+        CommandOutput { status: output.status.code().unwrap(), out: text(&output.stdout), err }
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> CommandOutput {

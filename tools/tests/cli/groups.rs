@@ -57,7 +57,8 @@ fn queue_accepts_only_printed_records() {
     assert_eq!(rows(&cluster.run_ok(&["group", "describe", &group]))[0][1..5], ["0", "5", "10", "5"]);
     assert_eq!(consume(&["--exit"]).lines().count(), 5);
     cluster.run_ok(&["group", "reset-offsets", &group, "--all-topics", "--to", "-1", "--execute"]);
-    assert_eq!(consume(&["--exit"]), "0-9\n");
+    // With `--exit`, the command could stop while the broker still reloads the share partition.
+    assert_eq!(consume(&["--count", "1"]), "0-9\n");
     assert_eq!(cluster.run_ok(&["group", "delete-offsets", &group, "--topic", &topic]), format!("{topic}\t0\n"));
     assert_eq!(cluster.run_ok(&["group", "describe", &group]), "");
     cluster.run_ok(&["group", "delete", &group]);

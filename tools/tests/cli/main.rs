@@ -541,8 +541,7 @@ fn produce_fails_when_broker_dies() {
     assert_eq!(wait_for_exit(&mut child).code(), Some(1));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
-    // Skip stall warnings.
-    let err: String = err.split_inclusive('\n').filter(|line| !line.ends_with("still trying\n")).collect();
+    let err = cluster::without_stall_notices(&err);
     let reports_line = |line: u32| {
         ["could not be", "may or may not have been"]
             .iter()

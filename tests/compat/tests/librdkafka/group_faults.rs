@@ -149,6 +149,16 @@ impl Fixture {
         }
     }
 
+    /// Waits until the committed offsets add up to `total`. Only a lack of progress times out.
+    #[track_caller]
+    fn drain(&mut self, total: i64) {
+        let sum = |fixture: &Self| fixture.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>();
+        while sum(self) < total {
+            let before = sum(self);
+            self.wait_until("all is consumed", |fixture| sum(fixture) > before);
+        }
+    }
+
     fn has_state(&self, state: &str, clients: &[&str]) -> bool {
         self.group.as_ref().is_some_and(|group| group.state == state && group.clients == clients)
     }
@@ -198,9 +208,8 @@ fn run_faults(cores: u32, strategy: &'static str) {
     for (partition, offset) in &written {
         ends[index(*partition)] = ends[index(*partition)].max(offset + 1);
     }
-    fixture.wait_until("all is consumed", |fixture| {
-        ends.iter().zip(&fixture.committed).all(|(end, committed)| *end == (*committed).max(0))
-    });
+    fixture.drain(ends.iter().sum());
+    assert_eq!(fixture.committed.map(|offset| offset.max(0)), ends);
     members.push(static_member);
     for member in members {
         member.leave();
@@ -233,9 +242,8 @@ fn single_member() {
     fixture.assert_stable(&[&member], &[], "member joins");
     let written = load.finish();
     let end: i64 = i64::try_from(written.len()).expect("in range");
-    fixture.wait_until("all records committed", |fixture| {
-        fixture.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>() == end
-    });
+    fixture.drain(end);
+    assert_eq!(fixture.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>(), end);
     member.leave();
     fixture.wait_until("group empty", |fixture| fixture.has_state("Empty", &[]));
     assert!(written.iter().all(|(partition, offset)| fixture.consumed[index(*partition)].contains(offset)));

@@ -70,7 +70,13 @@ impl Browser {
     fn click(&self, text: &str) {
         self.evaluate("window.isOld = true");
         self.post(&format!("{}/click", self.element(&format!("//*[self::a or self::button][.='{text}']"))), json!({}));
-        wait_until("the page has loaded", || self.evaluate("!window.isOld && document.readyState") == "complete");
+        let script = json!({"script": "return !window.isOld && document.readyState", "args": []}).to_string();
+        // A script fails if the navigation interrupts it.
+        wait_until("the page has loaded", || {
+            let response = exchange(self.address, &format!("POST {}/execute/sync", self.session), "", &script);
+            assert!(!response.body.contains("unexpected alert"), "{}", response.body);
+            response.status == 200 && response.body.contains("\"complete\"")
+        });
         self.expect(&[]);
     }
 

@@ -108,8 +108,12 @@ impl Member {
 
 #[track_caller]
 fn poll_until(members: &mut [&mut Member], condition: impl Fn(&[&mut Member]) -> bool) {
-    let deadline = Instant::now() + 2 * WAIT_MAX;
+    let (mut deadline, mut read) = (Instant::now() + 2 * WAIT_MAX, distinct(members));
     while !condition(members) {
+        // Each record costs an fsync, so only a lack of progress times out.
+        if std::mem::replace(&mut read, distinct(members)) < read {
+            deadline = Instant::now() + 2 * WAIT_MAX;
+        }
         let state = || members.iter().map(|member| (member.assignment(), member.read.len())).collect::<Vec<_>>();
         assert!(Instant::now() < deadline, "timed out: {:?}", state());
         for member in members.iter_mut() {
@@ -138,7 +142,8 @@ fn distinct(members: &[&mut Member]) -> usize {
 
 /// Starts a broker with a short initial rebalance delay.
 fn quick_broker() -> Broker {
-    Options::new().set("group.initial.rebalance.delay.ms", "100").start_or_external()
+    let options = Options::new().set("offsets.commit.timeout.ms", "60000");
+    options.set("group.initial.rebalance.delay.ms", "100").start_or_external()
 }
 
 fn check_rebalances(strategy: &str) {
