@@ -548,7 +548,8 @@ fn produce_fails_when_broker_dies() {
             .any(|verb| err.starts_with(&format!("corelog: line {line} {verb} written to gone, partition 0: ")))
     };
     assert!(reports_line(2) || reports_line(3), "{err}");
-    assert!(err.contains("connection refused") || err.contains("closed the connection"), "{err}");
+    // The sockets outlive the process until its pending disk writes complete, and are then reset.
+    assert!(["connection refused", "closed the connection", "reset"].iter().any(|it| err.contains(it)), "{err}");
     assert!(err.contains("1 record was written") || err.contains("2 records were written"), "{err}");
 }
 
