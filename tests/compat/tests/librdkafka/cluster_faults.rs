@@ -8,7 +8,9 @@ mod load;
 mod network;
 
 use std::process::Command;
-use std::time::Instant;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use corelog_tests::harness::broker::binary;
 use corelog_tests::harness::cluster::Cluster;
@@ -20,6 +22,8 @@ use network::{NETWORK, Network};
 
 const PARTITIONS: i32 = 6;
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// Time for which an isolated node serves clients, unless they all make progress earlier.
+const ISOLATED_SERVING_MAX: Duration = Duration::from_secs(30);
 
 struct Scenario {
     network: Network,
@@ -110,7 +114,20 @@ impl Scenario {
                 self.network.block(node, other);
             }
         }
-        self.wait_for_failover(node);
+        thread::scope(|scope| {
+            // librdkafka can keep asking the isolated node for metadata and coordinators, and then never learns of the
+            // fail-over (see docs/cluster.md). An operator would stop that node.
+            let (_running, finished) = mpsc::channel::<()>();
+            let isolated = self.cluster.node(node);
+            scope.spawn(move || {
+                if finished.recv_timeout(ISOLATED_SERVING_MAX) == Err(RecvTimeoutError::Timeout) {
+                    println!("  pausing the isolated node");
+                    isolated.signal(Signal::SIGSTOP);
+                }
+            });
+            self.wait_for_failover(node);
+        });
+        self.cluster.node(node).signal(Signal::SIGCONT);
         self.network.heal();
         self.wait_for_recovery();
     }
@@ -199,5 +216,5 @@ fn run(class_path: &str) {
 fn acknowledged_records_and_commits_survive() {
     // The download needs the host's network, and only the new thread leaves it.
     let class_path = load::class_path();
-    std::thread::spawn(move || run(&class_path)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    thread::spawn(move || run(&class_path)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
