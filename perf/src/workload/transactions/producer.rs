@@ -83,8 +83,14 @@ impl Retries {
     fn accept(&mut self, api: ApiKey, codes: impl IntoIterator<Item = ErrorCode>) -> Result<bool> {
         let errors: Vec<_> = codes.into_iter().filter(|code| !code.is_none()).collect();
         for &code in &errors {
-            // Brokers report a failed partition verification as NOT_ENOUGH_REPLICAS.
-            let is_transient = matches!(code, ErrorCode::CONCURRENT_TRANSACTIONS | ErrorCode::NOT_ENOUGH_REPLICAS);
+            // Brokers report a failed partition verification as NOT_ENOUGH_REPLICAS, and a slow write of the
+            // coordinator as COORDINATOR_NOT_AVAILABLE.
+            let is_transient = matches!(
+                code,
+                ErrorCode::CONCURRENT_TRANSACTIONS
+                    | ErrorCode::NOT_ENOUGH_REPLICAS
+                    | ErrorCode::COORDINATOR_NOT_AVAILABLE
+            );
             if !is_transient || self.since.get_or_insert_with(Instant::now).elapsed() > TIMEOUT {
                 return Err(Error::Rejected { request: format!("{api:?}"), code });
             }
@@ -285,4 +291,17 @@ fn initialize(broker: &Endpoint, id: &str, stop: &AtomicBool) -> Result<(Endpoin
         read(pipeline.call(&frame(REQUEST_VERSION, &request)?)?, ApiKey::InitProducerId, REQUEST_VERSION)?;
     check(ApiKey::InitProducerId, response.error_code)?;
     Ok((coordinator, response))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_a_slow_coordinator_but_not_fencing() {
+        let mut retries = Retries::default();
+        assert!(!retries.accept(ApiKey::EndTxn, [ErrorCode::COORDINATOR_NOT_AVAILABLE]).unwrap());
+        assert!(retries.accept(ApiKey::EndTxn, [ErrorCode::NONE]).unwrap());
+        assert!(retries.accept(ApiKey::EndTxn, [ErrorCode::PRODUCER_FENCED]).is_err());
+    }
 }
