@@ -177,7 +177,10 @@ fn transactions_commit_whole_with_both_versions() {
             let arguments = ["consume", &topic, "--from", "beginning", "--exit", "--isolation", isolation];
             text(&cluster.command(&arguments).output().unwrap().stdout).lines().count()
         };
-        corelog_harness::wait_until("several transactions are committed", || count("read_committed") >= 500);
+        corelog_harness::wait_until("several transactions are committed", || {
+            bench.try_wait().unwrap().is_some() || count("read_committed") >= 500
+        });
+        assert!(bench.try_wait().unwrap().is_none(), "{:?}", bench.wait_with_output());
         kill(Pid::from_raw(bench.id() as i32), Signal::SIGINT).unwrap();
         assert_eq!(wait_for_exit(&mut bench).code(), Some(1));
         let outcome: Value = serde_json::from_str(&text(&bench.wait_with_output().unwrap().stdout)).unwrap();
@@ -218,7 +221,9 @@ fn saves_result_and_resource_usage() {
         assert_eq!((saved.lines().count(), &last["name"]), (runs, &"mine".into()));
         assert!(number(&last["cost"]["resident"]) > 0.0, "{last}");
         let log = std::fs::read_to_string(&log).unwrap();
-        assert!(log.starts_with("#[Histogram log") && log.contains("\nTag=end-to-end,0.000,1.000,"), "{log}");
+        // After a stall, the first interval is empty and therefore omitted.
+        let has_interval = (0..10).any(|second| log.contains(&format!("\nTag=end-to-end,{second}.000,")));
+        assert!(log.starts_with("#[Histogram log") && has_interval, "{log}");
     }
 }
 

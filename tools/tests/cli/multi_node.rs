@@ -58,7 +58,12 @@ pub(crate) fn start_nodes_with(count: i32, options: Options) -> (Nodes, Cluster)
 pub(crate) fn create_topic(cli: &Cluster, topic: &str, partitions: i32, factor: i32) {
     let before = cli.json(&["cluster", "status"])["partitions"].as_i64().unwrap();
     let options = ["--partitions", &partitions.to_string(), "--replication-factor", &factor.to_string()];
-    cli.run_ok(&[&["topic", "create", topic], &options[..]].concat());
+    // A stalled controller may be replaced during the request.
+    corelog_harness::wait_until("the topic is created", || {
+        let result = cli.run(&[&["topic", "create", topic, "--if-not-exists"], &options[..]].concat());
+        assert!(result.status == 0 || result.err.contains("REQUEST_TIMED_OUT"), "{}", result.err);
+        result.status == 0
+    });
     await_status(cli, |status| status["partitions"] == before + i64::from(partitions));
 }
 

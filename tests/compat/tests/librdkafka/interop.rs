@@ -57,7 +57,8 @@ fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
     child.stdin.take().expect("piped").write_all(input).expect("write");
     let output = child.wait_with_output().expect("process exit");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && stderr.is_empty(), "{arguments:?}: {stderr}");
+    let has_only_stall_notices = stderr.lines().all(|line| line.ends_with("; still trying"));
+    assert!(output.status.success() && has_only_stall_notices, "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
