@@ -669,6 +669,7 @@ impl<D: StateMachine> Reactor<D> {
                     self.connections.handshakes.as_ref().expect("the node has TLS listeners").load(*update);
                 }
                 Action::Log { level, message } => self.log.write(self.now.monotonic.0, level, &message),
+                Action::Mark(_) => {}
                 Action::Fatal { message } => {
                     self.state = State::Fatal(message);
                     break;

@@ -1,14 +1,17 @@
-//! Simulator tests: invariants hold and runs are deterministic. `CORELOG_SEEDS` overrides the number of seeds.
+//! Simulator tests: invariants hold and runs are deterministic. `CORELOG_SEEDS` overrides the number of fixed seeds.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hasher};
+use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::plan::{Plan, Scenario};
+use corelog_tests::sim::report::{CLUSTER_COVERAGE_SEEDS, Report};
 use corelog_tests::sim::world::World;
 
 /// Runs the simulator and returns its summary line.
@@ -20,18 +23,73 @@ fn simulate(arguments: &[&str]) -> String {
     out.lines().last().unwrap().to_owned()
 }
 
+/// Runs `seeds` seeds starting at `from`.
+fn check_seeds(arguments: &[&str], from: u64, seeds: u64) {
+    let range = ["--from", &from.to_string(), "--seeds", &seeds.to_string(), "--jobs", "2"];
+    let summary = simulate(&[arguments, &range].concat());
+    assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+}
+
+/// Runs `seeds` seeds that are derived from the commit hash, so that each commit explores new plans.
+fn check_commit_seeds(arguments: &[&str], seeds: u64) {
+    let (from, origin) = first_commit_seed();
+    let replay = [&["cargo run --release -p corelog-tests --bin sim --"], arguments].concat().join(" ");
+
+    // The test harness captures `println!`, and shows it only after a failure.
+    let last = from + seeds - 1;
+    let line = format!("\nseeds {from} to {last} from {origin}; replay: {replay} --from {from} --seeds {seeds}\n");
+    std::io::stderr().write_all(line.as_bytes()).unwrap();
+    check_seeds(arguments, from, seeds);
+}
+
+/// Returns a seed that depends on the checked-out commit, and a description of its origin.
+fn first_commit_seed() -> (u64, String) {
+    let git = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR")).output();
+    if let Ok(output) = git
+        && output.status.success()
+    {
+        let hash = String::from_utf8_lossy(&output.stdout[..8]);
+        return (u64::from_str_radix(&hash, 16).unwrap(), format!("commit {hash}"));
+    }
+
+    // A source archive has no commit. The binary also changes with the code, and stays the same in a second run.
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&std::fs::read(env!("CARGO_BIN_EXE_sim")).unwrap());
+    (hasher.finish() >> 32, "the hash of the simulator binary".to_owned())
+}
+
 #[test]
 fn invariants_hold() {
-    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(3, 8, 200)).to_string();
-    let summary = simulate(&["--seeds", &seeds, "--jobs", "2"]);
-    assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+    check_seeds(&[], 1, env_number("CORELOG_SEEDS").unwrap_or(by_tier(3, 4, 200)));
 }
 
 #[test]
 fn cluster_invariants_hold() {
-    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(6, 60, 2_000)).to_string();
-    let summary = simulate(&["--cluster", "--seeds", &seeds, "--jobs", "2"]);
-    assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(6, CLUSTER_COVERAGE_SEEDS, 1_000));
+    check_seeds(&["--cluster"], 1, seeds);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn invariants_hold_for_commit_seeds() {
+    check_commit_seeds(&[], by_tier(4, 4, 100));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_invariants_hold_for_commit_seeds() {
+    check_commit_seeds(&["--cluster"], by_tier(30, 30, 1_000));
+}
+
+#[test]
+fn coverage_gaps_are_reported() {
+    let mut report = Report::default();
+    let gaps = report.missing(true, CLUSTER_COVERAGE_SEEDS);
+    assert!(gaps.iter().any(|label| label == "replication: diverged log truncated"), "{gaps:?}");
+
+    report.counters.extend(gaps.into_iter().map(|label| (label, 1)));
+    assert!(report.missing(true, CLUSTER_COVERAGE_SEEDS).is_empty());
+    assert!(report.missing(true, 200).iter().any(|label| label == "fault: disk wiped"));
 }
 
 #[test]

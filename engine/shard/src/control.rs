@@ -37,7 +37,7 @@ use corelog_replication::quorum::{self, Membership, MessageError, Role, Transmit
 use crate::config::{BrokerConfig, ClusterConfig, Endpoint};
 use crate::handlers::messages::{Body, Message};
 use crate::ids::Ids;
-use crate::io::{Action, LogLevel, OpId, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
+use crate::io::{Action, LogLevel, Mark, OpId, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
 use crate::metadata::partition_changes::PartitionChanges;
 use crate::metadata::{MetadataLog, Operation, Update};
 use crate::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
@@ -579,6 +579,7 @@ impl Node {
                     }
                 }
                 Update::Image(image) if self.is_serving() => {
+                    cx.actions.push(Action::Mark(Mark::MetadataSnapshotLoaded));
                     cx.log(LogLevel::Info, format!("loaded a metadata snapshot at offset {}", image.offset()));
                     self.shards.broadcast(|| Body::MetadataImage(Arc::clone(&image)), cx.actions);
                 }

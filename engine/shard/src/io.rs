@@ -362,6 +362,8 @@ pub enum Action {
         /// The text, without a line break.
         message: String,
     },
+    /// Reports that a rare path was taken. The simulator counts these, and other drivers ignore them.
+    Mark(Mark),
     /// An unrecoverable error, such as a failed sync. The process exits without running further actions.
     Fatal {
         /// The cause and its remedy.
@@ -474,6 +476,25 @@ pub struct FileRange {
     pub position: u64,
     /// Length in bytes, not zero.
     pub len: usize,
+}
+
+/// A rare path whose coverage the simulator checks. See [`Action::Mark`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    /// A follower truncates a log that has diverged from the leader's.
+    DivergedLogTruncated,
+    /// A follower discards its log and fetches it again.
+    LogReset,
+    /// A leader proposes to remove a lagging follower from the ISR.
+    LaggingFollowerRemoved,
+    /// A corrupt replica is replaced with a copy from another broker.
+    CorruptReplicaRepaired,
+    /// A serving node loads a metadata snapshot.
+    MetadataSnapshotLoaded,
+    /// A transaction is aborted after its timeout.
+    TransactionTimedOut,
+    /// A `.txnindex` file was rebuilt from its segment.
+    TransactionIndexRebuilt,
 }
 
 /// The severity of an [`Action::Log`].

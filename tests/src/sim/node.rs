@@ -243,7 +243,7 @@ impl<D: NodeDisk> Node<D> {
                 }
                 Action::Connect { .. } | Action::Ready => panic!("cluster action from a standalone node"),
                 Action::Move { .. } => panic!("moves are disabled"),
-                Action::LimitConnections(_) | Action::LoadTls(_) => {}
+                Action::LimitConnections(_) | Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Verify { connection, .. } => refused.push(connection),
                 Action::Authenticated(connection) => self.authenticated.push(connection),
                 Action::Stopped => {

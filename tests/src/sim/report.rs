@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use corelog_shard::io::Mark;
 use corelog_shard::metrics::ServerStats;
 use corelog_shard::recovery::RecoveryEvent;
 use serde_json::{Value, json};
@@ -30,21 +31,35 @@ pub(super) const FOLLOWER_SPLICED: &str = "replication: file range sent";
 /// Counter label for a connection that moved to another shard.
 pub(super) const CONNECTION_MOVED: &str = "connection moved";
 
-/// Fragments of broker log lines that show that a run reached a rare path, with their counter labels.
-const LOGGED_EVENTS: [(&str, &str); 6] = [
-    ("the scrubber found that ", "scrub: corruption found"),
-    ("truncating ", "replication: diverged log truncated"),
-    (" again from offset ", "replication: log reset"),
-    (" from the ISR of ", "replication: lagging follower removed"),
-    (" is corrupt: repairing", "replication: corrupt replica repaired"),
-    ("loaded a metadata snapshot", "replication: metadata snapshot loaded"),
-];
+/// Counter label for a corrupt file that the scrubber has reported.
+pub(super) const CORRUPTION_FOUND: &str = "scrub: corruption found";
 
-/// Like [`LOGGED_EVENTS`], for paths that only some plans reach.
-const OPTIONAL_EVENTS: [(&str, &str); 3] = [
-    ("aborting the transaction of ", "transaction: timed out"),
-    ("rebuilt topics/", "transaction: index rebuilt"),
-    ("cleaned txn-", "transaction: log compacted"),
+/// Returns the counter label of a mark.
+pub(super) fn mark_label(mark: Mark) -> &'static str {
+    match mark {
+        Mark::DivergedLogTruncated => "replication: diverged log truncated",
+        Mark::LogReset => "replication: log reset",
+        Mark::LaggingFollowerRemoved => "replication: lagging follower removed",
+        Mark::CorruptReplicaRepaired => "replication: corrupt replica repaired",
+        Mark::MetadataSnapshotLoaded => "replication: metadata snapshot loaded",
+        Mark::TransactionTimedOut => "transaction: timed out",
+        Mark::TransactionIndexRebuilt => "transaction: index rebuilt",
+    }
+}
+
+/// From this many random plans, every fault and rare path must have occurred.
+const FULL_COVERAGE_SEEDS: u64 = 200;
+
+/// From this many random cluster plans, the frequent ones must have occurred. CI runs this many.
+pub const CLUSTER_COVERAGE_SEEDS: u64 = 30;
+
+/// The marks that cluster plans must reach, each with the number of seeds from which it is required.
+const CLUSTER_MARKS: [(Mark, u64); 5] = [
+    (Mark::DivergedLogTruncated, CLUSTER_COVERAGE_SEEDS),
+    (Mark::LaggingFollowerRemoved, CLUSTER_COVERAGE_SEEDS),
+    (Mark::LogReset, FULL_COVERAGE_SEEDS),
+    (Mark::CorruptReplicaRepaired, FULL_COVERAGE_SEEDS),
+    (Mark::MetadataSnapshotLoaded, CLUSTER_COVERAGE_SEEDS),
 ];
 
 /// Statistics of one or more runs.
@@ -85,14 +100,6 @@ impl Report {
         self.count(label, 1);
     }
 
-    pub(super) fn count_log_line(&mut self, line: &str) {
-        if let Some((_, label)) =
-            LOGGED_EVENTS.iter().chain(&OPTIONAL_EVENTS).find(|(fragment, _)| line.contains(fragment))
-        {
-            self.increment(label);
-        }
-    }
-
     /// Adds `times` to a counter.
     pub(super) fn count(&mut self, label: &str, times: u64) {
         match self.counters.get_mut(label) {
@@ -113,22 +120,11 @@ impl Report {
         self.mix(other.hash);
     }
 
-    /// Returns the coverage gaps: faults, backpressure states and recovery events that never occurred.
-    pub fn missing(&self, is_cluster: bool) -> Vec<String> {
-        if is_cluster {
-            let faults = Fault::KINDS.into_iter().filter(|label| label.starts_with("fault"));
-            let labels = faults.chain(LOGGED_EVENTS.map(|(_, label)| label)).chain([FOLLOWER_SPLICED]);
-            return labels.filter(|label| !self.counters.contains_key(*label)).map(str::to_owned).collect();
-        }
-        let waits = queues(&ServerStats::default()).map(|(label, _)| label);
-        let faults = Fault::KINDS
-            .into_iter()
-            .take(Fault::SINGLE_NODE_KINDS)
-            .chain([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED])
-            .chain(waits)
-            .map(str::to_owned);
-        let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));
-        faults.chain(recovery_events).filter(|label| !self.counters.contains_key(label)).collect()
+    /// Returns the coverage gaps: the labels that must occur in `seeds` random plans, and did not.
+    pub fn missing(&self, is_cluster: bool, seeds: u64) -> Vec<String> {
+        let mut required = if is_cluster { required_of_cluster(seeds) } else { required_of_node(seeds) };
+        required.retain(|label| !self.counters.contains_key(label));
+        required
     }
 
     /// Serializes the report for the parent process.
@@ -156,6 +152,34 @@ impl Report {
             counters: counters.map(|(label, count)| (label.clone(), count.as_u64().unwrap_or(0))).collect(),
         }
     }
+}
+
+/// Returns the faults and replication paths that `seeds` cluster plans must reach.
+fn required_of_cluster(seeds: u64) -> Vec<String> {
+    let mut labels = Vec::new();
+    for (mark, seeds_min) in CLUSTER_MARKS {
+        if seeds >= seeds_min {
+            labels.push(mark_label(mark));
+        }
+    }
+    if seeds >= FULL_COVERAGE_SEEDS {
+        labels.extend(Fault::KINDS.into_iter().filter(|label| label.starts_with("fault")));
+        labels.extend([CORRUPTION_FOUND, FOLLOWER_SPLICED]);
+    }
+    labels.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the faults, backpressure states and recovery events that `seeds` standalone plans must reach.
+fn required_of_node(seeds: u64) -> Vec<String> {
+    if seeds < FULL_COVERAGE_SEEDS {
+        return Vec::new();
+    }
+    let mut labels = Fault::KINDS[..Fault::SINGLE_NODE_KINDS].to_vec();
+    labels.extend([RECOVERY_POWER_CUT, INPUT_PAUSED, CONNECTION_MOVED]);
+    labels.extend(queues(&ServerStats::default()).map(|(label, _)| label));
+
+    let recovery_events = RecoveryEvent::ALL.iter().map(|event| format!("recovery: {event}"));
+    labels.into_iter().map(str::to_owned).chain(recovery_events).collect()
 }
 
 impl fmt::Display for Report {

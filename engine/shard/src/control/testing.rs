@@ -279,6 +279,7 @@ impl TestCluster {
             Action::Connect { attempt, address } => self.connect(at, attempt, &address),
             Action::Close(connection) => self.close(connection),
             Action::Ready => process.is_ready = true,
+            Action::Mark(_) => {}
             Action::Log { message, .. } => {
                 self.log.push(format!("{} ms, host {host}: {message}", self.now.as_millis()))
             }

@@ -21,7 +21,7 @@ use super::protocol::{
 };
 use super::replica::{Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
 use super::transactions::{TRANSACTION_STATE_TOPIC, ends_transactions};
-use crate::io::{Action, ConnectId, LogLevel};
+use crate::io::{Action, ConnectId, LogLevel, Mark};
 use crate::storage::{FollowerAppendError, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 
@@ -410,6 +410,7 @@ impl Session {
             UpdateKind::Diverged { epoch, end } => {
                 let own = log.epochs.end_of(LeaderEpoch(epoch), log.leader_epoch, log.log_end);
                 let end = own.map_or(end, |(_, own_end)| own_end.min(end));
+                cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
                 cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
                 // An epoch whose records were all deleted can be removed only by starting over.
                 let can_truncate = end < cx.logs.log_end_offset(id);
@@ -423,6 +424,7 @@ impl Session {
                 }
             }
             UpdateKind::Reset(offset) => {
+                cx.actions.push(Action::Mark(Mark::LogReset));
                 cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic, log.index));
                 table.set_resume_offset(id, None);
                 cx.logs.reset(id, offset, cx.actions).is_ok()

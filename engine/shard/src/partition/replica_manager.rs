@@ -24,7 +24,7 @@ use super::fetcher::Fetchers;
 use super::follower_sessions::FollowerSessions;
 use super::leader::Leader;
 use super::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
-use crate::io::{ConnectError, ConnectId, LogLevel};
+use crate::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
 use crate::metrics::ReplicationStats;
 use crate::storage::scrub::Integrity;
 use crate::storage::{LogEvents, LogStore, PartitionId, TruncateError};
@@ -207,6 +207,7 @@ impl Replicas {
         };
         let name = format!("{}-{}", cx.logs.partition(id).topic, cx.logs.partition(id).index);
         if code.is_none() {
+            cx.actions.push(Action::Mark(Mark::CorruptReplicaRepaired));
             (repair.source, self.resubmit_at) = (Some(broker), Some(Instant::ZERO));
             cx.log(
                 LogLevel::Warn,
@@ -504,6 +505,7 @@ impl Replicas {
                 if leader.propose_shrink(now, log, lag_max) {
                     let lagging = leader.proposal.iter().flat_map(|change| &change.remove).map(|broker| broker.0);
                     let (lagging, topic) = (lagging.collect::<Vec<_>>(), &log.topic);
+                    cx.actions.push(Action::Mark(Mark::LaggingFollowerRemoved));
                     cx.log(LogLevel::Info, format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index));
                     self.table.unsent_proposals.insert(id);
                 }

@@ -340,7 +340,7 @@ impl TestBroker {
                 Action::Verify { connection, verification } => self.verifications.push((connection, *verification)),
                 Action::Authenticated(connection) => assert!(self.authenticated.insert(connection), "lifted twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
-                Action::LoadTls(_) => {}
+                Action::LoadTls(_) | Action::Mark(_) => {}
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.pending_io.push_back((op, steps)),
                 Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),

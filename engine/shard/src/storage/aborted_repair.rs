@@ -3,7 +3,7 @@
 //! The entries follow from the segment and the producer snapshot at its base offset. They are written only if they match
 //! the checkpointed summary, so a rebuild cannot expose aborted records. If that fails, the replica is reported as corrupt.
 
-use crate::io::{FileId, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask};
+use crate::io::{Action, FileId, IoResult, LogLevel, Mark, OpId, OpenMode, Step, StorageTask};
 use crate::storage::PartitionId;
 use crate::storage::index_repair::{CHUNK_BYTES, RepairContext, WAITING_MAX};
 use crate::storage::log::aborted::{AbortedFile, AbortedSummary, AbortedTransaction};
@@ -129,7 +129,10 @@ impl AbortedRepair {
                 job.scan(log, position, len, data.get((position % cx.io.block as u64) as usize..).unwrap_or_default())
             }),
             Stage::Write => match data {
-                Ok(_) => return cx.io.log(LogLevel::Info, format!("rebuilt {}", job.file.path(log))),
+                Ok(_) => {
+                    cx.io.actions.push(Action::Mark(Mark::TransactionIndexRebuilt));
+                    return cx.io.log(LogLevel::Info, format!("rebuilt {}", job.file.path(log)));
+                }
                 Err(reason) => Err(reason),
             },
         };

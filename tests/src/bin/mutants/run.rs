@@ -64,6 +64,8 @@ impl Simulator {
         let stdout = String::from_utf8_lossy(&output.stdout);
         match (output.status.code(), first_violation(&stdout)) {
             (Some(0), None) => Ok(None),
+            // A mutant that only causes a coverage gap has survived the checkers.
+            (Some(3), None) if mutant != 0 => Ok(None),
             (Some(1), Some(found)) => Ok(Some(found)),
             (status, _) => {
                 let errors = String::from_utf8_lossy(&output.stderr);

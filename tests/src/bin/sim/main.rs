@@ -6,8 +6,9 @@
 //! cargo run --release -p corelog-tests --bin sim -- --cluster --seed 17 --trace
 //! ```
 //!
-//! Exits with 0 on success, 1 on a violation and 2 on a usage error. The last line has the seed count, the violation
-//! count and a hash of all events, which is independent of the machine and the number of jobs.
+//! Exits with 0 on success, 1 on a violation, 2 on a usage error and 3 if a fault or path that this many seeds must
+//! reach never occurred. The last line has the seed count, the violation count and a hash of all events, which is
+//! independent of the machine and the number of jobs.
 
 mod shrink;
 mod workers;
@@ -28,8 +29,8 @@ use workers::{Job, Outcome};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs with at least this many seeds report coverage gaps.
-const COVERAGE_SEEDS_MIN: u64 = 200;
+/// The exit status of a run that has a coverage gap and no violation.
+const COVERAGE_GAP: u8 = 3;
 
 /// Run the broker in a deterministic simulation with fault injection
 #[derive(Parser)]
@@ -168,11 +169,14 @@ fn run_many(options: &Options) -> ExitCode {
     progress.finish_and_clear();
     let elapsed = began.elapsed().as_secs_f64();
     print!("{all}");
-    if options.seeds >= COVERAGE_SEEDS_MIN && !options.steady && options.scenario.is_none() {
-        for label in all.missing(options.cluster) {
-            println!("{:>12}  {label}", "never");
-        }
+
+    // Fixed, directed and shortened plans are not meant to reach every path.
+    let is_random = !options.steady && options.scenario.is_none() && options.length.is_none();
+    let gaps = if is_random { all.missing(options.cluster, run) } else { Vec::new() };
+    for label in &gaps {
+        println!("coverage gap: {label:?} never occurred in {run} seeds");
     }
+
     let simulated = all.simulated_us as f64 / 1e6;
     println!(
         "{:.1} simulated hours in {elapsed:.0} s ({:.0}x real time); {:.0} requests and {:.0} events per \
@@ -184,7 +188,10 @@ fn run_many(options: &Options) -> ExitCode {
         all.events as f64 / elapsed
     );
     println!("{}", summary(run, failed, &all));
-    ExitCode::from(u8::from(failed > 0))
+    if failed > 0 {
+        return ExitCode::FAILURE;
+    }
+    if gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(COVERAGE_GAP) }
 }
 
 fn summary(seeds: u64, violations: usize, report: &Report) -> String {

@@ -7,6 +7,7 @@ use corelog_shard::metrics::ServerStats;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
+use corelog_shard::storage::log::partition_log::PartitionLog;
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
 use corelog_wire::buffer::ALIGN;
 
@@ -16,7 +17,9 @@ use super::super::indexes;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
-use super::super::report::{CONNECTION_MOVED, FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, queues};
+use super::super::report::{
+    CONNECTION_MOVED, CORRUPTION_FOUND, FOLLOWER_SPLICED, INPUT_PAUSED, RECOVERY_POWER_CUT, mark_label, queues,
+};
 use super::super::trace::{self, Level};
 use super::{SimEvent, World, host};
 
@@ -38,6 +41,11 @@ const FREE_SPACE_US: u64 = 1_000_000;
 /// Returns the index of the core that runs `shard`.
 fn core_of(shard: ShardId) -> usize {
     usize::from(shard.0)
+}
+
+/// Returns whether a log belongs to the transactional workload and has a compacted segment.
+fn is_compacted_with_transactions(log: &&PartitionLog) -> bool {
+    log.topic.starts_with("txn-") && log.segments.iter().any(|segment| segment.cleaned > 0)
 }
 
 impl World {
@@ -353,8 +361,8 @@ impl World {
                 Action::LimitConnections(_) | Action::LoadTls(_) => {}
                 Action::Verify { connection, verification } => self.verify(connection, *verification),
                 Action::Authenticated(_) => {}
+                Action::Mark(mark) => self.report.increment(mark_label(mark)),
                 Action::Log { level, message } => {
-                    self.report.count_log_line(&message);
                     let unrepaired = indexes::failed_rewrite(&message).map(|segment| (node, segment.to_owned()));
                     self.history.torn_indexes.extend(unrepaired);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
@@ -443,6 +451,8 @@ impl World {
                 ("read: read ahead", stats.reads.read_ahead_hits),
                 ("read: page cache bypassed", stats.reads.page_cache_bypasses),
                 ("scrub: pass completed", stats.scrub.passes),
+                (CORRUPTION_FOUND, stats.scrub.errors),
+                ("transaction: log compacted", logs.iter().filter(is_compacted_with_transactions).count() as u64),
             ];
             counts.iter().filter(|(_, count)| *count > 0).for_each(|(label, _)| self.report.increment(label));
             if stats.scrub.errors > 0 && self.plan.disk == DiskPlan::Healthy && self.history.corrupt_segments.is_empty()

@@ -17,7 +17,7 @@ use super::state::{Decision, Inputs, Operation, Status, Transaction, decide};
 use super::{Outcome, Requester};
 use crate::context::Context;
 use crate::coordinator::runtime::{BatchKind, ChangeSet, NewRecord};
-use crate::io::LogLevel;
+use crate::io::{Action, LogLevel, Mark};
 use crate::limits;
 use crate::partition::calls::{Call, CallId, CallOwner};
 use crate::partition::transactions::reserve_weight;
@@ -402,6 +402,7 @@ impl Entry {
         let message =
             format!("aborting the transaction of {:?} after its timeout of {} ms", scope.key.1, aborted.timeout_ms);
         scope.cx.log(LogLevel::Info, message);
+        scope.cx.actions.push(Action::Mark(Mark::TransactionTimedOut));
         self.stage(scope, Some(aborted));
         self.timeout_at = None;
     }
