@@ -5,8 +5,10 @@
 //! - The target is not changed before a whole plan has passed its checks.
 //! - All state is in the target and every step is idempotent, so the command can be killed and run again at any time.
 //! - Making the topics writable is the last change of a cutover.
+//! - The command succeeds only if no selected topic has received records in the source since its cutover.
 
 mod copy;
+mod cutover;
 mod groups;
 mod remote;
 mod settings;
@@ -165,9 +167,29 @@ fn pause_after(started: Instant, least: Duration) -> Duration {
 impl Migration<'_> {
     fn run(&mut self) -> Result<()> {
         self.retry(Self::show_plan)?;
-        if self.options.dry_run {
-            return Ok(());
+        if !self.options.dry_run {
+            self.copy()?;
         }
+        self.retry(Self::check_left_behind)?;
+        if self.pairs.is_empty() && self.plan.is_finished() {
+            print(["all topics are cut over".to_owned()])?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the source has received records since a cutover.
+    fn check_left_behind(&mut self) -> Result<()> {
+        let result = cutover::check_left_behind(&self.plan, &mut self.source, &mut self.target);
+        if let Err(Error::Transient(_)) = result {
+            // The source may have deleted a topic.
+            let plan = self.planner.plan(&mut self.source, &mut self.target)?;
+            self.plan.topics.retain(|topic| plan.topics.iter().any(|it| it.source.id == topic.source.id));
+        }
+        result
+    }
+
+    /// Copies until the verification or the cutover is done, or another process has cut over all topics.
+    fn copy(&mut self) -> Result<()> {
         self.reporter = Reporter::new();
         let (mut sync_at, mut goal, mut quiet) = (Instant::now(), None, None);
         loop {
@@ -179,7 +201,7 @@ impl Migration<'_> {
                 started = Instant::now();
             }
             if self.plan.is_finished() {
-                return print(["all topics are cut over".to_owned()]);
+                return Ok(());
             }
             let is_done = self.plan.is_prepared()
                 && self.retry(|it| {
@@ -265,7 +287,7 @@ impl Migration<'_> {
         );
         show(|out| out.table(&table)).map_err(|failure| Error::Fatal(failure.message))?;
         // Later plans report only new omissions.
-        self.plan.omitted = plan.omitted;
+        self.plan = plan;
         print([summary].into_iter().chain(omitted.into_iter().map(|it| format!("not copied: {it}"))))
     }
 
@@ -334,13 +356,28 @@ impl Migration<'_> {
         print([format!("verified {}, {}", count(changed.len() as u64, "partition"), size::show(bytes))])
     }
 
-    /// Verifies once the target has reached `goal`, the source's end offsets at the first call. Returns whether it did.
+    /// Verifies once the target is stable up to `goal`, the source's end offsets at the first call. Returns whether it
+    /// did.
     fn poll_verify(&mut self, offsets: &Offsets, goal: &mut Option<BTreeMap<Partition, i64>>) -> Result<bool> {
-        let all = || self.pairs.iter().zip(offsets);
-        let goal = goal.get_or_insert_with(|| all().map(|(pair, (it, _))| (pair.source.clone(), it.end)).collect());
-        if all().any(|(pair, (_, copy))| goal.get(&pair.source).is_some_and(|end| copy.end < *end)) {
+        let goal = goal.get_or_insert_default();
+        let mut undecided = None;
+        for (pair, (source, copy)) in self.pairs.iter().zip(offsets) {
+            let end = *goal.entry(pair.source.clone()).or_insert(source.end);
+            if copy.end < end {
+                return Ok(false);
+            }
+            if copy.stable < end {
+                undecided = Some(pair.source.clone());
+            }
+        }
+
+        // Records are compared together with the outcome of their transaction.
+        if let Some(partition) = undecided {
+            self.check_markers(offsets)?;
+            self.reporter.announce(format!("verification is waiting for an open transaction in {partition}"));
             return Ok(false);
         }
+
         self.verify(offsets)?;
         let offsets = self.offsets()?;
         self.follow_groups(&offsets).map(|()| true)
@@ -358,11 +395,17 @@ impl Migration<'_> {
         })
     }
 
-    /// Fails if a complete copy has an open transaction although the source has none.
+    /// Fails if a transaction stays open in a complete copy although it has ended in the source.
     fn check_markers(&mut self, offsets: &Offsets) -> Result<()> {
-        if let Some((pair, (_, copy))) = self.pairs.iter().zip(offsets).find(|(_, (_, copy))| copy.stable < copy.end) {
-            // The marker may have arrived between the requests for the two offsets.
-            if self.target.bounds(std::slice::from_ref(&pair.target))?[0] != *copy {
+        for (pair, (source, copy)) in self.pairs.iter().zip(offsets) {
+            if copy.stable >= copy.end.min(source.stable) {
+                continue;
+            }
+
+            // The marker may be newer than `offsets`, but it is below the end that the source has now.
+            let source = self.source.bounds(std::slice::from_ref(&pair.source))?[0];
+            let now = self.target.bounds(std::slice::from_ref(&pair.target))?[0];
+            if now.end < source.end || now.start < source.start || now.stable != copy.stable {
                 return Err(self.target.transient(format_args!("the offsets of {} are changing", pair.target)));
             }
             return Err(self.source.fatal(format_args!(
@@ -417,7 +460,7 @@ impl Migration<'_> {
             return Ok(false);
         }
         let omitted = Settings::read(&mut self.source)?.apply(&mut self.target)?;
-        let topics = self.retry(|it| it.plan.cut_over(&mut it.target))?;
+        let topics = self.retry(|it| it.plan.cut_over(&mut it.target, &snapshot.0))?;
         self.copiers = None;
         self.reporter.progress.clear();
 
@@ -434,12 +477,7 @@ impl Migration<'_> {
             "cut over {topics} and {groups}; start the clients with {}",
             self.options.connect.addresses()
         )])?;
-        match self.source_bounds().map(|bounds| ends(&mut bounds.into_iter())) {
-            Ok(now) if now != snapshot.0 => {
-                Err(self.source.fatal("records arrived during the cutover and may not be copied"))
-            }
-            _ => Ok(true),
-        }
+        Ok(true)
     }
 }
 

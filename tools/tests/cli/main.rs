@@ -20,6 +20,7 @@ mod migrate;
 mod monitoring;
 mod multi_node;
 mod outages;
+mod proxy;
 mod startup;
 mod tls;
 mod transactions;

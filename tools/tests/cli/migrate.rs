@@ -1,10 +1,13 @@
 //! `corelog migrate` between Corelog clusters. `tests/clients/migration.sh` migrates from Apache Kafka.
 
 use std::io::{BufRead, BufReader};
+use std::sync::atomic::{AtomicU32, Ordering};
 
+use super::proxy::Proxied;
 use super::*;
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::wait_until;
+use corelog_wire::api_key::ApiKey;
 
 /// Kills the process on drop.
 struct Running(std::process::Child);
@@ -82,6 +85,117 @@ fn offsets_mirror_the_source_until_the_cutover() {
     wait_until("the cutover", || cutover.0.try_wait().unwrap().is_some());
     assert!(cutover.0.wait().unwrap().success());
     assert_eq!(offsets(&target, "staged"), ["a 0 10", "b 0 7"]);
+}
+
+/// Returns another handle of a cluster, for use on another thread.
+fn handle(cluster: &Cluster) -> Cluster {
+    Cluster { bootstrap: cluster.bootstrap.clone(), broker: None }
+}
+
+#[test]
+fn verifies_records_that_are_copied_between_offset_requests() {
+    let source = Cluster::spawn(&[]);
+    produce(&source, "t", 0..10);
+
+    // The offsets of a partition take three requests. The import lands after the first or the second.
+    for earlier_requests in [1, 2] {
+        let target = Proxied::spawn("corelog-migrate");
+        let (requests, cluster) = (AtomicU32::new(0), handle(&target.cluster));
+        target.before_request(move |api| match api {
+            ApiKey::Produce => wait_until("the import is due", || requests.load(Ordering::SeqCst) > earlier_requests),
+            ApiKey::ListOffsets if requests.fetch_add(1, Ordering::SeqCst) == earlier_requests => {
+                wait_until("the copy", || records(&cluster, "t").len() == 10);
+            }
+            _ => {}
+        });
+
+        let result = migrate(&source, &target.cluster, "--verify");
+        assert!(result.status == 0 && result.out.contains("verified 1 partition, "), "{}{}", result.out, result.err);
+        assert!(!result.out.contains(", 0 B"), "nothing was compared: {}", result.out);
+    }
+}
+
+#[test]
+fn append_between_offset_requests_is_not_an_open_transaction() {
+    let (source, target) = (Proxied::spawn("corelog-migrate"), Cluster::spawn(&[]));
+    produce(&source.cluster, "t", 0..1);
+    assert_eq!(migrate(&source.cluster, &target, "--verify").status, 0);
+
+    // The plan takes three requests. Each of the next six follows an append, which the target already has.
+    let (requests, from, to) = (AtomicU32::new(0), handle(&source.cluster), handle(&target));
+    source.before_request(move |api| {
+        if api == ApiKey::ListOffsets && (3..9).contains(&requests.fetch_add(1, Ordering::SeqCst)) {
+            produce(&from, "t", 0..1);
+            wait_until("the copy", || records(&to, "t") == records(&from, "t"));
+        }
+    });
+
+    let result = migrate(&source.cluster, &target, "--cutover --idle 10ms");
+    assert!(result.status == 0 && !result.err.contains("open transaction"), "{}", result.err);
+    assert_eq!(records(&target, "t").len(), 7);
+}
+
+#[test]
+fn verification_waits_for_an_open_transaction() {
+    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    source.run_ok(&words("topic create t"));
+    let mut producer = transactions::Producer::new(&source, "t");
+    producer.write("first");
+    produce(&source, "t", 0..10);
+
+    let mut command = target.command(&["migrate", "--from", &source.bootstrap, "--verify"]);
+    let mut verify = Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut notices = BufReader::new(verify.0.stderr.take().unwrap()).lines();
+    assert!(notices.any(|line| line.unwrap().contains("waiting for an open transaction in t-0")));
+
+    producer.end(true);
+    assert!(wait_for_exit(&mut verify.0).success());
+    let out = std::io::read_to_string(verify.0.stdout.take().unwrap()).unwrap();
+    assert!(out.contains("verified 1 partition, ") && !out.contains(", 0 B"), "{out}");
+}
+
+#[test]
+fn records_left_behind_fail_the_command() {
+    let (source, target) = (Cluster::spawn(&[]), Proxied::spawn("corelog-migrate"));
+    for topic in ["early", "late"] {
+        produce(&source, topic, 0..10);
+    }
+    let assert_left_behind = |options: &str, expected: &str| {
+        let result = migrate(&source, &target.cluster, options);
+        let expected = format!("left behind: {expected};");
+        assert!(result.status == 1 && result.err.contains(&expected), "{options}: {}", result.err);
+    };
+
+    // The target's own records must not hide the source's.
+    assert_eq!(migrate(&source, &target.cluster, "--cutover --idle 10ms --topic late").status, 0);
+    produce(&target.cluster, "late", 0..5);
+    assert_eq!(migrate(&source, &target.cluster, "--verify").status, 0);
+    produce(&source, "late", 10..11);
+    for options in ["--verify", "--dry-run", "--topic late", "--cutover --topic late"] {
+        assert_left_behind(options, "late-0 (1 offset from 10)");
+    }
+
+    // These records arrive just before the topic becomes writable.
+    let from = handle(&source);
+    target.before_request(move |api| {
+        if api == ApiKey::IncrementalAlterConfigs {
+            produce(&from, "early", 10..12);
+        }
+    });
+    assert_left_behind("--cutover --idle 10ms --topic early", "early-0 (2 offsets from 10)");
+}
+
+#[test]
+fn cutover_without_stored_offsets_is_compared_with_the_target() {
+    let (source, target) = (Cluster::spawn(&[]), Cluster::spawn(&[]));
+    produce(&source, "t", 0..10);
+    assert_eq!(migrate(&source, &target, "--verify").status, 0);
+    target.run_ok(&words("config set topic:t corelog.migration.active=false"));
+    assert!(migrate(&source, &target, "--verify").out.ends_with("all topics are cut over\n"));
+
+    produce(&source, "t", 10..11);
+    let result = migrate(&source, &target, "--verify");
+    assert!(result.status == 1 && result.err.contains("t-0 (1 offset from 10)"), "{}", result.err);
 }
 
 #[test]

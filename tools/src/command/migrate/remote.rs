@@ -53,7 +53,7 @@ pub(super) fn warn_if_lasting(since: Instant, message: &str) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) start: i64,
-    /// The last stable offset.
+    /// The last stable offset, at most `end`. It is lower only if a transaction below `end` is open.
     pub(super) stable: i64,
     /// The high watermark.
     pub(super) end: i64,
@@ -242,7 +242,7 @@ impl Remote {
         PartitionError { code: rejection.error, error: self.rejected(partition, rejection) }
     }
 
-    /// Returns the offsets of `partitions`. They are read in ascending order, so `start <= stable <= end`.
+    /// Returns the offsets of `partitions`. Each takes a request of its own, and the logs may grow meanwhile.
     pub(super) fn bounds(&mut self, partitions: &[Partition]) -> Result<Vec<Bounds>> {
         let mut list = |timestamp, read_committed| -> Result<Vec<i64>> {
             let entries = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
@@ -250,9 +250,15 @@ impl Remote {
             let results = self.scatter(entries, (|_| 0, 0), build, log_copy::decode_list_offsets);
             results.into_iter().map(|result| result.map_err(|failure| failure.error)).collect()
         };
-        let (starts, stables) = (list(EARLIEST_TIMESTAMP, false)?, list(LATEST_TIMESTAMP, true)?);
-        let all = starts.into_iter().zip(stables).zip(list(LATEST_TIMESTAMP, false)?);
-        Ok(all.map(|((start, stable), end)| Bounds { start, stable, end }).collect())
+        let starts = list(EARLIEST_TIMESTAMP, false)?;
+
+        // The end comes first. A stable offset that is read earlier would be below it after any append, as if a
+        // transaction were open.
+        let ends = list(LATEST_TIMESTAMP, false)?;
+        let stables = list(LATEST_TIMESTAMP, true)?;
+
+        let all = starts.into_iter().zip(stables).zip(ends);
+        Ok(all.map(|((start, stable), end)| Bounds { start, stable: stable.min(end), end }).collect())
     }
 }
 

@@ -12,6 +12,7 @@ use corelog_wire::api::incremental_alter_configs::{DELETE_OPERATION, SET_OPERATI
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
+use super::cutover::EndOffsets;
 use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
 
 /// Broker-owned topics that not every Kafka version marks as internal.
@@ -47,8 +48,10 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Topic {
     pub(super) source: TopicDescription,
-    target: Option<TopicDescription>,
+    pub(super) target: Option<TopicDescription>,
     pub(super) state: State,
+    /// The source's end offsets at the cutover, if the target has stored them.
+    pub(super) cutover_ends: Option<EndOffsets>,
     pub(super) replication_factor: usize,
     /// The overrides that the target should have, without the migration's own.
     pub(super) configs: Configs,
@@ -96,6 +99,14 @@ pub(super) fn matches(pattern: &str, name: &str) -> bool {
 
 fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
     entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
+}
+
+/// Splits a value of [`SOURCE_CONFIG`] into the source topic's identity and the offsets that its cutover has appended.
+fn split_source_config(value: &str) -> (&str, Option<EndOffsets>) {
+    match value.rsplit_once('@') {
+        Some((identity, ends)) => (identity, EndOffsets::parse(ends)),
+        None => (value, None),
+    }
 }
 
 /// Returns whether none of these topics of the target is cut over.
@@ -168,9 +179,10 @@ impl Planner {
         for source in sources {
             let (entries, existing) = (&source_configs[&source.name], targets.remove(&source.name));
             let current = target_configs.get(&source.name).map_or(&[][..], Vec::as_slice);
+            let (identity, cutover_ends) = split_source_config(value_of(current, SOURCE_CONFIG));
             let state = match &existing {
                 None => State::Missing,
-                Some(_) if value_of(current, SOURCE_CONFIG) != plan.identity(&source) => State::Empty,
+                Some(_) if identity != plan.identity(&source) => State::Empty,
                 Some(_) if value_of(current, ACTIVE_CONFIG) == "true" => State::Copying,
                 Some(_) => State::CutOver,
             };
@@ -198,6 +210,7 @@ impl Planner {
                 source,
                 target: existing,
                 state,
+                cutover_ends,
                 configs,
             });
         }
@@ -279,7 +292,7 @@ impl Plan {
         [(ACTIVE_CONFIG.to_owned(), "true".to_owned()), (SOURCE_CONFIG.to_owned(), self.identity(&topic.source))]
     }
 
-    fn in_state(&self, state: State) -> impl Iterator<Item = &Topic> {
+    pub(super) fn in_state(&self, state: State) -> impl Iterator<Item = &Topic> {
         self.topics.iter().filter(move |topic| topic.state == state)
     }
 
@@ -344,10 +357,28 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes the topics writable. Returns their number.
-    pub(super) fn cut_over(&self, target: &mut Remote) -> Result<usize> {
-        alter_configs(target, self.in_state(State::Copying).map(|topic| (topic, vec![change(ACTIVE_CONFIG, None)])))?;
-        Ok(self.in_state(State::Copying).count())
+    /// Makes the topics writable and stores `ends`, the end offsets of [`Self::pairs`]. Returns the number of topics.
+    pub(super) fn cut_over(&mut self, target: &mut Remote, ends: &[i64]) -> Result<usize> {
+        let mut changes = Vec::new();
+        let mut all_ends = Vec::new();
+        let mut remaining = ends;
+        for topic in self.in_state(State::Copying) {
+            let ends = remaining.split_off(..topic.source.partitions.len()).expect("every partition is copied");
+            let ends = EndOffsets::new(ends);
+            let source = format!("{}@{ends}", self.identity(&topic.source));
+            changes.push((topic, vec![change(ACTIVE_CONFIG, None), change(SOURCE_CONFIG, Some(&source))]));
+            all_ends.push(ends);
+        }
+        assert!(remaining.is_empty(), "only the partitions of the plan are copied");
+        alter_configs(target, changes.into_iter())?;
+
+        // A new plan could miss the change, because a broker of the target may lag.
+        let count = all_ends.len();
+        for (topic, ends) in self.topics.iter_mut().filter(|topic| topic.state == State::Copying).zip(all_ends) {
+            topic.state = State::CutOver;
+            topic.cutover_ends = Some(ends);
+        }
+        Ok(count)
     }
 }
 

@@ -444,7 +444,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Text,
         default: Some(""),
         synonyms: &[],
-        doc: "The cluster id and topic id from which `corelog migrate` copied this topic.",
+        doc: "The cluster id and topic id from which `corelog migrate` copied this topic, and its offsets at the cutover.",
         // Only the tool reads it.
         effect: Effect::Field(|_, _| Ok(())),
     },
