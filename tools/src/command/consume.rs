@@ -6,6 +6,7 @@
 mod group;
 mod printer;
 mod queue;
+mod queue_end;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -70,7 +71,7 @@ pub(crate) struct Consume {
     #[arg(long, short = 'g', value_name = "GROUP", conflicts_with = "partition",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// Share group to join; with --exit, stops when no record is available
+    /// Share group to join; with --exit, stops when the group has finished the records that existed at startup
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "group", "from", "isolation"],
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     queue: Option<String>,
@@ -126,7 +127,7 @@ impl Consume {
             return self.run_in_group(&mut driver, group, partition_count);
         }
         if let Some(group) = &self.queue {
-            return self.run_in_queue(&mut driver, group);
+            return self.run_in_queue(&mut driver, group, partition_count);
         }
         let partitions = self.partitions(partition_count)?;
         let ends = self.assign(&mut driver, &partitions)?;

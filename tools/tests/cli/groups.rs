@@ -1,9 +1,13 @@
 //! `corelog group` and `corelog consume --group`.
 
 use super::*;
+use corelog_client::admin::{self, ConfigChange, Resource};
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::{GroupConfig, GroupProtocol};
+use corelog_client::share::{ShareConfig, ShareConsumer, ShareEvent};
+use corelog_wire::api::describe_configs::GROUP_RESOURCE;
+use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 
 #[test]
 fn resumes_at_committed_offsets() {
@@ -57,11 +61,66 @@ fn queue_accepts_only_printed_records() {
     assert_eq!(rows(&cluster.run_ok(&["group", "describe", &group]))[0][1..5], ["0", "5", "10", "5"]);
     assert_eq!(consume(&["--exit"]).lines().count(), 5);
     cluster.run_ok(&["group", "reset-offsets", &group, "--all-topics", "--to", "-1", "--execute"]);
-    // With `--exit`, the command could stop while the broker still reloads the share partition.
-    assert_eq!(consume(&["--count", "1"]), "0-9\n");
+    assert_eq!(consume(&["--exit"]), "0-9\n");
     assert_eq!(cluster.run_ok(&["group", "delete-offsets", &group, "--topic", &topic]), format!("{topic}\t0\n"));
     assert_eq!(cluster.run_ok(&["group", "describe", &group]), "");
     cluster.run_ok(&["group", "delete", &group]);
+}
+
+#[test]
+fn queue_exit_waits_for_unavailable_records() {
+    let cluster = Cluster::start();
+    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    cluster.run_ok(&["topic", "create", &topic]);
+    fill(&cluster, &topic, 1, 2);
+    cluster.run_ok(&["group", "reset-offsets", &group, "--queue", "--topic", &topic, "--to", "0", "--execute"]);
+
+    // Another member locks the records, so that all fetches are empty.
+    let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+    let mut holder = ShareConsumer::new(ShareConfig::new(&group, &topic, 1));
+    corelog_harness::wait_until("the records are locked", || {
+        driver.poll(Duration::from_millis(50));
+        let (client, now) = driver.client_mut();
+        let is_locked = matches!(holder.take_event(now, client), Some(ShareEvent::Acquired(_)));
+        holder.set_paused(is_locked);
+        holder.send(now, client);
+        is_locked
+    });
+
+    let mut command = cluster.command(&["consume", &topic, "--queue", &group, "--exit"]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notices = BufReader::new(child.stderr.take().unwrap()).lines();
+    let has_waited = notices.any(|line| line.unwrap().contains("has not finished partition 0"));
+    assert!(has_waited, "the command stopped with two records in the queue");
+
+    // Closing the connection releases the locks.
+    drop(driver);
+    assert!(wait_for_exit(&mut child).success());
+    assert_eq!(text(&child.wait_with_output().unwrap().stdout), "0-0\n0-1\n");
+}
+
+#[test]
+fn queue_exit_respects_the_group_configs() {
+    let cluster = Cluster::start();
+    let (topic, group) = (unique_name("queue"), unique_name("queue"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
+    fill(&cluster, &topic, 1, 2);
+
+    let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+    let value = Some("read_committed".to_owned());
+    let change = ConfigChange { name: "share.isolation.level".to_owned(), operation: SET_OPERATION, value };
+    let changes = vec![(Resource { kind: GROUP_RESOURCE, name: group.clone() }, vec![change])];
+    let response = driver.call(admin::alter_configs(changes, false)).unwrap();
+    assert!(admin::decode_alter_configs(&response).unwrap()[0].1.is_ok());
+
+    let consume = || cluster.run_ok(&["consume", &topic, "--queue", &group, "--exit"]);
+    assert_eq!(consume(), "", "a new group starts at the end");
+
+    let mut producer = transactions::Producer::new(&cluster, &topic);
+    producer.write("committed");
+    producer.end(true);
+    producer.write("open");
+    assert_eq!(consume(), "committed\n");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! A record is accepted only after it was written to stdout. On exit, the records that were not are released.
 
 use super::printer::{Chunk, PrintedOffset, Printer};
+use super::queue_end::QueueEnd;
 use super::{Consume, POLL_TIMEOUT};
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
@@ -16,11 +17,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// Empty fetches after which `--exit` stops. The first may end before the broker has loaded the group's state.
+/// Empty fetches after which `--exit` no longer expects the broker to store a first position for the group.
 const EMPTY_FETCHES: u32 = 3;
 
 impl Consume {
-    pub(super) fn run_in_queue(&self, driver: &mut Driver, group: &str) -> Result<(), Failure> {
+    pub(super) fn run_in_queue(&self, driver: &mut Driver, group: &str, partitions: usize) -> Result<(), Failure> {
+        let mut end = None;
+        if self.exit {
+            let partitions = self.partitions(partitions)?;
+            end = Some(QueueEnd::new(driver, group, &self.topic, &partitions, self.connect.timeout())?);
+        }
+
         let config = ShareConfig::new(group, &self.topic, random_id());
         let records_max = config.max_records;
         let mut consumer = ShareConsumer::new(ShareConfig { is_record_limit: true, ..config });
@@ -58,7 +65,15 @@ impl Consume {
             if let Err(error) = accept_printed(&mut consumer, &mut printer, &mut printing) {
                 (result, is_output_open) = (result.and(error.result()), false);
             }
-            let is_done = remaining == 0 || result.is_err() || self.exit && consumer.is_idle(EMPTY_FETCHES);
+            if let Some(end) = &mut end
+                && closing_since.is_none()
+                && result.is_ok()
+                && printer.is_idle()
+            {
+                let printed = self.count.unwrap_or(u64::MAX) - remaining;
+                result = end.check(driver, printed, consumer.is_idle(EMPTY_FETCHES));
+            }
+            let is_done = remaining == 0 || result.is_err() || end.as_ref().is_some_and(QueueEnd::is_reached);
             if is_done && printer.is_idle()
                 || !is_output_open
                 || is_reader_closed
@@ -69,6 +84,7 @@ impl Consume {
             }
             consumer.set_paused(is_done || !printer.is_idle());
             consumer.set_max_records(i32::try_from(remaining).unwrap_or(i32::MAX).min(records_max));
+            let (client, now) = driver.client_mut();
             consumer.send(now, client);
             if consumer.is_closed() {
                 return result;
