@@ -6,6 +6,8 @@ pub mod broker;
 pub mod cluster;
 pub mod formats;
 
+use std::fmt::Display;
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use nix::libc;
@@ -44,6 +46,39 @@ pub fn poll<T>(timeout: Duration, mut probe: impl FnMut() -> Option<T>) -> Optio
         }
         std::thread::sleep(timeout.checked_sub(start.elapsed())?.min(Duration::from_millis(5)));
     }
+}
+
+/// A wait for a broker that is longer than this is a stall. It is the default of `offsets.commit.timeout.ms`, which some
+/// tests raise.
+const STALL: Duration = Duration::from_secs(5);
+
+/// Reports a stall that the test tolerates, because the machine may have caused it. `tests/run` counts these lines.
+pub fn report_stall(description: &str) {
+    let thread = std::thread::current();
+    let line = format!("\nstall: {}: {description}\n", thread.name().unwrap_or("a thread"));
+
+    // The test harness would capture `eprintln!`.
+    let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// Reports a stall if `operation`, which began at `start` and has just ended, took too long.
+pub fn report_if_stalled(operation: impl Display, start: Instant) {
+    if start.elapsed() > STALL {
+        report_stall(&format!("{operation} took {:.1?}", start.elapsed()));
+    }
+}
+
+/// Removes the stall notices from the stderr of a `corelog` command, and reports each of them.
+pub fn take_stall_notices(stderr: &str) -> String {
+    let mut rest = String::new();
+    for line in stderr.split_inclusive('\n') {
+        if line.ends_with("; still trying\n") || line.contains("waiting for the other members") {
+            report_stall(line.trim_end());
+        } else {
+            rest.push_str(line);
+        }
+    }
+    rest
 }
 
 /// Runs `work` on a thread whose io_uring system calls fail with `EPERM`, as under Docker's default seccomp profile.

@@ -14,6 +14,7 @@ use corelog_wire::api::describe_log_dirs::{DescribeLogDirsRequest, VOLUME_BYTES_
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::init_producer_id::InitProducerIdRequest;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::error_code::ErrorCode;
@@ -24,6 +25,10 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage};
 
 pub use super::WAIT_MAX;
+use super::report_if_stalled;
+
+/// Requests that wait for records or for other clients by design.
+pub(crate) const LONG_POLLS: [ApiKey; 4] = [ApiKey::Fetch, ApiKey::ShareFetch, ApiKey::JoinGroup, ApiKey::SyncGroup];
 
 /// The timeout sent in requests.
 const TIMEOUT_MS: i32 = WAIT_MAX.as_millis() as i32;
@@ -38,6 +43,8 @@ const DESCRIBE_LOG_DIRS_VERSION: i16 = 4;
 pub struct Client {
     stream: TcpStream,
     next_id: i32,
+    /// The API of the last request.
+    api: Option<ApiKey>,
 }
 
 /// The result of a Produce request for one partition.
@@ -79,7 +86,7 @@ impl Client {
     fn new(stream: TcpStream) -> Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WAIT_MAX))?;
-        Ok(Self { stream, next_id: 1 })
+        Ok(Self { stream, next_id: 1, api: None })
     }
 
     /// Returns the underlying socket.
@@ -97,6 +104,7 @@ impl Client {
     pub fn send<'a, R: Request<'a>>(&mut self, version: i16, request: &R) -> Result<i32> {
         let id = self.next_id;
         self.next_id += 1;
+        self.api = Some(R::KEY);
         self.send_bytes(&request_bytes(id, version, request))?;
         Ok(id)
     }
@@ -109,12 +117,17 @@ impl Client {
 
     /// Reads a response frame, without the length prefix.
     pub fn receive(&mut self) -> Result<Vec<u8>> {
-        let deadline = Instant::now() + WAIT_MAX;
+        let start = Instant::now();
+        let deadline = start + WAIT_MAX;
         let mut length = [0; 4];
         self.read_exact(&mut length, deadline)?;
         let length = usize::try_from(i32::from_be_bytes(length)).map_err(|_| ErrorKind::InvalidData)?;
         let mut frame = vec![0; length];
         self.read_exact(&mut frame, deadline)?;
+
+        if let Some(api) = self.api.filter(|api| !LONG_POLLS.contains(api)) {
+            report_if_stalled(api, start);
+        }
         Ok(frame)
     }
 

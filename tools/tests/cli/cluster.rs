@@ -1,11 +1,12 @@
 //! Test fixture that runs client commands against a broker.
 
 use super::broker::{Broker, text};
+use corelog_harness::{report_if_stalled, take_stall_notices};
 use serde_json::Value;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Timeout for every wait.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -21,12 +22,6 @@ pub(crate) struct CommandOutput {
     pub(crate) status: i32,
     pub(crate) out: String,
     pub(crate) err: String,
-}
-
-/// Removes the notices that a slow machine causes from a command's stderr.
-pub(crate) fn without_stall_notices(err: &str) -> String {
-    let is_notice = |line: &str| line.ends_with("; still trying\n") || line.contains("waiting for the other members");
-    err.split_inclusive('\n').filter(|line| !is_notice(line)).collect()
 }
 
 impl Cluster {
@@ -71,8 +66,9 @@ impl Cluster {
         command
     }
 
-    /// Runs a command to completion with `input` on stdin. Omits stall notices from its stderr.
+    /// Runs a command to completion with `input` on stdin. Stalls are reported, and omitted from its stderr.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
+        let start = Instant::now();
         let mut command = self.command(arguments);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
@@ -81,7 +77,12 @@ impl Cluster {
         let writing = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let output = child.wait_with_output().unwrap();
         writing.join().unwrap();
-        let err = without_stall_notices(&text(&output.stderr));
+
+        // A slow commit causes no notice. Benchmarks and migrations take long by design.
+        if !matches!(arguments.first(), Some(&"bench" | &"migrate")) {
+            report_if_stalled(format_args!("corelog {}", arguments.join(" ")), start);
+        }
+        let err = take_stall_notices(&text(&output.stderr));
         CommandOutput { status: output.status.code().unwrap(), out: text(&output.stdout), err }
     }
 

@@ -542,7 +542,7 @@ fn produce_fails_when_broker_dies() {
     assert_eq!(wait_for_exit(&mut child).code(), Some(1));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
-    let err = cluster::without_stall_notices(&err);
+    let err = corelog_harness::take_stall_notices(&err);
     let reports_line = |line: u32| {
         ["could not be", "may or may not have been"]
             .iter()

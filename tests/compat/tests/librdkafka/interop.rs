@@ -19,6 +19,7 @@ use corelog_client::group_member::{GroupConfig, GroupEvent};
 use corelog_client::offsets::offsets;
 use corelog_client::producer::{Acks, EnqueueError};
 use corelog_tests::harness::broker::{Broker, Options, binary};
+use corelog_tests::harness::take_stall_notices;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
 use rdkafka::config::ClientConfig;
@@ -57,8 +58,7 @@ fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
     child.stdin.take().expect("piped").write_all(input).expect("write");
     let output = child.wait_with_output().expect("process exit");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let has_only_stall_notices = stderr.lines().all(|line| line.ends_with("; still trying"));
-    assert!(output.status.success() && has_only_stall_notices, "{arguments:?}: {stderr}");
+    assert!(output.status.success() && take_stall_notices(&stderr).is_empty(), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use corelog_tests::harness::broker::{Broker, Options, http_get};
-use corelog_tests::harness::wait_until;
+use corelog_tests::harness::{report_if_stalled, wait_until};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
@@ -83,7 +83,10 @@ impl Member {
             None => Ok(()),
             Some(Ok(message)) => {
                 self.read.push((message.partition(), message.offset()));
-                match self.consumer.commit_message(&message, CommitMode::Sync) {
+                let start = Instant::now();
+                let result = self.consumer.commit_message(&message, CommitMode::Sync);
+                report_if_stalled("OffsetCommit", start);
+                match result {
                     // The partition's next owner reads the record again.
                     Err(KafkaError::ConsumerCommit(
                         RDKafkaErrorCode::RebalanceInProgress
