@@ -101,8 +101,18 @@ const OPERATIONS: &[&str] = &[
     "remove shard directory",
 ];
 
-/// Operations that occur only after specific crashes and cannot be triggered reliably, or that have no effect under this load.
-const RARE: &[&str] = &["remove partition directory", "remove transaction index"];
+/// Points that cannot be reached reliably.
+const RARE: &[&str] = &[
+    // These occur only after specific crashes.
+    "before remove partition directory",
+    "during remove partition directory",
+    "after remove partition directory",
+    // These have no effect under this load.
+    "before remove transaction index",
+    "after remove transaction index",
+    // Only a write above 1 MiB has a point between its pieces. A checkpoint grows that large late in a long run.
+    "during write checkpoint",
+];
 
 /// The names of all points.
 fn points() -> impl Iterator<Item = String> {
@@ -207,10 +217,8 @@ impl CrashPointSweep {
     /// If a broker passed an unlisted point.
     pub fn finish(&self) {
         let passed = std::fs::read_to_string(self.passed.path()).expect("read the crash point log");
-        let known: BTreeSet<String> = points().collect();
-        // Only a write above 1 MiB has a point between its pieces, such as that of a checkpoint late in a long run.
-        let is_rare = |point: &str| point.starts_with("during write") || RARE.iter().any(|it| point.ends_with(it));
-        let unknown: BTreeSet<_> = passed.lines().filter(|point| !known.contains(*point) && !is_rare(point)).collect();
+        let known: BTreeSet<String> = points().chain(RARE.iter().map(|&point| point.to_owned())).collect();
+        let unknown: BTreeSet<_> = passed.lines().filter(|point| !known.contains(*point)).collect();
         assert!(unknown.is_empty(), "unlisted crash points: {unknown:#?}");
     }
 }
