@@ -5,13 +5,13 @@ cd "$(dirname "$0")"
 . ./dependencies.sh
 . ./check.sh
 
-# The guide's ports are 1909N and 1919N. Alice retries, because a node may lag behind the creation of her user and ACLs.
+# The guide's ports are 1909N and 1919N.
 is_taken() { for port in "$1"{0,1}9{1,2,3}; do (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null && return; done; }
 until prefix=$((20 + RANDOM % 12)) && ! is_taken $prefix; do :; done
 {
     echo 'trap '\''kill -KILL $(jobs -p); wait'\'' EXIT'
     sed -n '/^## From nothing to a secured cluster/,/^## /p' ../../docs/security.md | sed -n '/^```sh/,/^```/{/^```/!p}' |
-        sed -E "s/:19([01]9)/:$prefix\1/g; s/^[^!].* alice.properties$/until &; do sleep 1; done/"
+        sed -E "s/:19([01]9)/:$prefix\1/g"
 } >"$scratch/guide"
 mkdir "$scratch/bin"
 ln -s "$(realpath "$corelog")" "$scratch/bin/corelog"
