@@ -188,7 +188,7 @@ impl Producer {
         waiting.min(self.records_left)
     }
 
-    /// Number of acknowledged records.
+    /// Number of acknowledged records, or of sent ones with `acks=0`.
     pub fn served(&self) -> u64 {
         self.served
     }
@@ -305,6 +305,7 @@ impl Producer {
         self.writing = None;
         if self.producer_config.acks == 0 {
             let request = self.in_flight.pop_front().expect("request is in flight");
+            self.served += request.batch.due.count;
             context.sent(&request.batch);
         }
         Ok(true)

@@ -17,7 +17,7 @@ use nix::time::ClockId;
 use super::consumer::Consumer;
 use super::context::Context;
 use super::drain::{Outstanding, check_timeout};
-use super::interval_stats::IntervalStats;
+use super::interval_stats::{IntervalStats, LATE};
 use super::producer::Producer;
 use super::schedule::SECOND;
 use super::socket::Socket;
@@ -54,6 +54,13 @@ impl Client {
         match self {
             Self::Producer(producer) => producer.is_blocked(),
             Self::Consumer(consumer) => consumer.is_blocked(),
+        }
+    }
+
+    fn served(&self) -> u64 {
+        match self {
+            Self::Producer(producer) => producer.served(),
+            Self::Consumer(consumer) => consumer.served(),
         }
     }
 
@@ -107,12 +114,14 @@ pub struct ClientTotal {
     pub records: u64,
 }
 
-/// Timer and epoll state of a client.
+/// Timer, epoll and measurement state of a client.
 #[derive(Clone, Copy, Debug, Default)]
 struct ClientState {
     /// Next wake-up time, or 0 for none.
     wakes_at: u64,
     wants_writable: bool,
+    /// Records of the warm-up.
+    unmeasured: u64,
 }
 
 /// Drives a set of clients with one epoll instance and a timer heap.
@@ -124,20 +133,27 @@ pub struct Worker {
     epoll: Epoll,
     wakes: BinaryHeap<Reverse<(u64, usize)>>,
     reports: Sender<IntervalReport>,
+    until_records: Option<u64>,
     interval: i64,
     cpu: u64,
 }
 
 impl Worker {
-    /// Creates a worker that sends its statistics to `reports`.
-    pub fn new(context: Context, clients: Vec<Client>, reports: Sender<IntervalReport>) -> Result<Self> {
+    /// Creates a worker that sends its statistics to `reports`. With `until_records`, it closes its window once every
+    /// client has that many measured records.
+    pub fn new(
+        context: Context,
+        clients: Vec<Client>,
+        until_records: Option<u64>,
+        reports: Sender<IntervalReport>,
+    ) -> Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         for (number, client) in clients.iter().enumerate() {
             epoll.add(client.socket(), EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
         }
         let interval = context.window.interval_of(0);
         let states = vec![ClientState::default(); clients.len()];
-        Ok(Self { context, clients, states, epoll, wakes: BinaryHeap::new(), reports, interval, cpu: 0 })
+        Ok(Self { context, clients, states, epoll, wakes: BinaryHeap::new(), reports, until_records, interval, cpu: 0 })
     }
 
     /// Runs until the clients finish, time runs out or `stop` is set. Statistics are reported even if a client fails.
@@ -250,10 +266,19 @@ impl Worker {
 
     /// Reports the statistics if a new interval has started.
     fn report_interval(&mut self, now: u64) -> Result<()> {
-        let interval = self.context.window.interval_of(now);
+        let mut interval = self.context.window.interval_of(now);
         if interval == self.interval {
             return Ok(());
         }
+        if self.interval < 0 {
+            for (client, state) in self.clients.iter().zip(&mut self.states) {
+                state.unmeasured = client.served();
+            }
+        } else if self.has_enough_records() {
+            self.context.window.ends = self.context.window.ends.min(now);
+            interval = LATE;
+        }
+
         let cpu = cpu_time();
         self.context.stats.count(GENERATOR_CPU, cpu - std::mem::replace(&mut self.cpu, cpu));
         let stats = std::mem::take(&mut self.context.stats);
@@ -264,6 +289,11 @@ impl Worker {
             served: Vec::new(),
         });
         check_timeout(self.oldest_request_at(), now)
+    }
+
+    fn has_enough_records(&self) -> bool {
+        let Some(records) = self.until_records else { return false };
+        self.clients.iter().zip(&self.states).all(|(client, state)| client.served() - state.unmeasured >= records)
     }
 
     /// Abandons outstanding records and sends the final report.
@@ -277,10 +307,11 @@ impl Worker {
         let missing = self.context.abandon();
         self.context.stats.count(GENERATOR_CPU, cpu_time() - self.cpu);
         let stats = std::mem::take(&mut self.context.stats);
-        let served = self.clients.iter().map(|client| match client {
-            Client::Producer(producer) => ClientTotal { is_producer: true, records: producer.served() },
-            Client::Consumer(consumer) => ClientTotal { is_producer: false, records: consumer.served() },
-        });
+        let total = |client: &Client| ClientTotal {
+            is_producer: matches!(client, Client::Producer(_)),
+            records: client.served(),
+        };
+        let served = self.clients.iter().map(total);
         let _ = self.reports.send(IntervalReport { interval: self.interval, stats, served: served.collect() });
         missing
     }

@@ -40,6 +40,8 @@ pub struct RunConfig {
     pub warm_up: Duration,
     /// Maximum measured time.
     pub duration: Duration,
+    /// If set, a worker of [`run`] ends after the first interval by which each client has this many measured records.
+    pub until_records: Option<u64>,
     /// Reporting interval.
     pub interval: Duration,
     /// Core of each worker; workers without an entry are not pinned.
@@ -96,7 +98,7 @@ pub fn run(
         let worker = |spec: WorkerSpec| {
             let mut context = Context::new(clock, window);
             (context.trackers, context.verifiers) = (spec.trackers, spec.verifiers);
-            let worker = Worker::new(context, spec.clients, reports.clone())?;
+            let worker = Worker::new(context, spec.clients, timing.until_records, reports.clone())?;
             Ok(move |abort: &AtomicBool| worker.work(abort))
         };
         specs.into_iter().map(worker).collect()
@@ -263,7 +265,7 @@ impl Aggregator {
                 ..IntervalStats::default()
             };
             late.count(OVERDUE, stats.counts.get(OVERDUE).copied().unwrap_or(0));
-            self.write_log(&late, self.window.ends, end);
+            self.write_log(&late, self.window.ends.min(end), end);
             self.measured.stats.add(&late);
             return;
         }
@@ -321,6 +323,7 @@ mod tests {
         let timing = RunConfig {
             warm_up: Duration::ZERO,
             duration: Duration::from_secs(3600),
+            until_records: None,
             interval: Duration::from_secs(1),
             // More cores than workers.
             cores: vec![0, 0, 0, 0],

@@ -8,7 +8,9 @@ use clap::Args;
 use corelog_client::wire::compression::Compression;
 
 use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
-use super::options::{FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
+use super::options::{
+    CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions,
+};
 use super::{Bench, outcome, with_topic};
 use crate::load::consumer::ReadMode;
 use crate::load::distribution::{Keys, Sizes};
@@ -41,12 +43,14 @@ pub struct Connections {
     topic: TopicOptions,
     #[command(flatten)]
     run: RunOptions,
+    #[command(flatten)]
+    count: CountOptions,
 }
 
 impl Connections {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let timing = self.run.timing()?;
+        let timing = self.count.timing(&self.run)?;
         let active = self
             .connections
             .checked_sub(self.idle)

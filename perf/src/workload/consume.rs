@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::clients::{ConsumerSpec, add_consumers, worker_specs};
 use super::fill::FillOptions;
-use super::options::{FetchOptions, RecordOptions, RecordedOptions, RunOptions, TopicOptions};
+use super::options::{CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
 use crate::Result;
 use crate::load::connect_latency::SocketPool;
@@ -32,12 +32,14 @@ pub struct Consume {
     topic: TopicOptions,
     #[command(flatten)]
     run: RunOptions,
+    #[command(flatten)]
+    count: CountOptions,
 }
 
 impl Consume {
     /// Runs the workload. Fails if nothing could be measured.
     pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
-        let timing = self.run.timing()?;
+        let timing = self.count.timing(&self.run)?;
         with_topic(bench, &self.topic, |bench, topic| {
             self.fill.fill(bench, topic, &self.records)?;
             let (mut begin, end) = topic.range(&mut bench.driver)?;

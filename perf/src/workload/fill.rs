@@ -94,6 +94,7 @@ fn work_until_done(bench: &mut Bench<'_>, workers: Vec<WorkerSpec>) -> Result<()
     let timing = RunConfig {
         warm_up: Duration::ZERO,
         duration: FILL_TIMEOUT,
+        until_records: None,
         interval: Duration::from_secs(1),
         cores: Vec::new(),
         broker_pid: None,

@@ -216,6 +216,24 @@ impl FetchOptions {
     }
 }
 
+/// The option that ends a run of producers and consumers by record count.
+#[derive(Clone, Debug, Args)]
+pub struct CountOptions {
+    /// End before --duration, after the first second by which every client has produced or consumed N records
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    until_records: Option<u64>,
+}
+
+impl CountOptions {
+    /// Like [`RunOptions::timing`], with the record count.
+    ///
+    /// # Errors
+    /// As for [`RunOptions::timing`].
+    pub fn timing(&self, run: &RunOptions) -> Result<RunConfig> {
+        Ok(RunConfig { until_records: self.until_records, ..run.timing()? })
+    }
+}
+
 /// Measurement and reporting options.
 #[derive(Clone, Debug, Args)]
 pub struct RunOptions {
@@ -271,6 +289,7 @@ impl RunOptions {
         Ok(RunConfig {
             warm_up: seconds("warm-up", self.warm_up)?,
             duration: seconds("duration", self.duration)?.max(Duration::from_millis(1)),
+            until_records: None,
             interval: INTERVAL,
             cores: self.pin.clone(),
             broker_pid: self.broker_pid,

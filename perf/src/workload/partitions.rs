@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::clients::{add_producers, worker_specs};
 use super::fill::write;
-use super::options::{RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
+use super::options::{CountOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
 use super::{Bench, outcome, with_topic};
 use crate::load::connect_latency::SocketPool;
 use crate::load::producer::Source;
@@ -28,6 +28,8 @@ pub struct Partitions {
     topic: TopicOptions,
     #[command(flatten)]
     run: RunOptions,
+    #[command(flatten)]
+    count: CountOptions,
 }
 
 impl Partitions {
@@ -53,7 +55,7 @@ impl Partitions {
     }
 
     fn step(&self, bench: &mut Bench<'_>, partitions: i32) -> Result<Outcome> {
-        let timing = self.run.timing()?;
+        let timing = self.count.timing(&self.run)?;
         let options = TopicOptions {
             topic: format!("{}-{partitions}", self.topic.topic),
             partitions: Some(partitions),

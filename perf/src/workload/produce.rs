@@ -6,7 +6,9 @@ use clap::Args;
 
 use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
 use super::fill::FillOptions;
-use super::options::{FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
+use super::options::{
+    CountOptions, FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions,
+};
 use super::{Bench, outcome, with_topic};
 use crate::load::connect_latency::SocketPool;
 use crate::load::consumer::{CATCH_UP_BYTES, CATCH_UP_RECORDS, ReadMode};
@@ -53,6 +55,8 @@ struct Common {
     topic: TopicOptions,
     #[command(flatten)]
     run: RunOptions,
+    #[command(flatten)]
+    count: CountOptions,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -99,7 +103,7 @@ impl Mixed {
 
 impl Common {
     fn run(&self, workload: &str, bench: &mut Bench<'_>, readers: &Readers<'_>) -> Result<Outcome> {
-        let timing = self.run.timing()?;
+        let timing = self.count.timing(&self.run)?;
         if readers.tail.is_some() && self.sending.acks == 0 {
             return Err(Error::Options(
                 "matching consumed records needs acknowledged offsets; use --acks 1 or all".to_owned(),

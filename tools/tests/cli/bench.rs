@@ -6,17 +6,20 @@ use std::path::Path;
 /// Arguments for the shortest measurable run.
 const SHORT: &[&str] = &["--warm-up", "0.2", "--duration", "1"];
 
+/// Arguments for a run that ends by record count, which must follow.
+const UNTIL_RECORDS: &[&str] = &["--warm-up", "0.2", "--duration", "60", "--until-records"];
+
 impl Cluster {
     /// Runs a workload and returns its JSON result.
     fn bench(&self, arguments: &[&str]) -> Value {
         self.json(&[&["bench"], arguments, SHORT].concat())
     }
 
-    /// Repeats a workload until the values at the JSON `pointers` are positive, since a stall can fill a short run.
-    fn bench_until_positive(&self, arguments: &[&str], pointers: &[&str]) -> Value {
-        let is_positive = |outcome: &Value| pointers.iter().all(|at| number(outcome.pointer(at).unwrap()) > 0.0);
-        let found = (0..3).map(|_| self.bench(arguments)).inspect(|outcome| println!("{outcome}")).find(is_positive);
-        found.unwrap_or_else(|| panic!("{arguments:?}: one of {pointers:?} is zero"))
+    /// Runs a workload until every client has handled `records` records, however long the machine stalls meanwhile.
+    fn bench_records(&self, records: u32, arguments: &[&str]) -> Value {
+        let outcome = self.json(&[&["bench"], arguments, UNTIL_RECORDS, &[&records.to_string()]].concat());
+        assert!(number(&outcome["seconds"]) < 60.0, "a client got too few records: {outcome}");
+        outcome
     }
 }
 
@@ -42,9 +45,11 @@ fn produce_at_rate_and_verify() {
         &["--linger", "5", "--record-size", "12-900", "--keys", "zipf:100"],
     ] {
         let arguments = [&["produce", "--topic", &topic, "--rate", "2000", "--verify"], more].concat();
-        let outcome = cluster.bench_until_positive(&arguments, &["/input/records", "/output/records"]);
+        let outcome = cluster.bench_records(100, &arguments);
         assert_eq!((&outcome["workload"], &outcome["interrupted"]), (&"produce".into(), &Value::Null));
-        assert!(number(&outcome["input"]["records"]) < 4000.0, "{outcome}");
+        let scheduled = 2000.0 * (number(&outcome["seconds"]) + 1.0);
+        assert!((100.0..scheduled).contains(&number(&outcome["input"]["records"])), "{outcome}");
+        assert!(number(&outcome["output"]["records"]) >= 100.0, "{outcome}");
         assert_eq!(latencies(&outcome), ["ack", "end to end"]);
         assert_eq!(outcome["options"]["rate"], "2000");
         if cluster.is_managed() {
@@ -61,10 +66,10 @@ fn verifies_records_of_several_runs() {
     let topic = unique_name("twice");
     let common = ["--topic", &topic, "--record-size", "20", "--batch-bytes", "1000", "--verify"];
     let written: f64 = (0..2)
-        .map(|_| cluster.bench(&[&["produce", "--rate", "1000", "--keep"], &common[..]].concat()))
+        .map(|_| cluster.bench_records(1, &[&["produce", "--rate", "1000", "--keep"], &common[..]].concat()))
         .map(|outcome| number(&outcome["input"]["records"]))
         .sum();
-    let outcome = cluster.bench(&[&["consume", "--existing"], &common[..]].concat());
+    let outcome = cluster.bench_records(written as u32, &[&["consume", "--existing"], &common[..]].concat());
     assert!(number(&outcome["output"]["records"]) >= written && written > 0.0, "{outcome}");
     cluster.run_ok(&["topic", "delete", &topic]);
 }
@@ -74,12 +79,12 @@ fn prefills_compressed_records() {
     let cluster = in_memory();
     let topic = unique_name("compressed");
     let small = ["--topic", &topic, "--batch-bytes", "8000", "--compression"];
-    let outcome = cluster.bench(&[&["consume", "--fill", "1001"], &small[..], &["zstd"]].concat());
+    let outcome = cluster.bench_records(1001, &[&["consume", "--fill", "1001"], &small[..], &["zstd"]].concat());
     assert!(number(&outcome["output"]["records"]) >= 1001.0, "{outcome}");
-    let outcome = cluster.bench(&[&["partitions", "--steps", "1"], &small[..], &["lz4"]].concat());
+    let outcome = cluster.bench_records(1, &[&["partitions", "--steps", "1"], &small[..], &["lz4"]].concat());
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");
     let mixed = ["mixed", "--fill", "1001", "--rate", "500"];
-    assert!(number(&cluster.bench(&[&mixed, &small[..], &["gzip"]].concat())["output"]["records"]) > 0.0);
+    assert!(number(&cluster.bench_records(1, &[&mixed, &small[..], &["gzip"]].concat())["output"]["records"]) > 0.0);
 }
 
 #[test]
@@ -100,7 +105,7 @@ fn partition_count_above_request_limit() {
 fn acks_0_reports_no_ack_latency() {
     let cluster = in_memory();
     let topic = unique_name("unheard");
-    let outcome = cluster.bench(&["produce", "--topic", &topic, "--acks", "0", "--rate", "1000"]);
+    let outcome = cluster.bench_records(1, &["produce", "--topic", &topic, "--acks", "0", "--rate", "1000"]);
     assert_eq!((latencies(&outcome), &outcome["durability"]), (vec!["send"], &"never".into()));
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");
 }
@@ -126,25 +131,27 @@ fn every_workload_produces_a_result() {
     let cluster = in_memory();
     let topic = unique_name("kinds");
     let small = ["--topic", &topic, "--batch-bytes", "8000"];
-    let run =
-        |arguments: &[&str], pointers: &[&str]| cluster.bench_until_positive(&[arguments, &small].concat(), pointers);
-    run(&["produce", "--max", "--clients", "2"], &["/input/records"]);
+    let run = |records, arguments: &[&str]| cluster.bench_records(records, &[arguments, &small].concat());
+    let outcome = run(100, &["produce", "--max", "--clients", "2"]);
+    assert!(number(&outcome["input"]["records"]) >= 200.0, "{outcome}");
     for more in [&[][..], &["--tail", "100", "--verify"]] {
-        let outcome = run(&[&["consume", "--fill", "5000"], more].concat(), &["/output/records"]);
+        let outcome = run(100, &[&["consume", "--fill", "5000"], more].concat());
         let output = &outcome["output"];
         assert!(number(&output["records"]) > 100.0, "{outcome}");
         assert_eq!(number(&output["bytes"]) / number(&output["records"]), 200.0, "sizes are known from a few records");
     }
     let mixed = ["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"];
-    // `~1` is a slash in a JSON pointer.
-    run(&mixed, &["/output/records", "/figures/catch-up records~1s"]);
+    let outcome = run(10, &mixed);
+    assert!(number(&outcome["output"]["records"]) >= 60.0, "{outcome}");
+    assert!(number(&outcome["figures"]["catch-up records/s"]) > 0.0, "{outcome}");
     let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
 
     let topic_args = ["--topic", &topic];
     let arguments = [&["connections", "--connections", "40", "--idle", "10"], &topic_args[..]].concat();
-    let outcome = cluster.bench_until_positive(&arguments, &["/figures/fewest records acknowledged by a client"]);
+    let outcome = cluster.bench_records(1, &arguments);
+    assert!(number(&outcome["figures"]["fewest records acknowledged by a client"]) > 0.0, "{outcome}");
     assert!(latencies(&outcome).contains(&"connect") && latencies(&outcome).contains(&"end to end"), "{outcome}");
     let groups = ["groups", "--members", "4", "--replace", "1", "--rounds", "1", "--heartbeat", "100"];
     for protocol in ["classic", "consumer"] {
