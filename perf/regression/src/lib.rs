@@ -20,8 +20,11 @@ pub enum Error {
     /// gungraun's output lacks the named value.
     #[error("gungraun output has no {0}")]
     Missing(String),
+    /// The described change was to be accepted without a reason.
+    #[error("{0}; give its reason as PATH=REASON")]
+    NoReason(String),
     /// The baseline file is malformed.
-    #[error("line {line} of the baseline: expected a path and three counts")]
+    #[error("line {line} of the baseline: expected a path, three counts, `#` and a reason")]
     InvalidBaseline {
         /// One-based line number.
         line: usize,
