@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use corelog_tests::harness::{by_tier, env_number};
-use corelog_tests::sim::plan::{Plan, Scenario};
+use corelog_tests::sim::plan::{Fault, Plan, Scenario, Target};
 use corelog_tests::sim::report::{CLUSTER_COVERAGE_SEEDS, Report};
 use corelog_tests::sim::world::World;
 
@@ -79,6 +79,22 @@ fn invariants_hold_for_commit_seeds() {
 #[ignore = "full tier"]
 fn cluster_invariants_hold_for_commit_seeds() {
     check_commit_seeds(&["--cluster"], by_tier(30, 30, 1_000));
+}
+
+#[test]
+fn latency_is_bounded_without_faults() {
+    check_seeds(&["--fault-free", "--length", by_tier("3", "10", "90")], 1, by_tier(2, 2, 50));
+    check_seeds(&["--fault-free", "--cluster"], 1, by_tier(2, 4, 200));
+}
+
+#[test]
+fn latency_bound_detects_a_stall() {
+    let mut plan = Plan::steady(1).fault_free().without(&BTreeSet::new(), Some(Duration::from_secs(4)));
+    plan.faults.push((100, Duration::from_secs(1), Target::Node(0), Fault::StallDisk(Duration::from_secs(2))));
+    let mut world = World::new(plan);
+    world.run();
+    let violation = world.history.violation().unwrap();
+    assert!(violation.contains("the bound is 1s"), "{violation}");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod consumer_groups;
+mod fault_free;
 mod queues;
 mod scenarios;
 mod steady;
@@ -298,6 +299,8 @@ pub struct Plan {
     pub topics: Vec<TopicSpec>,
     /// Client request timeout. A long one keeps retries from hiding requests that the broker dropped.
     pub request_timeout: Duration,
+    /// The bound on the latency of requests other than long polls, if it is checked.
+    pub latency_max: Option<Duration>,
     /// The clients, each with its number.
     pub clients: Vec<(usize, ClientPlan)>,
     /// The faults, each with its number, time and target.
@@ -352,6 +355,7 @@ impl Plan {
             is_probed: disk == DiskPlan::Healthy,
             topics,
             request_timeout,
+            latency_max: None,
             clients,
             faults,
             length,

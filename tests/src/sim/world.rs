@@ -9,6 +9,7 @@ mod broker;
 mod clients;
 mod cluster;
 mod faults;
+mod latency;
 mod peers;
 mod probe;
 mod sasl;
@@ -33,6 +34,7 @@ use super::report::Report;
 use super::timer::Timer;
 use super::trace::{self, Level};
 use clients::Actor;
+use latency::LatencyChecker;
 use peers::PeerNetwork;
 use sasl::SaslState;
 
@@ -190,6 +192,7 @@ pub struct World {
     peers: PeerNetwork,
     checker: ReplicaChecker,
     sasl: Option<SaslState>,
+    latencies: Option<LatencyChecker>,
     /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     actors: Vec<Actor>,
@@ -239,6 +242,7 @@ impl World {
             peers: PeerNetwork::default(),
             checker: ReplicaChecker::default(),
             sasl: SaslState::new(&plan),
+            latencies: plan.latency_max.map(LatencyChecker::new),
             actions: Vec::new(),
             actors: Vec::new(),
             senders: 0,

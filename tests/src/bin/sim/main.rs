@@ -63,6 +63,9 @@ struct Options {
     /// Require SASL, and let some connections misbehave
     #[arg(long)]
     sasl: bool,
+    /// Remove the faults, and bound the latency of requests
+    #[arg(long, conflicts_with_all = ["sasl", "scenario"])]
+    fault_free: bool,
     /// Run a directed scenario
     #[arg(long, value_name = "NAME", conflicts_with = "steady")]
     scenario: Option<Scenario>,
@@ -90,6 +93,7 @@ impl Options {
             is_steady: self.steady,
             is_cluster: self.cluster,
             is_sasl: self.sasl,
+            is_fault_free: self.fault_free,
             scenario: self.scenario,
             without: self.without.iter().copied().collect(),
             length: self.length,
@@ -170,8 +174,8 @@ fn run_many(options: &Options) -> ExitCode {
     let elapsed = began.elapsed().as_secs_f64();
     print!("{all}");
 
-    // Fixed, directed and shortened plans are not meant to reach every path.
-    let is_random = !options.steady && options.scenario.is_none() && options.length.is_none();
+    // Fixed, fault-free, directed and shortened plans are not meant to reach every path.
+    let is_random = !options.steady && !options.fault_free && options.scenario.is_none() && options.length.is_none();
     let gaps = if is_random { all.missing(options.cluster, run) } else { Vec::new() };
     for label in &gaps {
         println!("coverage gap: {label:?} never occurred in {run} seeds");

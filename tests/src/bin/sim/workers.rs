@@ -26,6 +26,7 @@ pub(crate) struct Job {
     pub(crate) is_steady: bool,
     pub(crate) is_cluster: bool,
     pub(crate) is_sasl: bool,
+    pub(crate) is_fault_free: bool,
     pub(crate) scenario: Option<Scenario>,
     pub(crate) without: BTreeSet<usize>,
     pub(crate) length: Option<Duration>,
@@ -40,6 +41,7 @@ impl Job {
             None => Plan::generate(self.seed),
         };
         let whole = if self.is_sasl { whole.with_sasl() } else { whole };
+        let whole = if self.is_fault_free { whole.fault_free() } else { whole };
         whole.without(&self.without, self.length)
     }
 
@@ -54,6 +56,9 @@ impl Job {
         }
         if self.is_sasl {
             command += " --sasl";
+        }
+        if self.is_fault_free {
+            command += " --fault-free";
         }
         if let Some(name) = self.scenario_name() {
             command += &format!(" --scenario {name}");
@@ -79,6 +84,7 @@ impl Job {
             "steady": self.is_steady,
             "cluster": self.is_cluster,
             "sasl": self.is_sasl,
+            "fault_free": self.is_fault_free,
             "scenario": self.scenario_name(),
             "without": self.without,
             "length": length,
@@ -95,6 +101,7 @@ impl Job {
             is_steady: value["steady"].as_bool()?,
             is_cluster: value["cluster"].as_bool()?,
             is_sasl: value["sasl"].as_bool()?,
+            is_fault_free: value["fault_free"].as_bool()?,
             scenario: value["scenario"].as_str().and_then(|name| Scenario::from_str(name, false).ok()),
             without: without.collect(),
             length,

@@ -156,6 +156,7 @@ impl Plan {
             is_probed: false,
             topics: Vec::new(),
             request_timeout: Duration::from_secs(*random.one_of(&[2, 5])),
+            latency_max: None,
             clients: Vec::new(),
             faults: Vec::new(),
             length: Duration::ZERO,

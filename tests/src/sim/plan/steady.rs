@@ -47,6 +47,7 @@ impl Plan {
                 topic("keyed", ("cleanup.policy", "compact")),
             ],
             request_timeout: REQUEST_TIMEOUT,
+            latency_max: None,
             clients: clients.into_iter().enumerate().collect(),
             faults: Vec::new(),
             length: Duration::from_secs(300),

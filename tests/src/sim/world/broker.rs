@@ -511,6 +511,11 @@ impl World {
         if !self.links.contains_key(&link) {
             return;
         }
+        if let Some(latencies) = &mut self.latencies
+            && let Some(violation) = latencies.handle_response(self.now_us, link, &pieces[0])
+        {
+            self.history.fail(format!("node {node}: {violation}"));
+        }
         let pieces = self.observe_response(link, node, pieces);
         let found = self.links.get_mut(&link).expect("checked above");
         self.report.mix(pieces.iter().map(|piece| piece.len() as u64).sum());

@@ -374,6 +374,9 @@ impl World {
         let Some(entry) = self.links.get_mut(&link).filter(|link| link.state == State::Open) else { return };
         let (node, frame) = (entry.node, entry.to_broker.pop_front().expect("one event per queued request"));
         let frame = self.observe_request(link, node, frame);
+        if let Some(latencies) = &mut self.latencies {
+            latencies.handle_request(self.now_us, link, &frame);
+        }
         let entry = self.links.get_mut(&link).expect("found above");
         if entry.is_paused {
             return entry.unread.push_back(frame);
