@@ -38,7 +38,7 @@ use self::message::{Body, Chunk, Message};
 pub use self::message::{MessageError, Transmit, is_response};
 use self::outbox::Outbox;
 pub use self::persisted::{HardState, LogEntry, PersistedError};
-use self::timer::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, Timer};
+use self::timer::{FIRST_RESPONSE_TICKS, HEARTBEAT_TICKS, Timer};
 pub use self::transfer::Snapshot;
 use self::transfer::{Download, Upload};
 pub use self::types::{
@@ -54,8 +54,8 @@ use crate::metadata::{MetadataImage, snapshot};
 const APPENDS_IN_FLIGHT_MAX: usize = 8;
 /// Raft keeps a record of each step since the oldest incomplete write. At this many, messages are rejected.
 const UNPERSISTED_STEPS_MAX: u64 = 1 << 15;
-/// Ticks without progress after which a snapshot transfer is aborted.
-const UPLOAD_TIMEOUT_TICKS: usize = 4 * ELECTION_TICKS_MIN;
+/// Election timeouts without progress after which a snapshot transfer is aborted.
+const UPLOAD_ELECTION_TIMEOUTS: usize = 4;
 /// Maximum committed bytes per Raft `Ready`.
 const COMMITTED_BYTES_PER_STEP: u64 = 4 << 20;
 
@@ -111,7 +111,14 @@ impl Quorum {
         }
         let membership = Membership::from_voters([node_id]);
         Self::open(
-            QuorumConfig { cluster_id: ClusterId::ZERO, node_id, seed, membership, may_campaign: true },
+            QuorumConfig {
+                cluster_id: ClusterId::ZERO,
+                node_id,
+                seed,
+                election_timeout: Duration::ZERO,
+                membership,
+                may_campaign: true,
+            },
             recovered,
         )
     }
@@ -124,16 +131,17 @@ impl Quorum {
     /// # Panics
     /// If the node id is negative.
     pub fn open(config: QuorumConfig, recovered: Recovered) -> Result<Self, RecoverError> {
-        let QuorumConfig { cluster_id, node_id, seed, membership, may_campaign } = config;
+        let QuorumConfig { cluster_id, node_id, seed, election_timeout, membership, may_campaign } = config;
         let log = Log::recover(&membership, recovered)?;
-        let config = raft_config(raft_id(node_id), log.snapshot().offset.0);
+        let timer = Timer::new(seed ^ (raft_id(node_id) << 32), election_timeout);
+        let config = raft_config(raft_id(node_id), log.snapshot().offset.0, timer.base_ticks);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config, log, &logger).expect("the configuration is valid and the log was checked");
         let mut quorum = Self {
             raft,
             cluster_id,
             membership,
-            timer: Timer::new(seed ^ (config.id << 32)),
+            timer,
             may_campaign,
             timeout_now: None,
             outbox: Outbox::default(),
@@ -298,7 +306,7 @@ impl Quorum {
     }
 
     /// Starts handing leadership to `node`. Proposals fail with [`ProposeError::NotLeader`] meanwhile. If `node` has
-    /// not taken over after 300 ms, this node resumes.
+    /// not taken over after an election timeout, this node resumes.
     ///
     /// # Errors
     /// If this node is not the leader, or `node` is not a voter.
@@ -334,7 +342,7 @@ impl Quorum {
     }
 
     /// Advances the timers to `now`, a monotonic time with any origin. Heartbeats are sent every 100 ms, and elections
-    /// start after 300 to 600 ms without a leader. A standalone node needs no time.
+    /// start after one to two election timeouts without a leader. A standalone node needs no time.
     pub fn handle_time(&mut self, now: Duration) {
         for _ in 0..self.timer.advance(now) {
             self.tick();
@@ -474,6 +482,15 @@ impl Quorum {
     }
 
     fn tick(&mut self) {
+        // Heartbeats are pipelined, so only a new leader waits a whole round trip for responses. If it resigned before
+        // they arrive, a slow network would never have a leader.
+        self.timer.leader_ticks = if self.is_leader() { self.timer.leader_ticks.saturating_add(1) } else { 0 };
+        let raft = &mut self.raft.raft;
+        let is_new_leader = (1..=FIRST_RESPONSE_TICKS).contains(&self.timer.leader_ticks);
+        if is_new_leader && !raft.commit_to_current_term() && raft.lead_transferee.is_none() {
+            raft.election_elapsed = 0;
+        }
+
         self.raft.tick();
         if self.leader().is_some() {
             self.timer.leaderless_terms = 0;
@@ -482,7 +499,7 @@ impl Quorum {
         let mut uploads = mem::take(&mut self.uploads);
         uploads.retain(|&node, upload| {
             upload.idle_ticks += 1;
-            if upload.idle_ticks >= UPLOAD_TIMEOUT_TICKS {
+            if upload.idle_ticks >= UPLOAD_ELECTION_TIMEOUTS * self.timer.base_ticks {
                 self.raft.report_snapshot(raft_id(node), SnapshotStatus::Failure);
             }
             let active =
@@ -741,12 +758,12 @@ fn node_id(raft_id: u64) -> BrokerId {
 }
 
 /// Leaves all priorities equal: a transfer to a voter of lower priority would fail.
-fn raft_config(raft_id: u64, applied: u64) -> Config {
+fn raft_config(raft_id: u64, applied: u64, election_tick: usize) -> Config {
     Config {
         id: raft_id,
         applied,
         heartbeat_tick: HEARTBEAT_TICKS,
-        election_tick: ELECTION_TICKS_MIN,
+        election_tick,
         // Raft's own election timeout is not seeded, so `campaign_if_due` replaces it.
         min_election_tick: usize::MAX - 1,
         max_election_tick: usize::MAX,

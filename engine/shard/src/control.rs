@@ -64,8 +64,6 @@ pub(crate) const STALE_MESSAGE: &str = "stale data directory: the cluster has se
 
 /// Time without a message from the leader after which the node searches for another one.
 const LEADER_SILENCE_MAX: Micros = Micros::from_secs(1);
-/// Time allowed for the controller to move this broker's leaderships at shutdown.
-const FENCING_TIMEOUT: Micros = Micros::from_secs(5);
 /// Time allowed for another voter to take over at shutdown.
 const HANDOVER_TIMEOUT: Micros = Micros::from_secs(1);
 /// Maximum passes over the components per iteration. Remaining work is left for the next tick.
@@ -93,7 +91,7 @@ impl Context<'_> {
     }
 
     fn session_timeout(&self) -> Micros {
-        Micros::from_millis(self.config.replication.session_timeout_ms)
+        self.config.replication.session_timeout()
     }
 
     /// Returns a route to `node`, preferably to its registered data directory. With `is_strict`, only to that.
@@ -334,7 +332,9 @@ impl Node {
                 cx.links.handle_closed(connection);
                 self.has_changed = true;
             }
-            (Phase::Running, Event::Stop) => self.phase = Phase::Fencing { until: cx.now + FENCING_TIMEOUT },
+            (Phase::Running, Event::Stop) => {
+                self.phase = Phase::Fencing { until: cx.now + cx.config.replication.controller_wait() }
+            }
             (_, Event::ConnectionOpened { connection, .. } | Event::ConnectionMoved { connection, .. }) => {
                 cx.actions.push(Action::Close(connection))
             }
@@ -513,7 +513,7 @@ impl Node {
 
     fn handle_tick(&mut self, cx: &mut Context<'_>) {
         cx.log.quorum.handle_time(Duration::from_micros(cx.now.0));
-        cx.links.poll(cx.now, cx.actions);
+        cx.links.poll(cx.now, cx.config.replication.control_silence_timeout(), cx.actions);
         self.requests.handle_tick(cx, self.leader_route(cx));
         self.log_progress.record(cx.now, cx.log.has_pending_writes().then(|| cx.log.journal().durable_sequence()));
         if self.is_serving() {

@@ -1,6 +1,7 @@
 //! Inputs, outputs and errors of the quorum.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::{HardState, LogEntry, Membership, Snapshot};
 use crate::ids::{BrokerId, ClusterId, MetadataOffset};
@@ -35,6 +36,9 @@ pub struct QuorumConfig {
     pub node_id: BrokerId,
     /// Seeds the election timeouts, together with the node id.
     pub seed: u64,
+    /// The least time without a leader before an election, and the interval in which a leader must hear from a
+    /// majority. Values below 300 ms count as that. It may differ between nodes.
+    pub election_timeout: Duration,
     /// The membership stored with [`Recovered::snapshot`]. Without a snapshot: the initial voters, which must be the
     /// same on all of them and at every start, or empty on a node that joins later.
     pub membership: Membership,

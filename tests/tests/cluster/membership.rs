@@ -1,6 +1,7 @@
 //! Forming and growing a cluster.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use corelog_tests::harness::broker::http_get;
 use corelog_tests::harness::client::Client;
@@ -91,6 +92,21 @@ fn node_is_not_ready_without_its_seeds_or_a_quorum() {
     wait_until("the log names the missing quorum", || cluster.node(1).stderr().contains("a majority of the voters; "));
     assert!(is_not_ready("waiting to register") && cluster.node(1).stdout().is_empty());
     assert!(cluster.node_mut(1).stop().success());
+}
+
+#[test]
+#[ignore = "full tier"]
+fn heartbeat_interval_above_the_default_session_moves_no_leader() {
+    let cluster = Cluster::start_with(3, Cluster::small().set("broker.heartbeat.interval.ms", "4000"));
+    let mut client = ClusterClient::new(&cluster.bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.create_topic("t", 3, 3);
+    client.wait_in_sync("t", 3);
+
+    std::thread::sleep(Duration::from_secs(9));
+    for id in cluster.ids() {
+        assert!(!cluster.node(id).stderr().contains("fencing broker"), "node {id} fenced a running broker");
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod log_dirs;
 mod per_listener;
 mod sasl;
 mod share;
+mod timeouts;
 mod tls;
 mod transactions;
 mod values;
@@ -50,6 +51,7 @@ use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 use sasl::SASL_KEYS;
 use share::SHARE_KEYS;
+use timeouts::TIMEOUT_KEYS;
 use tls::TLS_KEYS;
 use transactions::TRANSACTION_KEYS;
 
@@ -595,6 +597,7 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
     BROKER_KEYS
         .iter()
         .chain(CLUSTER_KEYS)
+        .chain(TIMEOUT_KEYS)
         .chain(TRANSACTION_KEYS)
         .chain(AUTHORIZER_KEYS)
         .chain(groups)

@@ -20,8 +20,6 @@ const BACKOFF_MIN: Micros = Micros::from_millis(10);
 const BACKOFF_MAX: Micros = Micros::from_millis(640);
 /// Time without output after which a ping is sent.
 const PING_AFTER: Micros = Micros::from_millis(500);
-/// Time without input after which a connection is closed.
-const SILENCE_MAX: Micros = Micros::from_secs(3);
 
 /// The path to another control plane, or to this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,9 +200,9 @@ impl Links {
         actions.push(Action::Connect { attempt, address: Box::new(address) });
     }
 
-    /// Pings idle connections and closes silent ones.
-    pub(super) fn poll(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let is_silent = |link: &Link| now >= link.last_received + SILENCE_MAX;
+    /// Pings idle connections and closes those without input for `silence_max`.
+    pub(super) fn poll(&mut self, now: Instant, silence_max: Micros, actions: &mut Vec<Action>) {
+        let is_silent = |link: &Link| now >= link.last_received + silence_max;
         let due = self.links.iter().filter(|(_, link)| is_silent(link) || now >= link.last_sent + PING_AFTER);
         for (connection, is_silent) in due.map(|(id, link)| (*id, is_silent(link))).collect::<Vec<_>>() {
             if is_silent {

@@ -101,7 +101,7 @@ impl Member {
         if self.last_report.replace(report) == Some(report) && cx.now < self.next_heartbeat {
             return;
         }
-        let interval = Micros::from_millis(cx.config.replication.heartbeat_interval_ms);
+        let interval = cx.config.replication.heartbeat_interval();
         self.next_heartbeat = cx.now + if self.status.is_some() { interval } else { interval.min(JOIN_INTERVAL) };
         let may_register = self.is_caught_up(report.applied) && !report.is_stopping;
         let registration = self.registration.clone().filter(|_| may_register);

@@ -18,10 +18,6 @@ use crate::handlers::messages::Body;
 use crate::metadata::Operation;
 use crate::types::{Instant, Micros};
 
-/// Time for which a request waits for an active controller to accept it.
-const SEND_TIMEOUT: Micros = Micros::from_secs(5);
-/// Total time until a request that was sent is decided.
-const RESPONSE_TIMEOUT: Micros = Micros::from_secs(15);
 const RETRY_DELAY: Micros = Micros::from_millis(40);
 
 /// The id of a request that needs no response. The metadata shard's ids start at 1.
@@ -71,9 +67,12 @@ impl Requests {
 
     /// Resends or fails the requests that will get no response, and expires old ones.
     pub(super) fn handle_tick(&mut self, cx: &Context<'_>, leader: Option<Route>) {
+        let send_timeout = cx.config.replication.controller_wait();
+        let response_timeout = cx.config.replication.controller_response_timeout();
+
         let is_lost = |_: &u64, (route, request): &mut (Route, Request)| {
             let is_misdirected = request.is_read_only() && Some(*route) != leader;
-            !cx.links.is_open(*route) || is_misdirected || cx.now >= request.since + RESPONSE_TIMEOUT
+            !cx.links.is_open(*route) || is_misdirected || cx.now >= request.since + response_timeout
         };
         let mut unknown = Vec::new();
         for (id, (_, request)) in self.sent.extract_if(.., is_lost) {
@@ -84,11 +83,11 @@ impl Requests {
             }
         }
         let is_late = |&(offset, _): &(u64, u64), (since, _): &mut (Instant, Outcome)| {
-            offset > 0 && cx.now >= *since + RESPONSE_TIMEOUT
+            offset > 0 && cx.now >= *since + response_timeout
         };
         unknown.extend(self.decided.extract_if(.., is_late).map(|((_, id), _)| id));
         self.decided.extend(unknown.into_iter().map(|id| ((0, id), (cx.now, Outcome::unknown()))));
-        for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + SEND_TIMEOUT) {
+        for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + send_timeout) {
             let message = "no active controller accepted the request; a majority of the metadata quorum may be down";
             self.decided.insert((0, id), (cx.now, Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message)));
         }

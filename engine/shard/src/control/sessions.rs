@@ -13,8 +13,9 @@ use super::protocol::Heartbeat;
 use crate::io::{LogLevel, PeerIdentity};
 use crate::types::{Instant, Micros};
 
-/// A registered node that is heard from this long after another node claimed its id is certainly still running.
-const DUPLICATE_AFTER: Micros = Micros::from_secs(1);
+/// A registered node that is heard from this long after another node claimed its id is certainly still running. A long
+/// session allows for a slower network, and extends this to a third of the session.
+const DUPLICATE_AFTER_MIN: Micros = Micros::from_secs(1);
 
 /// The session of a registered node.
 pub(super) struct Session {
@@ -137,8 +138,9 @@ impl Sessions {
         }
         let earlier = self.joiners.get(&id).filter(|joiner| joiner.node.directory_id == peer.directory_id);
         let since = earlier.map_or(now, |joiner| joiner.since);
+        let duplicate_after = Micros(cx.session_timeout().0 / 3).max(DUPLICATE_AFTER_MIN);
         if let Some(node) = registered
-            && self.get(id).is_some_and(|it| it.heartbeat.is_some() && it.last_seen >= since + DUPLICATE_AFTER)
+            && self.get(id).is_some_and(|it| it.heartbeat.is_some() && it.last_seen >= since + duplicate_after)
         {
             self.joiners.remove(&id);
             return Admission::Refused(format!(

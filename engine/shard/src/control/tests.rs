@@ -138,6 +138,46 @@ fn paused_or_stalled_broker_is_fenced_until_it_recovers() {
 }
 
 #[test]
+fn heartbeats_fit_the_session_of_any_controller() {
+    let (interval, session) = ("broker.heartbeat.interval.ms", "broker.session.timeout.ms");
+    let kafka_broker = Vec::from([(interval, "4000"), (session, "18000")]);
+    let only_interval = Vec::from([(interval, "4000")]);
+    for (controller, others) in [(only_interval.clone(), only_interval), (Vec::from([(session, "100")]), kafka_broker)]
+    {
+        let mut cluster = TestCluster::default();
+        for (host, settings) in [(1, &controller), (2, &others), (3, &others)] {
+            cluster.host(host).settings.clone_from(settings);
+            cluster.join(host);
+        }
+        cluster.run_for(Micros::from_secs(30));
+        assert_eq!((cluster.controller(), cluster.count_lines("fencing broker")), (Some(1), 0), "{controller:?}");
+    }
+}
+
+#[test]
+fn quorum_waits_for_its_configured_fetch_timeout() {
+    let mut cluster = TestCluster::default();
+    for host in 1..=3 {
+        cluster.host(host).settings = [("controller.quorum.fetch.timeout.ms", "6000")].into();
+        cluster.join(host);
+    }
+    cluster.paused.insert(1);
+    cluster.run_for(Micros::from_secs(5));
+    cluster.paused.clear();
+    cluster.run_for(SECOND);
+    assert_eq!(cluster.controller(), Some(1));
+
+    // A request outlasts the election. A closed port still ends the wait at once.
+    cluster.paused.insert(1);
+    cluster.run_for(Micros::from_secs(2));
+    assert_eq!(cluster.create_topic(2, "t", 1), ErrorCode::NONE);
+    cluster.paused.clear();
+    cluster.run_for(Micros::from_secs(5));
+    cluster.kill(cluster.controller().unwrap());
+    assert!(cluster.wait(|cluster| cluster.controller().is_some()) < SECOND);
+}
+
+#[test]
 fn paused_controller_fences_nobody() {
     // With a single voter, the same controller resumes.
     let mut cluster = TestCluster::new(2);

@@ -73,6 +73,7 @@ pub(crate) struct LogOptions {
     /// The mesh endpoint that performs the I/O.
     pub(crate) owner: ShardId,
     pub(crate) seed: u64,
+    pub(crate) election_timeout: Micros,
 }
 
 /// State that waits for room in the journal, in the order in which it must become durable.
@@ -171,6 +172,7 @@ impl MetadataLog {
             cluster_id: options.cluster_id.unwrap_or(ClusterId::ZERO),
             node_id: options.local.id,
             seed: options.seed,
+            election_timeout: core::time::Duration::from_micros(options.election_timeout.0),
             membership,
             // Decided once the committed entries are applied.
             may_campaign: false,

@@ -30,8 +30,9 @@ const CREDIT_MIN: i64 = 256 << 10;
 /// Bytes beyond the credit at which a leader is taken to be faulty. It may exceed the credit by a batch for each read.
 const OVERDRAFT_MAX: i64 = 2 << 30;
 const PING_INTERVAL: Micros = Micros::from_secs(1);
-/// A connection that delivers nothing for this long is replaced.
-const RESPONSE_TIMEOUT: Micros = Micros::from_secs(5);
+/// A connection that delivers nothing is replaced after a timeout. On a slow link, the next attempt would fail on the same
+/// frame, so the timeout doubles until records arrive, up to this often.
+const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 /// The transfer rate for which that timeout is extended after the announcement of an oversized frame.
 const SLOWEST_BYTES_PER_MICROSECOND: u64 = 1;
 /// A fetcher shares the follower throttle for this long after it last received throttled records.
@@ -61,6 +62,8 @@ struct Fetcher {
     link: Link,
     /// Connection attempts since the last response.
     failures: u32,
+    /// Connections that timed out since records last arrived, up to [`TIMEOUT_DOUBLINGS_MAX`].
+    timeouts: u32,
     /// May include partitions that no longer follow this leader.
     partitions: BTreeSet<PartitionId>,
     /// When throttled records last arrived.
@@ -114,7 +117,7 @@ impl Fetchers {
     /// Subscribes to a partition that has started following `leader`.
     pub(super) fn add(&mut self, now: Instant, leader: LeaderShard, id: PartitionId) {
         let link = Link::Disconnected { retry_at: now };
-        let new = Fetcher { leader, link, failures: 0, partitions: BTreeSet::new(), throttled_at: None };
+        let new = Fetcher { leader, link, failures: 0, timeouts: 0, partitions: BTreeSet::new(), throttled_at: None };
         let fetcher = self.fetchers.entry(leader).or_insert(new);
         fetcher.partitions.insert(id);
         if let Link::Connected(session) = &mut fetcher.link {
@@ -168,6 +171,9 @@ impl Fetchers {
                 }
                 if matches!(update.kind, UpdateKind::Records { is_throttled: true, .. }) {
                     fetcher.throttled_at = Some(cx.now.monotonic);
+                }
+                if !records.is_empty() {
+                    fetcher.timeouts = 0;
                 }
                 session.unused -= UPDATE_BYTES + records.len() as i64;
                 session.received.push_back((update, records));
@@ -262,7 +268,8 @@ impl Fetcher {
         match &mut self.link {
             Link::Disconnected { .. } if is_due => self.connect(cx, shared),
             Link::Disconnected { .. } | Link::Connecting(_) => {}
-            Link::Connected(session) if is_due && session.received_at + RESPONSE_TIMEOUT <= now => {
+            Link::Connected(session) if is_due && session.has_timed_out(cx, self.timeouts) => {
+                self.timeouts = (self.timeouts + 1).min(TIMEOUT_DOUBLINGS_MAX);
                 self.disconnect(cx, LogLevel::Info, "the leader does not respond");
             }
             Link::Connected(session) => {
@@ -307,6 +314,10 @@ impl Fetcher {
 }
 
 impl Session {
+    fn has_timed_out(&self, cx: &ReplicaContext<'_>, doublings: u32) -> bool {
+        self.received_at + Micros(cx.config.replication.replica_socket_timeout().0 << doublings) <= cx.now.monotonic
+    }
+
     fn next_request(
         &mut self,
         cx: &ReplicaContext<'_>,

@@ -163,6 +163,7 @@ impl Recovery<'_> {
             cluster_id: config.cluster.as_ref().map(|_| ClusterId(contents.cluster_id)),
             owner: self.metadata_owner(config),
             seed: self.options.seed,
+            election_timeout: config.replication.election_timeout(),
         };
         let mut log = MetadataLog::recover(options, log, journal).map_err(unrecoverable)?;
         if self.is_metadata_lost {

@@ -18,6 +18,8 @@ pub(super) struct Link {
     pub(super) loss: u32,
     pub(super) duplication: u32,
     pub(super) delay_steps: u64,
+    /// Added to the random delay of every message.
+    pub(super) latency_steps: u64,
 }
 
 pub(super) struct Node {
@@ -39,7 +41,14 @@ impl Node {
     pub(super) fn start(index: usize, seed: u64, disk: Disk) -> Self {
         let (image, recovered) = disk.recover();
         let membership = Membership::from_bytes(&disk.membership).unwrap();
-        let config = QuorumConfig { cluster_id: CLUSTER, node_id: id(index), seed, membership, may_campaign: true };
+        let config = QuorumConfig {
+            cluster_id: CLUSTER,
+            node_id: id(index),
+            seed,
+            election_timeout: Duration::ZERO,
+            membership,
+            may_campaign: true,
+        };
         let quorum = Quorum::open(config, recovered).expect("a crash leaves a valid log");
         let (clock, clock_step) = (Duration::from_micros(seed >> 20), timer::TICK);
         Self {
@@ -293,7 +302,7 @@ impl Cluster {
             for _ in 0..=u32::from(self.rng.u32(..100) < link.duplication) {
                 if self.rng.u32(..100) >= link.loss {
                     self.counts.messages += 1;
-                    let due = self.now + self.rng.u64(..=link.delay_steps);
+                    let due = self.now + link.latency_steps + self.rng.u64(..=link.delay_steps);
                     self.inboxes[to.0 as usize].insert((due, self.counts.messages), bytes.clone());
                 }
             }

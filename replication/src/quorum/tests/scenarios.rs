@@ -7,6 +7,7 @@ use raft::Storage;
 
 use super::MembershipChange::{AddLearner, Promote, Remove};
 use super::cluster::{CLUSTER, Cluster, Node, id};
+use super::timer::ELECTION_TICKS_MIN;
 use super::*;
 
 /// Returns a converged cluster that node 0 leads.
@@ -158,6 +159,23 @@ fn isolated_leader_steps_down_and_rejoins_without_election() {
     cluster.heal();
     cluster.converge();
     assert_eq!(cluster.quorum(0).term(), term);
+}
+
+#[test]
+fn round_trips_above_the_election_timeout_leave_a_stable_leader() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(seed, 3, 3);
+        for link in cluster.links.iter_mut().flatten() {
+            // A round trip takes 800 ms.
+            link.latency_steps = 20;
+        }
+        cluster.run(1_500);
+        let leader = cluster.leader().unwrap_or_else(|| panic!("seed {seed} has no leader"));
+        let term = cluster.quorum(leader).term();
+
+        cluster.run(1_500);
+        assert_eq!((cluster.leader(), cluster.quorum(leader).term()), (Some(leader), term), "seed {seed}");
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn run_with_faults(seed: u64, corruption: u32) -> Cluster {
             26..31 => cluster.nodes[victim].compact(rng.bool()),
             31..37 => {
                 let (loss, delay_steps) = (rng.choice([0, 10, 40, 100]).unwrap(), rng.choice([1, 4, 50]).unwrap());
-                cluster.links[victim][other] = Link { loss, duplication: rng.u32(..30), delay_steps };
+                cluster.links[victim][other] = Link { loss, duplication: rng.u32(..30), delay_steps, latency_steps: 0 };
             }
             37..43 => cluster.nodes[victim].disk_stall = rng.u32(30..100),
             43..45 => cluster.heal(),

@@ -1,6 +1,7 @@
 //! Cluster membership and replication settings, from Corelog's keys or Kafka's.
 
 use super::keys::{field, optional};
+use super::timeouts::TimeoutKeys;
 use super::{BrokerConfig, Endpoint};
 use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Kind, Value};
 use alloc::format;
@@ -59,10 +60,11 @@ pub struct ClusterConfig {
 pub struct ReplicationConfig {
     /// `broker.rack`.
     pub rack: Option<String>,
-    /// `broker.heartbeat.interval.ms`.
+    /// `broker.heartbeat.interval.ms`. See [`Self::heartbeat_interval`] for the value in effect.
     pub heartbeat_interval_ms: u64,
-    /// `broker.session.timeout.ms`.
+    /// `broker.session.timeout.ms`. See [`Self::session_timeout`] for the value in effect.
     pub session_timeout_ms: u64,
+    pub(super) timeouts: TimeoutKeys,
     /// `replica.lag.time.max.ms`.
     pub replica_lag_time_max_ms: u64,
     /// `controlled.shutdown.enable`.
@@ -295,7 +297,7 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "broker.heartbeat.interval.ms",
         Kind::Int(1, I32_MAX),
         Some("250"),
-        "Interval between a broker's heartbeats to the controller.",
+        "Longest interval between a broker's heartbeats to the controller. They are sent at least every 250 ms.",
         |config, value| {
             config.replication.heartbeat_interval_ms = value.unsigned();
             Ok(())
@@ -305,7 +307,8 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "broker.session.timeout.ms",
         Kind::Int(1, I32_MAX),
         Some("3000"),
-        "Time without a heartbeat after which a broker is fenced.",
+        "Time without a heartbeat after which a broker is fenced; at least 500 ms. Longer sessions also lengthen the \
+         other timeouts between nodes.",
         |config, value| {
             config.replication.session_timeout_ms = value.unsigned();
             Ok(())

@@ -21,16 +21,10 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Whether a controller joins the quorum automatically.";
     "controller.quorum.election.backoff.max.ms", Int(0, I32_MAX) => Some("1000"),
         "Maximum backoff between elections.";
-    "controller.quorum.election.timeout.ms", Int(0, I32_MAX) => Some("1000"),
-        "How long a candidate waits for votes.";
     "controller.quorum.fetch.max.bytes", Int(1, I32_MAX) => Some("1048576"),
         "Maximum size of a metadata log fetch.";
     "controller.quorum.fetch.snapshot.max.bytes", Int(1, I32_MAX) => Some("1048576"),
         "Maximum size of a metadata snapshot fetch.";
-    "controller.quorum.fetch.timeout.ms", Int(0, I32_MAX) => Some("2000"),
-        "Time without leader contact after which a voter starts an election.";
-    "controller.quorum.request.timeout.ms", Int(0, I32_MAX) => Some("2000"),
-        "Timeout for a request within the quorum.";
     "controller.quorum.retry.backoff.ms", Int(0, I32_MAX) => Some("20"),
         "Retry backoff for quorum requests.";
     "controller.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
@@ -107,18 +101,12 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Interval between high watermark checkpoints.";
     "replica.socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("65536"),
         "The receive buffer of connections between brokers.";
-    "replica.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
-        "Timeout for a request between brokers.";
     "replication.quota.window.num", Int(1, I32_MAX) => Some("11"),
         "Number of samples for the quota on replication.";
     "replication.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
         "Sample window length for replication quotas.";
-    "request.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
-        "Timeout for requests sent by the broker.";
     "socket.connection.setup.timeout.max.ms", Long(i64::MIN, i64::MAX) => Some("30000"),
         "Maximum timeout for outbound connection setup.";
-    "socket.connection.setup.timeout.ms", Long(i64::MIN, i64::MAX) => Some("10000"),
-        "Initial timeout for outbound connection setup.";
     "socket.listen.backlog.size", Int(1, I32_MAX) => Some("50"),
         "Listen backlog. Corelog uses the kernel's maximum.";
     "socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
