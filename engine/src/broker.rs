@@ -187,7 +187,9 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         collector.iter().for_each(MetricsCollector::begin_discovery);
         systemd::report(Phase::Discovering);
         let node = BrokerId(options.config.node_id);
-        let found = stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls))?;
+        let timeout = Duration::from_micros(options.config.replication.connection_setup_timeout().0);
+        let found =
+            stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls, timeout))?;
         (peers, known_cluster) = (Some(found.0), found.1);
         enter(Phase::Recovering);
     }

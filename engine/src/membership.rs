@@ -1,6 +1,7 @@
 //! The steps of a cluster node's startup that precede recovery: binding the peer listener and finding the cluster.
 
 use std::path::Path;
+use std::time::Duration;
 
 use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::config::{ClusterConfig, TlsRole};
@@ -22,17 +23,17 @@ pub(crate) fn find_cluster(
     config: &mut ClusterConfig,
     directory: &Path,
     tls: &TlsService,
+    connect_timeout: Duration,
 ) -> Result<(PeerTransport, Option<ClusterId>), BrokerError> {
     if config.peer_advertised.port == 0 {
         config.peer_advertised.port = listener.address().port();
     }
     let own_cluster = directory_ids(directory)?.map(|(cluster_id, _)| cluster_id);
     let tls = tls.find(|role| matches!(role, TlsRole::Peer { .. })).cloned();
-    let peers = PeerTransport::start(listener, node, config, own_cluster, tls)
+    let peers = PeerTransport::start(listener, node, config, own_cluster, tls, connect_timeout)
         .map_err(|error| BrokerError::System("cannot start the peer thread", error))?;
-    let discovered = peers.discover(&config.seeds)?;
-    config.seeds = discovered.seeds;
-    Ok((peers, discovered.cluster_id))
+    let cluster_id = peers.discover(config)?;
+    Ok((peers, cluster_id))
 }
 
 /// Reads the ids in the superblock. Returns `None` for a new data directory.

@@ -6,6 +6,7 @@
 
 mod discovery;
 mod handshake;
+mod probing;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,18 +34,17 @@ use crate::runtime::random;
 use crate::tls::TlsListener;
 use crate::tls::channel::{TlsChannel, linger};
 pub use discovery::DiscoveryError;
-use discovery::{Decision, Probe};
 use handshake::{HandshakeError, Hello, Role};
 
-/// Time limit for resolving, connecting and the handshake together.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit of a name lookup. A resolver tries each of up to three servers twice, for 5 s each.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Least time limit of a handshake, which waits for the other node's processor as well as for the network.
+const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// Concurrent inbound handshakes. Beyond it, the address with the most loses its oldest.
 const HANDSHAKES_MAX: usize = 256;
 /// The kernel closes a connection whose data or keep-alive probes stay unacknowledged for this long.
 const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
 const KEEP_ALIVE_SECONDS: u32 = 5;
-/// Pause between two rounds of probes.
-const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between log lines that say why a node is not ready yet.
 pub(crate) const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between identical warnings.
@@ -67,15 +67,6 @@ pub(crate) struct PeerConnection {
     pub(crate) session: Option<Box<Session>>,
 }
 
-/// The outcome of [`PeerTransport::discover`].
-#[derive(Debug)]
-pub struct Discovered {
-    /// The cluster that the node belongs to; `None` if it must found one.
-    pub cluster_id: Option<ClusterId>,
-    /// The seeds, without those that turned out to be the node itself.
-    pub seeds: Vec<Endpoint>,
-}
-
 /// Handle to the peer thread. Dropping it closes the peer listener.
 pub struct PeerTransport {
     address: SocketAddr,
@@ -94,12 +85,16 @@ pub(crate) struct Connector {
 struct Shared {
     secret: Option<Secret>,
     tls: Option<TlsListener>,
+    /// Time limit of a TCP connection to one address.
+    connect_timeout: Duration,
     state: Mutex<State>,
 }
 
 struct State {
     /// The template of this node's hellos.
     hello: Hello,
+    /// The cluster of a node that has connected to this one by its node id.
+    member_of: Option<ClusterId>,
     /// The shards' inboxes, then the control plane's. Empty until the reactors exist.
     inboxes: Vec<Arc<ReactorInbox>>,
     /// Recent warnings and when they were logged.
@@ -110,6 +105,7 @@ struct State {
 
 impl PeerTransport {
     /// Starts responding to probes on `listener`. `cluster_id` is that of the data directory, unless it is new.
+    /// `connect_timeout` limits a TCP connection attempt to one address.
     ///
     /// # Errors
     /// Fails if the process is out of threads or file descriptors.
@@ -119,6 +115,7 @@ impl PeerTransport {
         config: &ClusterConfig,
         cluster_id: Option<ClusterId>,
         tls: Option<TlsListener>,
+        connect_timeout: Duration,
     ) -> io::Result<Self> {
         let hello = Hello {
             versions: (PEER_VERSION_MIN, PEER_VERSION_MAX),
@@ -133,8 +130,14 @@ impl PeerTransport {
             expected: None,
             nonce: [0; 16],
         };
-        let state = State { hello, inboxes: Vec::new(), warnings: BTreeMap::new(), unreachable: BTreeMap::new() };
-        let shared = Arc::new(Shared { secret: config.secret.clone(), tls, state: Mutex::new(state) });
+        let state = State {
+            hello,
+            member_of: None,
+            inboxes: Vec::new(),
+            warnings: BTreeMap::new(),
+            unreachable: BTreeMap::new(),
+        };
+        let shared = Arc::new(Shared { secret: config.secret.clone(), tls, connect_timeout, state: Mutex::new(state) });
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let task = {
@@ -155,40 +158,13 @@ impl PeerTransport {
         self.address
     }
 
-    /// Probes the seeds until the node's cluster is known or the node must found it. A node that already has a cluster id
-    /// probes them once.
+    /// Probes the seeds until the node's cluster is known, and returns it, or `None` if the node must found it. A node that
+    /// already has a cluster id probes them once.
     ///
     /// # Errors
     /// Fails if the responses show that the node is misconfigured.
-    pub fn discover(&self, seeds: &[Endpoint]) -> Result<Discovered, DiscoveryError> {
-        let Connector { runtime, shared } = &self.connector;
-        let mut seeds = seeds.to_vec();
-        let mut log_at = Instant::now() + Duration::from_secs(1);
-        loop {
-            let tasks: Vec<_> =
-                seeds.iter().map(|seed| runtime.spawn(Arc::clone(shared).probe(seed.clone()))).collect();
-            let probes = tasks.into_iter().map(|task| runtime.block_on(task).expect("a probe does not panic"));
-            let probes: Vec<_> =
-                probes.filter(|(_, result)| !matches!(result, Err(HandshakeError::SameProcess))).collect();
-            seeds = probes.iter().map(|(seed, _)| seed.clone()).collect();
-            let local = shared.state().hello;
-            match discovery::decide(&local, &probes)? {
-                // The new cluster id is published after recovery, when it is durable.
-                Decision::Found => return Ok(Discovered { cluster_id: None, seeds }),
-                Decision::Join(id) => {
-                    shared.state().hello.cluster_id = Some(id);
-                    return Ok(Discovered { cluster_id: Some(id), seeds });
-                }
-                Decision::Wait { founder, reason } => {
-                    shared.state().hello.founder = founder;
-                    if Instant::now() >= log_at {
-                        tracing::warn!("not ready: {reason}");
-                        log_at = Instant::now() + WAITING_LOG_INTERVAL;
-                    }
-                }
-            }
-            thread::sleep(PROBE_INTERVAL);
-        }
+    pub fn discover(&self, config: &ClusterConfig) -> Result<Option<ClusterId>, DiscoveryError> {
+        probing::discover(&self.connector, config)
     }
 
     /// Publishes the ids of the recovered data directory.
@@ -240,7 +216,7 @@ impl Shared {
                 Ok((stream, address)) => {
                     let shared = Arc::clone(&self);
                     let task = tokio::spawn(async move {
-                        if let Err(error) = with_timeout(shared.respond(stream)).await {
+                        if let Err(error) = with_timeout(shared.handshake_timeout(), shared.respond(stream)).await {
                             shared.report(&format!("from {}", address.ip().to_canonical()), &error);
                         }
                     });
@@ -261,6 +237,9 @@ impl Shared {
             linger(&mut stream).await;
         }
         let (remote, session) = authenticated?;
+        if remote.expected == Some(local.node) && remote.cluster_id.is_some() {
+            self.state().member_of = remote.cluster_id;
+        }
         let peer = handshake::admit(Role::Responder, &local, &remote)?;
         let reactor = match remote.target {
             None => return Ok(()),
@@ -272,14 +251,8 @@ impl Shared {
     }
 
     async fn connect(self: Arc<Self>, from: ShardId, attempt: ConnectId, address: PeerAddress) {
-        let result = with_timeout(async {
-            let local = Hello { target: Some(address.target), expected: address.node, ..self.hello()? };
-            let mut stream = open(&address.endpoint).await?;
-            let (remote, session) = self.authenticate(&mut stream, Some(&address.endpoint.host), &local).await?;
-            Ok(detach(stream, session, Some(attempt), handshake::admit(Role::Initiator, &local, &remote)?)?)
-        });
         let endpoint = address.endpoint.to_string();
-        let error = match result.await {
+        let error = match self.open(attempt, &address).await {
             Ok(connection) => {
                 self.state().unreachable.remove(&endpoint);
                 return self.deliver(from, PeerEvent::Connected(connection));
@@ -292,6 +265,8 @@ impl Shared {
         }
         let error = match error {
             HandshakeError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => ConnectError::Refused,
+            // The name of a seed may lead to other nodes later.
+            HandshakeError::SameProcess if address.node.is_none() => ConnectError::Unreachable,
             HandshakeError::Io(_) | HandshakeError::Starting(_) | HandshakeError::Tls(SessionError::Closed) => {
                 ConnectError::Unreachable
             }
@@ -300,18 +275,50 @@ impl Shared {
         self.deliver(from, PeerEvent::Failed(attempt, error));
     }
 
-    async fn probe(self: Arc<Self>, seed: Endpoint) -> Probe {
-        let result = with_timeout(async {
-            let local = self.hello()?;
-            let (remote, _) = self.authenticate(&mut open(&seed).await?, Some(&seed.host), &local).await?;
-            match handshake::admit(Role::Initiator, &local, &remote) {
-                // These two are evaluated together with the other seeds' responses.
-                Ok(_) | Err(HandshakeError::ForeignCluster(..) | HandshakeError::DuplicateNode(_)) => Ok(remote),
-                Err(error) => Err(error),
+    /// Connects to the first address of `target` at which the handshake succeeds. If all fail, returns the first error.
+    async fn open(&self, attempt: ConnectId, target: &PeerAddress) -> Result<PeerConnection, HandshakeError> {
+        let mut addresses = resolve(&target.endpoint).await?;
+        if target.node.is_some() {
+            // Listeners also prefer IPv4.
+            addresses.sort_by_key(SocketAddr::is_ipv6);
+        } else {
+            // The addresses of a seed may be different nodes, of which only some know the active controller.
+            let first = usize::from_ne_bytes(random()?) % addresses.len();
+            addresses.rotate_left(first);
+        }
+
+        let mut first_error = None;
+        for address in addresses {
+            match self.open_at(address, attempt, target).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
-        });
-        let result = result.await.inspect_err(|error| self.report(&format!("to {seed}"), error));
-        (seed, result)
+        }
+        Err(first_error.expect("a resolved name has an address"))
+    }
+
+    async fn open_at(
+        &self,
+        address: SocketAddr,
+        attempt: ConnectId,
+        target: &PeerAddress,
+    ) -> Result<PeerConnection, HandshakeError> {
+        let mut stream = self.dial(address).await?;
+        let local = Hello { target: Some(target.target), expected: target.node, ..self.hello()? };
+        let handshake = self.authenticate(&mut stream, Some(&target.endpoint.host), &local);
+        let (remote, session) = with_timeout(self.handshake_timeout(), handshake).await?;
+        let peer = handshake::admit(Role::Initiator, &local, &remote)?;
+        Ok(detach(stream, session, Some(attempt), peer)?)
+    }
+
+    async fn dial(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let stream = with_timeout(self.connect_timeout, TcpStream::connect(address)).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        self.connect_timeout.max(HANDSHAKE_TIMEOUT_MIN)
     }
 
     /// Returns this node's hello with a fresh nonce.
@@ -400,23 +407,21 @@ impl InboundHandshakes {
     }
 }
 
-async fn with_timeout<T>(work: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
-    tokio::time::timeout(CONNECT_TIMEOUT, work).await.unwrap_or(Err(HandshakeError::Io(ErrorKind::TimedOut.into())))
+async fn with_timeout<T, E: From<io::Error>>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    tokio::time::timeout(limit, work).await.unwrap_or_else(|_| Err(io::Error::from(ErrorKind::TimedOut).into()))
 }
 
-/// Connects to the first address of `endpoint` that accepts, IPv4 first. If all fail, returns the first error, because
-/// listeners also prefer IPv4.
-async fn open(endpoint: &Endpoint) -> io::Result<TcpStream> {
-    let mut addresses: Vec<_> = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port)).await?.collect();
-    addresses.sort_by_key(SocketAddr::is_ipv6);
-    let mut first_error = None;
-    for address in addresses {
-        match TcpStream::connect(address).await {
-            Ok(stream) => return stream.set_nodelay(true).map(|()| stream),
-            Err(error) => first_error = first_error.or(Some(error)),
-        }
+/// Returns the addresses of `endpoint`, of which there is at least one.
+async fn resolve(endpoint: &Endpoint) -> io::Result<Vec<SocketAddr>> {
+    let lookup = tokio::net::lookup_host((endpoint.host.as_str(), endpoint.port));
+    let addresses: Vec<_> = with_timeout(LOOKUP_TIMEOUT, lookup).await?.collect();
+    if addresses.is_empty() {
+        return Err(io::Error::other("the host name resolves to no address"));
     }
-    Err(first_error.unwrap_or_else(|| io::Error::other("the host name resolves to no address")))
+    Ok(addresses)
 }
 
 /// Removes a socket from the runtime and prepares it for a reactor.

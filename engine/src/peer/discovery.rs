@@ -1,16 +1,57 @@
 //! Decides from the seeds' responses whether a starting node founds a cluster, joins one, waits or must not start.
 //!
-//! Once all of its seeds have responded without a cluster id, a node nominates the lowest controller id among them and
-//! itself. It founds the cluster only if it and all its seeds nominate it. Nodes that have a seed in common therefore
-//! never found two clusters, even if their seed lists differ.
+//! This module has no I/O or clock. Every address of a seed's name is probed. Finding no cluster proves nothing, because
+//! a name may lack nodes that are starting or down, and a load balancer may return the node to itself. So a node founds
+//! a cluster only if enough nodes, all without a cluster, nominate it: see [`Evidence`].
+//!
+//! Invariants:
+//! - A node nominates the lowest controller id that it has seen, so its nomination only decreases.
+//! - It withdraws a nomination only after the nominee has nominated another node, and so can no longer found a cluster.
+//!
+//! Two founders therefore have no supporter in common, however the seeds differ between nodes and over time.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use corelog_replication::ids::{BrokerId, ClusterId};
-use corelog_shard::config::Endpoint;
+use corelog_shard::config::{ClusterConfig, Endpoint};
 
-use super::handshake::{HandshakeError, Hello};
+use super::handshake::Hello;
 
-/// A seed and its response to a probe.
-pub(super) type Probe = (Endpoint, Result<Hello, HandshakeError>);
+/// Nodes that found a cluster if the configuration does not give their number: a majority of up to five.
+const UNCOUNTED_NODES_MIN: usize = 3;
+/// Time for which a node that would found a cluster alone waits for the members of an existing one to connect. It covers
+/// their longest back-off, and one retransmission of a connection request.
+const SOLE_FOUNDER_WAIT: Duration = Duration::from_millis(1_500);
+
+/// The result of probing one address.
+#[derive(Clone, Debug)]
+pub(super) enum Response {
+    /// The address led to this process.
+    Local,
+    Node(Hello),
+    /// The reason why there is no response, or none yet.
+    Failed(String),
+}
+
+/// The addresses of one seed and their responses, or the reason why it has no addresses.
+pub(super) type SeedProbes = Result<BTreeMap<SocketAddr, Response>, String>;
+
+/// The input of one decision.
+pub(super) struct Round<'a> {
+    /// This node's hello.
+    pub(super) local: Hello,
+    /// One entry for each of [`Discovery::seeds`].
+    pub(super) probes: &'a [SeedProbes],
+    /// The cluster of a node that has connected to this one by its node id, and so has it as a member.
+    pub(super) member_of: Option<ClusterId>,
+    /// Time since the node began to accept connections.
+    pub(super) elapsed: Duration,
+}
 
 /// The result of one round of probes.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,8 +60,8 @@ pub(super) enum Decision {
     Found,
     /// Join, or return to, this cluster.
     Join(ClusterId),
-    /// Probe again.
-    Wait { founder: Option<BrokerId>, reason: String },
+    /// Probe again, for this reason.
+    Wait(String),
 }
 
 /// A conflict with the seeds that prevents startup.
@@ -35,116 +76,271 @@ pub enum DiscoveryError {
         /// The cluster id of the data directory.
         own: ClusterId,
         /// A seed of another cluster.
-        seed: Endpoint,
+        seed: String,
         /// Its cluster id.
         other: ClusterId,
     },
     /// The seeds of a new node do not agree on the cluster id.
     #[error("seeds {0} and {1} belong to different clusters; correct --seeds")]
-    SeveralClusters(Endpoint, Endpoint),
+    SeveralClusters(String, String),
     /// A seed is another process with this node's id.
     #[error("node id {0} is in use by the running node at {1}; choose another --node-id")]
-    DuplicateNode(BrokerId, Endpoint),
+    DuplicateNode(BrokerId, String),
 }
 
-/// Evaluates one round of probes. `probes` must not include the node itself.
-pub(super) fn decide(local: &Hello, probes: &[Probe]) -> Result<Decision, DiscoveryError> {
-    let responses = || probes.iter().filter_map(|(seed, result)| Some((seed, result.as_ref().ok()?)));
-    let clusters = || responses().filter_map(|(seed, hello)| Some((seed, hello.cluster_id?)));
-    let is_foreign = |hello: &Hello| local.cluster_id.is_some() && hello.cluster_id != local.cluster_id;
-    if let Some((seed, _)) = responses().find(|(_, hello)| hello.node == local.node && !is_foreign(hello)) {
-        return Err(DiscoveryError::DuplicateNode(local.node, seed.clone()));
-    }
-    match (local.cluster_id, clusters().next()) {
-        (Some(own), Some((seed, other))) if clusters().all(|(_, id)| id != own) => {
-            return Err(DiscoveryError::ForeignCluster { own, seed: seed.clone(), other });
-        }
-        (Some(own), _) => return Ok(Decision::Join(own)),
-        (None, Some((seed, id))) => {
-            return match clusters().find(|(_, other)| *other != id) {
-                Some((other, _)) => Err(DiscoveryError::SeveralClusters(seed.clone(), other.clone())),
-                None => Ok(Decision::Join(id)),
-            };
-        }
-        (None, None) => {}
-    }
-    let failure = |(seed, result): &Probe| result.as_ref().err().map(|error| format!("{seed} ({error})"));
-    let failures: Vec<_> = probes.iter().filter_map(failure).collect();
-    if !failures.is_empty() {
-        let reason = format!("a new cluster forms once all seeds respond; waiting for {}", failures.join(", "));
-        return Ok(Decision::Wait { founder: None, reason });
-    }
-    let nodes = responses().map(|(_, hello)| hello).chain([local]);
-    let founder = nodes.filter(|hello| hello.is_controller).map(|hello| hello.node).min();
-    let reason = match (founder, responses().find(|(_, hello)| hello.founder != founder)) {
-        (None, _) => "no seed has the controller role".to_owned(),
-        (Some(node), _) if node != local.node => format!("waiting for node {node} to found the cluster"),
-        (Some(_), Some((seed, _))) => format!("waiting for {seed}, which is still probing or has different seeds"),
-        (Some(_), None) => return Ok(Decision::Found),
-    };
-    Ok(Decision::Wait { founder, reason })
+/// The nodes whose nominations show that no cluster exists yet.
+enum Evidence {
+    /// These controllers, from `controller.quorum.voters`.
+    Voters(Vec<BrokerId>),
+    /// This many controllers, from `corelog.peer.initial.voters`.
+    VoterCount(usize),
+    /// [`UNCOUNTED_NODES_MIN`] nodes in one round. Fewer suffice if the seeds list them one by one.
+    Seeds,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::peer::handshake::tests::hello;
-    use std::io::ErrorKind;
+/// The state of a starting node between rounds of probes.
+pub(super) struct Discovery {
+    seeds: Vec<Endpoint>,
+    /// The seeds that the configuration shows to be this node's own address.
+    own_seeds: usize,
+    evidence: Evidence,
+    /// The latest hello of every other node. A load balancer reveals them one at a time.
+    nodes: BTreeMap<BrokerId, Hello>,
+    /// The first node that each seed led to, by the seed's index.
+    first_nodes: BTreeMap<usize, BrokerId>,
+    /// Whether a seed has led to different nodes.
+    has_shared_seed: bool,
+    nominee: Option<BrokerId>,
+}
 
-    fn new_node(node: i32) -> Hello {
-        Hello { cluster_id: None, ..hello(node) }
-    }
-
-    /// Runs one round in which `None` is a seed that does not respond.
-    fn round(local: Hello, seeds: &[Option<Hello>]) -> Result<Decision, String> {
-        let probe = |(port, seed): (u16, &Option<Hello>)| {
-            (Endpoint { host: "h".into(), port }, seed.ok_or(HandshakeError::Io(ErrorKind::TimedOut.into())))
+impl Discovery {
+    pub(super) fn new(config: &ClusterConfig) -> Self {
+        let mut seeds: Vec<Endpoint> = Vec::new();
+        for seed in &config.seeds {
+            if !seeds.contains(seed) {
+                seeds.push(seed.clone());
+            }
+        }
+        let evidence = match config.initial_voters {
+            _ if !config.static_voters.is_empty() => Evidence::Voters(config.static_voters.clone()),
+            Some(count) => Evidence::VoterCount(count),
+            None => Evidence::Seeds,
         };
-        decide(&local, &(1..).zip(seeds).map(probe).collect::<Vec<_>>()).map_err(|error| error.to_string())
+        Self {
+            own_seeds: seeds.iter().filter(|seed| is_own_address(config, seed)).count(),
+            seeds,
+            evidence,
+            nodes: BTreeMap::new(),
+            first_nodes: BTreeMap::new(),
+            has_shared_seed: false,
+            nominee: None,
+        }
     }
 
-    #[test]
-    fn joins_as_soon_as_one_seed_has_a_cluster() {
-        let join = Ok(Decision::Join(ClusterId([7; 16])));
-        assert_eq!(round(new_node(1), &[None, Some(new_node(2)), Some(hello(3))]), join);
-        assert_eq!(round(hello(1), &[None, Some(new_node(2))]), join);
-        assert_eq!(round(new_node(1), &[]), Ok(Decision::Found));
-        let waiting = round(new_node(1), &[Some(Hello { founder: Some(BrokerId(1)), ..new_node(2) }), None]);
-        assert!(matches!(waiting, Ok(Decision::Wait { founder: None, reason }) if reason.contains("h:2 (timed out)")));
+    /// Returns the seeds to probe.
+    pub(super) fn seeds(&self) -> &[Endpoint] {
+        &self.seeds
     }
 
-    #[test]
-    fn conflicts_prevent_startup() {
-        let foreign = Some(Hello { cluster_id: Some(ClusterId([8; 16])), ..hello(3) });
-        assert!(round(hello(1), &[None, foreign]).unwrap_err().contains("but seed h:2 to cluster"));
-        assert!(round(hello(1), &[foreign, Some(hello(2))]).is_ok());
-        assert!(round(new_node(1), &[foreign, Some(hello(2))]).unwrap_err().contains("different clusters"));
-        assert!(round(new_node(2), &[Some(hello(2))]).unwrap_err().contains("node id 2 is in use"));
+    /// Returns the node that this one expects to found the cluster. Its hellos must carry it after each round.
+    pub(super) fn nominee(&self) -> Option<BrokerId> {
+        self.nominee
     }
 
-    /// Tries all seed lists and role assignments of three nodes. Founders never reveal their cluster id here, which is
-    /// the worst case.
-    #[test]
-    fn nodes_with_a_common_seed_elect_at_most_one_founder() {
-        for case in 0..1_u32 << 12 {
-            let seeds = |node: usize| (case >> (3 * node) & 7) | 1 << node;
-            let mut nodes = [0, 1, 2].map(|id| Hello { is_controller: case >> (9 + id) & 1 == 1, ..new_node(id) });
-            let mut founders = Vec::new();
-            for node in (0..3).cycle().take(9) {
-                let others = (0..3).filter(|other| *other != node && seeds(node) >> other & 1 == 1);
-                match round(nodes[node], &others.map(|other| Some(nodes[other])).collect::<Vec<_>>()).unwrap() {
-                    Decision::Wait { founder, .. } => nodes[node].founder = founder,
-                    Decision::Found if !founders.contains(&node) => founders.push(node),
-                    Decision::Found => {}
-                    Decision::Join(_) => panic!("no node has a cluster id"),
+    /// Evaluates one round of probes, which may be incomplete.
+    pub(super) fn handle_round(&mut self, round: &Round<'_>) -> Result<Decision, DiscoveryError> {
+        assert_eq!(round.probes.len(), self.seeds.len(), "one entry for each seed");
+        if let Some(cluster) = self.find_cluster(round)?.or(round.member_of) {
+            return Ok(Decision::Join(cluster));
+        }
+
+        self.record(round);
+        let failures = self.failures(round);
+        if !failures.is_empty() {
+            let failures = failures.join(", ");
+            return Ok(Decision::Wait(format!("a new cluster forms once all seeds respond; waiting for {failures}")));
+        }
+
+        self.nominate(&round.local);
+        Ok(self.obstacle(round).map_or(Decision::Found, Decision::Wait))
+    }
+
+    /// Returns the cluster of the data directory or of the seeds.
+    fn find_cluster(&self, round: &Round<'_>) -> Result<Option<ClusterId>, DiscoveryError> {
+        let local = &round.local;
+        let mut clusters = Vec::new();
+        for (seed, probes) in self.seeds.iter().zip(round.probes) {
+            for (address, response) in probes.iter().flatten() {
+                let Response::Node(hello) = response else { continue };
+                let endpoint = describe(seed, probes, address);
+                let is_foreign = local.cluster_id.is_some() && hello.cluster_id != local.cluster_id;
+                if hello.node == local.node && !is_foreign {
+                    return Err(DiscoveryError::DuplicateNode(local.node, endpoint));
+                }
+                clusters.extend(hello.cluster_id.map(|id| (endpoint, id)));
+            }
+        }
+
+        let Some((seed, first)) = clusters.first().cloned() else { return Ok(local.cluster_id) };
+        match local.cluster_id {
+            Some(own) if clusters.iter().any(|(_, id)| *id == own) => Ok(Some(own)),
+            Some(own) => Err(DiscoveryError::ForeignCluster { own, seed, other: first }),
+            None => match clusters.into_iter().find(|(_, id)| *id != first) {
+                Some((other, _)) => Err(DiscoveryError::SeveralClusters(seed, other)),
+                None => Ok(Some(first)),
+            },
+        }
+    }
+
+    fn record(&mut self, round: &Round<'_>) {
+        for (index, probes) in round.probes.iter().enumerate() {
+            for (_, response) in probes.iter().flatten() {
+                let node = match response {
+                    Response::Local => round.local.node,
+                    Response::Node(hello) => {
+                        self.nodes.insert(hello.node, *hello);
+                        hello.node
+                    }
+                    Response::Failed(_) => continue,
+                };
+                self.has_shared_seed |= *self.first_nodes.entry(index).or_insert(node) != node;
+            }
+        }
+    }
+
+    /// Lists the addresses that may hide a member of an existing cluster.
+    fn failures(&self, round: &Round<'_>) -> Vec<String> {
+        let mut failures = Vec::new();
+        for (seed, probes) in self.seeds.iter().zip(round.probes) {
+            match probes {
+                Err(reason) => failures.push(format!("{seed} ({reason})")),
+                Ok(responses) if self.has_responded(responses) => {}
+                Ok(responses) => {
+                    for (address, response) in responses {
+                        if let Response::Failed(reason) = response {
+                            failures.push(format!("{} ({reason})", describe(seed, probes, address)));
+                        }
+                    }
                 }
             }
-            for (index, first) in founders.iter().enumerate() {
-                assert!(founders[..index].iter().all(|second| seeds(*first) & seeds(*second) == 0), "{case:#o}");
-            }
-            if (0..3).all(|node| seeds(node) == 7) {
-                assert_eq!(founders, Vec::from_iter(nodes.iter().position(|node| node.is_controller)), "{case:#o}");
+        }
+        failures
+    }
+
+    /// Returns whether enough addresses of one seed have responded.
+    fn has_responded(&self, responses: &BTreeMap<SocketAddr, Response>) -> bool {
+        let is_failed = |response: &Response| matches!(response, Response::Failed(_));
+        if !matches!(self.evidence, Evidence::Seeds) {
+            // The voters themselves are required, so other addresses of their hosts may stay silent.
+            return !responses.values().all(is_failed);
+        }
+
+        // A node may have an IPv4 and an IPv6 address, and listen on only one of them.
+        [false, true].into_iter().any(|is_ipv6| {
+            let family = || responses.iter().filter(move |(address, _)| address.is_ipv6() == is_ipv6);
+            family().next().is_some() && !family().any(|(_, response)| is_failed(response))
+        })
+    }
+
+    fn nominate(&mut self, local: &Hello) {
+        if let Some(nominee) = self.nominee
+            && nominee != local.node
+            && self.nodes[&nominee].founder.is_none_or(|other| other == nominee)
+        {
+            // The nominee may have counted this nomination, and be founding the cluster now.
+            return;
+        }
+        let controllers = self.nodes.values().chain([local]).filter(|hello| hello.is_controller);
+        self.nominee = controllers.map(|hello| hello.node).chain(self.nominee).min();
+    }
+
+    /// Returns the reason why this node cannot found the cluster now, although all seeds have responded.
+    fn obstacle(&self, round: &Round<'_>) -> Option<String> {
+        let local = &round.local;
+        let mut supporters = BTreeSet::from([local.node]);
+        for (_, response) in round.probes.iter().flatten().flatten() {
+            if let Response::Node(hello) = response {
+                supporters.insert(hello.node);
             }
         }
+
+        let known = self.nodes.values().chain([local]);
+        let controllers: BTreeSet<_> = known.filter(|hello| hello.is_controller).map(|hello| hello.node).collect();
+        match &self.evidence {
+            Evidence::Voters(voters) => {
+                if let Some(voter) = voters.iter().find(|voter| !controllers.contains(voter)) {
+                    return Some(format!("waiting for node {voter}, which controller.quorum.voters names"));
+                }
+                supporters.extend(voters);
+            }
+            Evidence::VoterCount(count) => {
+                if controllers.len() < *count {
+                    let found = controllers.len();
+                    return Some(format!("found {found} of the {count} controllers in corelog.peer.initial.voters"));
+                }
+                supporters.extend(controllers);
+            }
+            Evidence::Seeds if supporters.len() < self.nodes_required() => {
+                let reached = match supporters.len() {
+                    1 => "this node",
+                    _ => "this node and one other",
+                };
+                return Some(format!(
+                    "the seeds lead only to {reached}, so a cluster may exist elsewhere; waiting for more nodes. To form \
+                     a new cluster through these seeds, name its initial voters in controller.quorum.voters, or their \
+                     number in corelog.peer.initial.voters (--initial-voters)"
+                ));
+            }
+            Evidence::Seeds => {}
+        }
+
+        match self.nominee {
+            None => return Some("no seed has the controller role".to_owned()),
+            Some(nominee) if nominee != local.node => {
+                return Some(format!("waiting for node {nominee} to found the cluster"));
+            }
+            Some(_) => {}
+        }
+        supporters.remove(&local.node);
+        if let Some(node) = supporters.iter().find(|node| self.nodes[*node].founder != self.nominee) {
+            return Some(format!("waiting for node {node}, which is still probing or has different seeds"));
+        }
+        if supporters.is_empty() && round.elapsed < SOLE_FOUNDER_WAIT {
+            return Some("waiting for the members of an existing cluster to connect".to_owned());
+        }
+        None
+    }
+
+    /// Returns how many nodes, including this one, make up [`Evidence::Seeds`].
+    fn nodes_required(&self) -> usize {
+        // Seeds that include the node's own address are a list of nodes. Others may be services or load balancers.
+        let is_list_of_nodes = self.seeds.is_empty() || (self.own_seeds > 0 && !self.has_shared_seed);
+        match is_list_of_nodes {
+            true => (1 + self.seeds.len() - self.own_seeds).min(UNCOUNTED_NODES_MIN),
+            false => UNCOUNTED_NODES_MIN,
+        }
+    }
+}
+
+/// Returns whether `seed` is an address that the node listens on or advertises. That a probe returns to the node does not
+/// show this.
+fn is_own_address(config: &ClusterConfig, seed: &Endpoint) -> bool {
+    let host = |endpoint: &Endpoint| match endpoint.host.as_str() {
+        "localhost" => "127.0.0.1".to_owned(),
+        host => host.to_ascii_lowercase(),
+    };
+    let matches = |own: &Endpoint| own.port == seed.port && host(own) == host(seed);
+    let listen = &config.peer_listen;
+    let listens_everywhere = listen.host.is_empty() || listen.is_wildcard();
+    matches(listen)
+        || matches(&config.peer_advertised)
+        || (listens_everywhere && seed.is_loopback() && seed.port == listen.port)
+}
+
+/// Names a probed address for the operator: as the seed, unless that has several.
+fn describe(seed: &Endpoint, probes: &SeedProbes, address: &SocketAddr) -> String {
+    match probes {
+        Ok(responses) if responses.len() > 1 => format!("{seed} at {}", address.ip()),
+        Ok(_) | Err(_) => seed.to_string(),
     }
 }

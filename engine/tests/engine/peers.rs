@@ -114,11 +114,20 @@ impl Node {
             peer_advertised: endpoint.clone(),
             seeds: Vec::new(),
             static_voters: Vec::new(),
+            initial_voters: None,
             is_broker: true,
             is_controller: true,
             secret: None,
         };
-        let peers = PeerTransport::start(listener, BrokerId(id), &cluster_config, None, None).unwrap();
+        let peers = PeerTransport::start(
+            listener,
+            BrokerId(id),
+            &cluster_config,
+            None,
+            None,
+            std::time::Duration::from_secs(2),
+        )
+        .unwrap();
         peers.set_identity(ClusterId([cluster; 16]), DirectoryId([id as u8; 16]));
         let data = tempfile::tempdir().unwrap();
         let mut files = DirectDisk::open(data.path()).unwrap().into_files().split(2).unwrap();

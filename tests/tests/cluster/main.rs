@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod dev;
+mod discovery;
 mod limits;
 mod membership;
 mod refusals;

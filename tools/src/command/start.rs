@@ -90,6 +90,10 @@ struct ClusterOptions {
     /// them respond
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = Endpoint::parse)]
     seeds: Vec<Endpoint>,
+    /// Number of nodes with the controller role that form a new cluster; needed if a seed is a load balancer, or a name
+    /// for fewer than three nodes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
+    initial_voters: Option<i32>,
     /// Address to listen on for other nodes; without --seeds, starts a cluster that others can join [default with
     /// --seeds: 127.0.0.1:9093]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
@@ -120,6 +124,7 @@ impl ClusterOptions {
         [
             ("node.id", self.node_id.map(|id| id.to_string())),
             ("corelog.peer.seeds", list(self.seeds.iter().map(ToString::to_string).collect())),
+            ("corelog.peer.initial.voters", self.initial_voters.map(|count| count.to_string())),
             ("corelog.peer.listener", self.peer_listen.as_ref().map(ToString::to_string)),
             ("corelog.peer.advertised.listener", self.peer_advertise.as_ref().map(ToString::to_string)),
             ("process.roles", list(self.roles.clone())),

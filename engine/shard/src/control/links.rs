@@ -18,6 +18,8 @@ use crate::types::{ConnectionId, Instant, Micros};
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 const BACKOFF_MIN: Micros = Micros::from_millis(10);
 const BACKOFF_MAX: Micros = Micros::from_millis(640);
+/// Interval at which a connected seed is dialled again while it is needed. Its name may lead to another node next time.
+const SEED_REDIAL_INTERVAL: Micros = Micros::from_secs(1);
 /// Time without output after which a ping is sent.
 const PING_AFTER: Micros = Micros::from_millis(500);
 
@@ -41,6 +43,10 @@ struct Link {
     last_received: Instant,
     last_sent: Instant,
     unsent_bytes: usize,
+    /// The seed through which this node opened the connection.
+    seed: Option<usize>,
+    /// Whether the seed has led to the same node again, so that this connection is to be closed.
+    is_replaced: bool,
 }
 
 #[derive(Default)]
@@ -49,6 +55,8 @@ struct Dial {
     /// The node that last responded at this target.
     node: Option<BrokerId>,
     retry_at: Instant,
+    /// The time at which a seed is dialled although `node` is connected.
+    redial_at: Instant,
     /// Attempts since a message last arrived from the node.
     attempts: u32,
     last_error: Option<ConnectError>,
@@ -74,10 +82,20 @@ impl Links {
         attempt: Option<ConnectId>,
         peer: PeerIdentity,
     ) {
-        if let Some(dial) = self.dials.values_mut().find(|dial| attempt.is_some() && dial.attempt == attempt) {
+        let mut seed = None;
+        if let Some((target, dial)) = self.dials.iter_mut().find(|(_, it)| attempt.is_some() && it.attempt == attempt) {
             (dial.attempt, dial.node, dial.last_error) = (None, Some(peer.node), None);
+            if let Target::Seed(index) = *target {
+                seed = Some(index);
+                dial.redial_at = now + SEED_REDIAL_INTERVAL;
+            }
         }
-        self.links.insert(connection, Link { peer, last_received: now, last_sent: now, unsent_bytes: 0 });
+        for link in self.links.values_mut() {
+            link.is_replaced |= seed.is_some() && link.seed == seed && link.peer == peer;
+        }
+
+        let link = Link { peer, last_received: now, last_sent: now, unsent_bytes: 0, seed, is_replaced: false };
+        self.links.insert(connection, link);
         self.by_node.entry(peer.node).or_default().push(connection);
         self.down.remove(&peer.node);
     }
@@ -188,7 +206,8 @@ impl Links {
         let dial = self.dials.entry(target).or_default();
         let node = if let Target::Node(node) = target { Some(node) } else { None };
         let is_connected = node.or(dial.node).is_some_and(|node| self.by_node.contains_key(&node));
-        if is_connected || dial.attempt.is_some() || now < dial.retry_at {
+        let is_redial_due = node.is_none() && now >= dial.redial_at;
+        if (is_connected && !is_redial_due) || dial.attempt.is_some() || now < dial.retry_at {
             return;
         }
         self.last_attempt += 1;
@@ -200,12 +219,12 @@ impl Links {
         actions.push(Action::Connect { attempt, address: Box::new(address) });
     }
 
-    /// Pings idle connections and closes those without input for `silence_max`.
+    /// Pings idle connections and closes those that are replaced or have had no input for `silence_max`.
     pub(super) fn poll(&mut self, now: Instant, silence_max: Micros, actions: &mut Vec<Action>) {
-        let is_silent = |link: &Link| now >= link.last_received + silence_max;
-        let due = self.links.iter().filter(|(_, link)| is_silent(link) || now >= link.last_sent + PING_AFTER);
-        for (connection, is_silent) in due.map(|(id, link)| (*id, is_silent(link))).collect::<Vec<_>>() {
-            if is_silent {
+        let must_close = |link: &Link| link.is_replaced || now >= link.last_received + silence_max;
+        let due = self.links.iter().filter(|(_, link)| must_close(link) || now >= link.last_sent + PING_AFTER);
+        for (connection, must_close) in due.map(|(id, link)| (*id, must_close(link))).collect::<Vec<_>>() {
+            if must_close {
                 self.close(connection, actions);
             } else {
                 self.send(now, Route::Peer(connection), PeerMessage::Ping, actions);

@@ -133,6 +133,7 @@ impl Plan {
                 peer_advertised: endpoint(index),
                 seeds: (0..3).map(endpoint).collect(),
                 static_voters: Vec::new(),
+                initial_voters: None,
                 is_broker: *role != Roles::Controller,
                 is_controller: *role != Roles::Broker,
                 secret: None,

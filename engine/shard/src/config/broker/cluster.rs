@@ -47,6 +47,8 @@ pub struct ClusterConfig {
     pub seeds: Vec<Endpoint>,
     /// The node ids in `controller.quorum.voters`; empty if that key is not set.
     pub static_voters: Vec<BrokerId>,
+    /// `corelog.peer.initial.voters`: the number of controllers that must meet before one founds the cluster.
+    pub initial_voters: Option<usize>,
     /// Whether the node hosts partitions and serves clients.
     pub is_broker: bool,
     /// Whether the node may vote in the metadata quorum.
@@ -93,6 +95,7 @@ pub(super) struct MembershipKeys {
     seeds: Vec<Endpoint>,
     voters: Vec<(BrokerId, Endpoint)>,
     bootstrap_servers: Vec<Endpoint>,
+    initial_voters: Option<usize>,
     secret: Option<Secret>,
 }
 
@@ -110,7 +113,14 @@ impl BrokerConfig {
         let voters = keys.voters.iter().map(|(_, endpoint)| endpoint);
         let seeds: Vec<_> = keys.seeds.iter().chain(voters).chain(&keys.bootstrap_servers).cloned().collect();
         let has_peer_address = keys.listen.is_some() || keys.advertised.is_some() || !keys.seeds.is_empty();
-        let is_alone = seeds.is_empty() || keys.secret.is_none() && self.is_only_voter(host_name);
+        let expects_others = keys.initial_voters.is_some_and(|count| count > 1);
+        if expects_others && seeds.is_empty() {
+            return Err(ConfigError::new("corelog.peer.initial.voters", "more than one voter needs --seeds"));
+        }
+        if !keys.voters.is_empty() && keys.initial_voters.is_some_and(|count| count != keys.voters.len()) {
+            return Err(ConfigError::new("corelog.peer.initial.voters", "contradicts controller.quorum.voters"));
+        }
+        let is_alone = seeds.is_empty() || keys.secret.is_none() && !expects_others && self.is_only_voter(host_name);
         if is_broker && is_controller && !has_peer_address && is_alone {
             self.cluster = None;
             return Ok(());
@@ -154,6 +164,7 @@ impl BrokerConfig {
             peer_advertised,
             seeds,
             static_voters,
+            initial_voters: keys.initial_voters,
             is_broker,
             is_controller,
             secret,
@@ -246,6 +257,16 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Peer addresses through which the node forms or joins a cluster, as HOST:PORT (`--seeds`).",
         |config, value| {
             config.membership.seeds = parse_remotes(value)?;
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.peer.initial.voters",
+        Kind::Int(1, I32_MAX),
+        None,
+        "Number of nodes with the controller role that must find each other to form a new cluster (`--initial-voters`).",
+        |config, value| {
+            config.membership.initial_voters = Some(value.size());
             Ok(())
         },
     ),
@@ -470,6 +491,8 @@ mod tests {
             (&[KAFKA, "controller.quorum.bootstrap.servers=other:9093"][..], "--peer-secret-file"),
             (&["corelog.peer.secret=short"], "at least 16 characters"),
             (&["process.roles=broker"], "needs --seeds"),
+            (&["corelog.peer.initial.voters=3"], "needs --seeds"),
+            (&["corelog.peer.initial.voters=3 controller.quorum.voters=1@a:1"], "contradicts"),
             (&["controller.quorum.voters=2@a:1"], "must include node 1"),
             (&["controller.quorum.voters=1@a:1 process.roles=broker"], "must not include node 1"),
             (&["controller.quorum.voters=1@a:1,1@b:1"], "appears twice"),
