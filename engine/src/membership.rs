@@ -40,7 +40,7 @@ pub(crate) fn find_cluster(
 pub(crate) fn directory_ids(directory: &Path) -> Result<Option<(ClusterId, DirectoryId)>, BrokerError> {
     let mut disk = DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
     let superblock = Superblock::read(&mut disk, &mut Ids::new()).map_err(|error| {
-        BrokerError::Start(StartError { message: error.to_string(), kind: StartErrorKind::Rejected })
+        BrokerError::Start(StartError { message: error.to_string(), kind: StartErrorKind::Rejected }.for_cluster_node())
     })?;
     Ok(superblock.map(|it| (ClusterId(it.contents().cluster_id), DirectoryId(it.contents().directory_id))))
 }

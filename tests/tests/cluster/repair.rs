@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use corelog_shard::storage::superblock::PATHS;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, poll};
@@ -83,4 +84,36 @@ fn loss_of_one_replica_leaves_the_other_replicas_of_its_node_eligible() {
     cluster.restart(damaged);
     cluster.node(damaged).stderr_when(|log| log.contains("repairing from other replicas"));
     assert!(ClusterClient::new(&cluster.node(damaged).bootstrap()).read("intact", 0, expected.len()) == expected);
+}
+
+#[test]
+fn node_that_cannot_recover_is_advised_to_start_empty() {
+    let mut cluster = Cluster::start(3);
+    let mut client = ClusterClient::new(&cluster.bootstrap());
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic("t", 1, 3);
+    let expected = values("v", 10);
+    client.produce("t", 0, &expected);
+    assert!(cluster.node_mut(2).stop().success());
+
+    let dir = cluster.node(2).data_dir();
+    let assert_advice = |cluster: &mut Cluster| {
+        let address = cluster.address(2);
+        cluster.node_mut(2).respawn(address);
+        let stderr = cluster.node_mut(2).try_wait_ready().unwrap_err().stderr;
+        let error = stderr.lines().last().unwrap();
+        assert!(error.contains("an empty data directory") && !error.contains("backup"), "{error}");
+    };
+    fs::remove_dir_all(dir.join("metadata")).unwrap();
+    assert_advice(&mut cluster);
+    for path in PATHS {
+        fs::write(dir.join(path), [1; 4096]).unwrap();
+    }
+    assert_advice(&mut cluster);
+
+    cluster.add(2);
+    let mut client = ClusterClient::new(&cluster.node(2).bootstrap());
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, expected.len()) == expected);
 }

@@ -6,6 +6,7 @@
 //! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
 //! segments, or if the metadata log ends before an offset that a shard has applied.
 
+mod advice;
 mod epochs;
 mod event;
 mod flush;
@@ -180,6 +181,15 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
 /// # Errors
 /// See [`start`].
 pub fn recover(
+    disk: &mut dyn Disk,
+    config: BrokerConfig,
+    options: &StartOptions,
+) -> Result<(RecoveredNode, StartReport), StartError> {
+    let is_cluster = config.cluster.is_some();
+    recover_directory(disk, config, options).map_err(|error| if is_cluster { error.for_cluster_node() } else { error })
+}
+
+fn recover_directory(
     disk: &mut dyn Disk,
     mut config: BrokerConfig,
     options: &StartOptions,

@@ -4,9 +4,10 @@
 //! the affected replicas, and they fetch their logs again. If it is unknown which are affected, also after a restart
 //! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
+use super::advice::{self, CLUSTER_ADVICE};
 use super::layout::Layout;
 use super::shard_files::{RecoveredShard, ShardFiles};
-use super::{Recovery, StartError, data_loss, start_error};
+use super::{Recovery, StartError, StartErrorKind, data_loss, start_error};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::Step;
@@ -102,11 +103,17 @@ impl Recovery<'_> {
     }
 
     fn require_consent(&mut self, message: String) -> Result<(), StartError> {
-        if !self.options.accept_loss {
+        if self.options.accept_loss {
+            self.report.warn(message);
+            return Ok(());
+        }
+        if self.repair.sole_replicas.is_none() {
             return Err(data_loss(message));
         }
-        self.report.warn(message);
-        Ok(())
+
+        // This cluster node's metadata is intact, and an empty directory would lose all of its sole replicas.
+        let message = format!("{message}; discard only the lost data with --accept-loss, or {CLUSTER_ADVICE}");
+        Err(StartError { message, kind: StartErrorKind::Corrupt })
     }
 
     /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
@@ -150,7 +157,7 @@ impl Recovery<'_> {
         let replace = |(topology, result): (ShardTopology, Result<RecoveredShard, StartError>)| {
             let Err(error) = result else { return result };
             let dir = layout.dir(topology.shard_id);
-            let cause = error.message.split("; restore").next().unwrap_or_default();
+            let cause = advice::cause(&error.message);
             self.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
             // Without the sync, files of the old shard could reappear beside the new checkpoint.
             for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {

@@ -228,7 +228,12 @@ fn loss_of_a_sole_replica_needs_consent() {
         let mut disk = intact.clone();
         lose(&mut disk);
         let error = recover_in_cluster(&mut disk, &Store::options(now, 1)).expect_err(name);
-        assert!(error.contains("--accept-loss") && disk.bytes(repair_marker::PATH).is_none(), "{name}: {error}");
+        let offers_acceptance = error.contains("--accept-loss");
+        assert!(
+            offers_acceptance == (name != "checkpoints") && disk.bytes(repair_marker::PATH).is_none(),
+            "{name}: {error}"
+        );
+        assert!(error.contains("empty data directory") && !error.contains("backup"), "{name}: {error}");
         let options = StartOptions { accept_loss: true, ..Store::options(now, 1) };
         // Nothing replaces the checkpoints of a sole replica.
         assert_eq!(

@@ -404,7 +404,7 @@ impl Scanner<'_> {
                 continue;
             }
             let reason = match len {
-                None => String::from("file is missing; restore it if it was moved"),
+                None => String::from("file is missing (put it back if it was moved)"),
                 Some(len) => format!("file is truncated at {len} bytes"),
             };
             let (path, bytes) = (geometry.path(slot), len.unwrap_or(0)..geometry.file_len);
