@@ -124,13 +124,18 @@ pub(crate) fn run_with_mode<D: StateMachine>(
 ) -> Result<Exit, ReactorError> {
     let make_ring = || Ring::with_fallback(config.features, config.receive_buffers, config.backend_choice);
     let verifier = config.sasl.verifier().map_err(|error| ReactorError::new("cannot set up SASL", error))?;
-    let has_tls = !config.tls.is_empty() && topology.shard_id != topology.control_id();
+    let is_control_plane = topology.shard_id == topology.control_id();
+    let has_tls = !config.tls.is_empty() && !is_control_plane;
     let handshakes = has_tls.then(|| Handshakes::start(config.tls.clone())).transpose();
     let handshakes = handshakes.map_err(|error| ReactorError::new("cannot start the TLS handshake thread", error))?;
     let task = |ring| {
         let mut reactor = Reactor::new(config, ring, topology, mode, memory, files, machine);
         reactor.connections.handshakes = handshakes;
         reactor.verifier = verifier;
+        if is_control_plane {
+            // Its heartbeats must go on while the disk is busy, or a large write would get the node fenced.
+            reactor.ring.offload_file_ops();
+        }
         reactor.run(ready)
     };
     executor::run(config.cpu, make_ring, task)

@@ -341,6 +341,16 @@ impl Ring {
         }
     }
 
+    /// Runs all later file operations on worker threads, as the epoll backend always does.
+    ///
+    /// Otherwise io_uring first tries them in the submitting thread. That is faster, but may wait for the disk: a write
+    /// on ext4 updates the file's modification time, which waits for a commit of the file system's journal.
+    pub(crate) fn offload_file_ops(&mut self) {
+        if let Driver::Uring(uring) = &mut self.driver {
+            uring.offloads_file_ops = true;
+        }
+    }
+
     /// Whether the latest durable write had a weight above 1.
     pub(crate) fn has_weighted_commit(&self) -> bool {
         matches!(&self.driver, Driver::Uring(uring) if uring.is_weighted)

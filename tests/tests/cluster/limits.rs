@@ -1,24 +1,22 @@
 //! Size limits, disk space and cordons in a cluster.
 
+use std::fs::File;
+use std::process::Command;
+use std::time::Duration;
+
 use corelog_client::admin::{self, NewTopic};
 use corelog_tests::crash::mounts::{self, Mounted};
-use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::client::{Client, batch_of_size};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::wait_until;
 use corelog_wire::error_code::ErrorCode;
 
-/// Options for tests that do not retry, and whose large writes could stall a node for longer than the default session.
-fn with_long_session() -> Options {
-    Cluster::small().set("broker.session.timeout.ms", "30000")
-}
-
 /// Node 3 has too little memory to accept the batches from a client, but must still store them.
 #[test]
 #[ignore = "full tier"]
 fn large_batches_are_replicated() {
-    let mut cluster = Cluster::new(3, with_long_session().set("message.max.bytes", "134217728"));
+    let mut cluster = Cluster::new(3, Cluster::small().set("message.max.bytes", "134217728"));
     for (id, memory) in [(1, "512M"), (2, "512M"), (3, "128M")] {
         cluster.spawn(id, cluster.options(id).cores(2).argument(&format!("--memory={memory}")));
     }
@@ -49,7 +47,7 @@ fn large_batches_are_replicated() {
 #[test]
 #[ignore = "full tier"]
 fn one_request_of_36_megabytes_is_replicated() {
-    let cluster = Cluster::start_with(3, with_long_session().argument("--memory=512M"));
+    let cluster = Cluster::start_with(3, Cluster::small().argument("--memory=512M"));
     let mut admin = ClusterClient::new(&cluster.bootstrap());
     admin.wait_for_brokers(&[1, 2, 3]);
     admin.create_topic_with_min_isr("t", 40, 3, 3);
@@ -95,7 +93,7 @@ fn leader_refuses_records_that_its_followers_cannot_store() {
     image.as_file().set_len(160 << 20).unwrap();
     Mounted::format(image.path()).unwrap();
     let disk = Mounted::new(image.path()).unwrap();
-    let mut cluster = Cluster::new(1, with_long_session().set("log.segment.bytes", "4194304"));
+    let mut cluster = Cluster::new(1, Cluster::small().set("log.segment.bytes", "4194304"));
     cluster.add(1);
     cluster.spawn(2, cluster.options(2).data_dir(&disk.data_dir()));
     cluster.wait_ready();
@@ -110,4 +108,42 @@ fn leader_refuses_records_that_its_followers_cannot_store() {
     // The follower must confirm the new log start offset, and its disk is then free again.
     client.delete_records("t", partition, -1).unwrap();
     wait_until("records are accepted", || client.produce("t", partition, Some(&batch)).unwrap().error.is_none());
+}
+
+/// A large write keeps the file system's journal busy in the same way, but for an unpredictable time.
+#[test]
+#[ignore = "needs root"]
+fn disk_that_stalls_for_longer_than_a_session_gets_no_node_fenced() {
+    mounts::enter_namespace().unwrap();
+    let outer_image = tempfile::NamedTempFile::new().unwrap();
+    outer_image.as_file().set_len(400 << 20).unwrap();
+    Mounted::format(outer_image.path()).unwrap();
+    let outer = Mounted::new(outer_image.path()).unwrap();
+    let image = outer.data_dir();
+    File::create(&image).unwrap().set_len(300 << 20).unwrap();
+    Mounted::format(&image).unwrap();
+    let disk = Mounted::new(&image).unwrap();
+    let mut cluster = Cluster::new(1, Cluster::small());
+    cluster.add(1);
+    cluster.spawn(2, cluster.options(2).data_dir(&disk.data_dir()));
+    cluster.wait_ready();
+    let mut admin = ClusterClient::new(&cluster.node(1).bootstrap());
+    admin.wait_for_brokers(&[1, 2]);
+
+    // Freezing the outer file system stalls the node's block device, and with it a commit that includes the inodes of
+    // the metadata log. The script thaws it even if this process is killed.
+    let script =
+        r#"fsfreeze -f "$0" || exit; (touch "$1"/metadata/* && sync -f "$1") & sleep 6; fsfreeze -u "$0"; wait"#;
+    let mut stall =
+        Command::new("sh").args(["-c", script]).arg(image.parent().unwrap()).arg(disk.data_dir()).spawn().unwrap();
+    let mut client = Client::connect(cluster.address(1)).unwrap();
+    let mut topics = 0;
+    while stall.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_secs(1));
+        topics += 1;
+        assert_eq!(client.create_topic(&format!("t{topics}"), 1).unwrap(), ErrorCode::NONE);
+    }
+
+    assert!(stall.wait().unwrap().success());
+    assert!(!cluster.node(1).stderr().contains("fencing broker"));
 }

@@ -60,6 +60,8 @@ pub(super) struct Uring {
     /// See [`super::Ring::set_commit_weight`].
     pub(super) commit_weight: usize,
     pub(super) is_weighted: bool,
+    /// See [`super::Ring::offload_file_ops`].
+    pub(super) offloads_file_ops: bool,
 }
 
 impl Uring {
@@ -82,7 +84,14 @@ impl Uring {
         let _ = uring.submitter().register_iowq_max_workers(&mut { WORKERS_MAX });
         let provided = ProvidedBuffers::new(Some(&uring), buffers)?;
         Ok((
-            Self { uring, backlog: VecDeque::new(), enters: 0, commit_weight: 1, is_weighted: false },
+            Self {
+                uring,
+                backlog: VecDeque::new(),
+                enters: 0,
+                commit_weight: 1,
+                is_weighted: false,
+                offloads_file_ops: false,
+            },
             provided,
             features,
         ))
@@ -102,6 +111,9 @@ impl Uring {
     #[inline(always)]
     pub(super) unsafe fn push_op(&mut self, op: Op, token: Token) {
         let mut entry = entry(op).user_data(token.encode());
+        if matches!(op, Op::File(_)) && self.offloads_file_ops {
+            entry = entry.flags(squeue::Flags::ASYNC);
+        }
         if let Op::File(FileOp::Write { flags: libc::RWF_DSYNC, .. } | FileOp::Writev { flags: libc::RWF_DSYNC, .. }) =
             op
         {
