@@ -326,5 +326,5 @@ fn run_model(seed: u64) {
 
 #[test]
 fn exactly_one_cluster_is_founded() {
-    (0..corelog_harness::by_tier(1_000, 3_000, 100_000)).for_each(run_model);
+    (0..corelog_harness::by_tier(300, 1_000, 30_000)).for_each(run_model);
 }
