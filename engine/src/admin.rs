@@ -130,11 +130,13 @@ async fn metrics(State(scraper): State<Arc<Mutex<Scraper>>>, headers: HeaderMap)
 async fn readiness(State(scraper): State<Arc<Mutex<Scraper>>>) -> (StatusCode, String) {
     let scraper = scrape(&scraper).await;
     let unresponsive: Vec<_> = scraper.unresponsive_shards().map(|shard| shard.to_string()).collect();
+    let is_isolated = scraper.snapshots().any(|(reactor, _)| reactor.shard.control.is_some_and(|it| it.is_isolated));
     let reason = match scraper.phase() {
         Phase::Recovering => "the data directory is being recovered",
         Phase::Discovering => "waiting for the seeds to respond",
         Phase::Joining => "waiting to register with the active controller",
         Phase::Stopping => "the broker is stopping",
+        Phase::Serving if is_isolated => "this node is cut off from the cluster, or the metadata quorum is lost",
         Phase::Serving if unresponsive.is_empty() => return (StatusCode::OK, "ready\n".to_owned()),
         Phase::Serving => &format!("no response from shard {}", unresponsive.join(", ")),
     };

@@ -23,7 +23,7 @@ pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use image::{CORDONED_LOG_DIRS, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use partition::{BrokerList, PartitionAssignment};
-pub use record::{BrokerEndpoint, IsrChange, MetadataRecord};
+pub use record::{BrokerEndpoint, IsrChange, LeaderTransfer, MetadataRecord};
 pub use replay::ApplyError;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;

@@ -253,6 +253,11 @@ impl Quorum {
         self.may_campaign = may_campaign;
     }
 
+    /// Makes a leader send heartbeats now. Every running member responds.
+    pub fn ping(&mut self) {
+        self.raft.ping();
+    }
+
     /// Reports that the process of `node` is gone. If it was the leader, the election does not wait for the timeout.
     /// The voters campaign one after another in id order, to avoid a split vote.
     pub fn handle_node_down(&mut self, node: BrokerId) {

@@ -10,7 +10,9 @@
 
 mod change_log;
 mod clock;
+mod connectivity;
 mod controller;
+mod fencing;
 mod links;
 mod member;
 mod operations;
@@ -46,6 +48,7 @@ use crate::storage::repair_marker;
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
 use change_log::ChangeLog;
 use clock::Clock;
+use connectivity::{Connectivity, Staleness};
 use controller::Controller;
 use links::{Links, Route, Target};
 use member::{Member, Report};
@@ -159,6 +162,7 @@ struct Node {
     needs_repair: bool,
     log_progress: Progress,
     last_leader_contact: Option<Instant>,
+    connectivity: Connectivity,
     /// The active controller according to another node.
     leader_hint: Option<(BrokerId, Endpoint)>,
     /// The last controller and term that were logged.
@@ -194,6 +198,7 @@ impl ControlPlane {
             ids: Ids::owned_by(topology.control_id(), OpOwner::Superblock),
             log_progress: Progress::default(),
             last_leader_contact: None,
+            connectivity: Connectivity::default(),
             leader_hint: None,
             announced: None,
             has_changed: true,
@@ -258,6 +263,7 @@ impl ControlPlane {
         let partitions = image.topics().flat_map(|topic| topic.partitions());
         let control = ControlStats {
             is_active_controller: self.is_active_controller(),
+            is_isolated: self.node.connectivity.is_isolated(),
             controller_id: self.log.quorum.leader().map(|id| id.0),
             offline_partitions: partitions.filter(|partition| partition.leader.is_none()).count() as u64,
             active_brokers: image.brokers().len() as u64 - fenced_brokers,
@@ -405,6 +411,7 @@ impl Node {
             PeerMessage::Status(status) => self.member.handle_status(status),
             PeerMessage::Redirect { leader, host, port } => {
                 self.leader_hint = Some((BrokerId(leader), Endpoint { host, port }));
+                self.connectivity.handle_redirect(cx.now);
             }
             PeerMessage::Refusal(reason) if self.phase == Phase::Running => self.exit(cx, reason),
             PeerMessage::Refusal(_) => {}
@@ -519,6 +526,7 @@ impl Node {
         if self.is_serving() {
             self.shards.probe(cx.now, cx.actions);
         }
+        self.update_connectivity(cx);
         cx.log.provide_snapshot();
         self.change_log.poll(cx.now, cx.actions);
         if self.log_progress.is_stalled(cx.now)
@@ -527,6 +535,29 @@ impl Node {
             let _ = cx.log.quorum.transfer_leadership(successor);
         }
         self.has_changed = true;
+    }
+
+    /// Returns whether a controller has been heard from within the session timeout.
+    fn has_controller(&self, cx: &Context<'_>) -> bool {
+        self.last_leader_contact.is_some_and(|at| cx.now < at + cx.session_timeout())
+    }
+
+    /// Tells the shards when this node becomes isolated, and when that ends.
+    fn update_connectivity(&mut self, cx: &mut Context<'_>) {
+        if self.phase != Phase::Running || !self.member.has_joined() {
+            return;
+        }
+        let staleness = if self.log_progress.is_stalled(cx.now) {
+            Some(Staleness::LogStalled)
+        } else if !self.has_controller(cx) {
+            Some(Staleness::NoController)
+        } else {
+            None
+        };
+        if self.connectivity.update(cx, staleness) {
+            let is_isolated = self.connectivity.is_isolated();
+            self.shards.broadcast(|| Body::Isolated(is_isolated), cx.actions);
+        }
     }
 
     /// Starts or ends the controller role to match the quorum.
@@ -612,9 +643,8 @@ impl Node {
             }
         }
         self.operations.poll(cx, self.controller.as_ref().map(|controller| &controller.sessions));
-        let is_healthy = self.last_leader_contact.is_some_and(|at| cx.now < at + cx.session_timeout())
-            && !self.shards.is_stalled(cx.now)
-            && !self.log_progress.is_stalled(cx.now);
+        let is_healthy =
+            self.has_controller(cx) && !self.shards.is_stalled(cx.now) && !self.log_progress.is_stalled(cx.now);
         let (term, is_stopping) = (cx.log.quorum.term(), self.phase != Phase::Running);
         self.member.poll_heartbeat(cx, Report { leader, term, applied, is_healthy, is_stopping });
         if !is_stopping && self.member.poll_ready(cx, applied) {

@@ -23,7 +23,9 @@ pub use crate::types::{ConnectId, PeerIdentity, PeerTarget};
 /// The oldest version of the inter-node protocol that this build supports.
 pub const PEER_VERSION_MIN: u16 = 1;
 /// The newest version of the inter-node protocol that this build supports.
-pub const PEER_VERSION_MAX: u16 = 1;
+///
+/// Version 2 adds the metadata record that transfers leaderships.
+pub const PEER_VERSION_MAX: u16 = 2;
 
 /// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;

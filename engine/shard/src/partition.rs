@@ -6,6 +6,7 @@ mod fetcher;
 mod follower_sessions;
 pub(crate) mod high_watermarks;
 mod leader;
+mod low_disk;
 mod protocol;
 pub(crate) mod purgatory;
 pub(crate) mod replica;

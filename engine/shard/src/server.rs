@@ -13,6 +13,7 @@ mod affinity;
 mod authentication;
 mod connection;
 mod connections;
+mod isolation;
 mod metadata_writes;
 mod read_memory;
 mod scatter_gather;
@@ -56,6 +57,7 @@ use affinity::{Affinity, Moves};
 use authentication::{Authenticator, Progress};
 use connection::Connection;
 use connections::Connections;
+use isolation::Isolation;
 use metadata_writes::MetadataWriteQueue;
 use read_memory::ReadMemory;
 use scatter_gather::ForwardedRequests;
@@ -81,6 +83,8 @@ pub(crate) struct KafkaServer {
     /// Scratch buffer, empty between calls.
     watchers: Vec<(RequestId, usize)>,
     moves: Moves,
+    /// Set while the node is cut off from its cluster.
+    isolation: Option<Isolation>,
     is_stopping: bool,
     /// The end of the current interval, and its number of disconnects for bad requests.
     rejections: (Instant, u32),
@@ -100,6 +104,9 @@ impl KafkaServer {
         }
         let must_authenticate = self.authenticator.handle_opened(&env.cx, id, &session);
         self.connections.insert(&env.cx, id, session);
+        if let Some(isolation) = &self.isolation {
+            isolation.handle_opened(env.cx.now.monotonic, &mut self.connections, id);
+        }
         if must_authenticate {
             self.connections.get(id).expect("just inserted").authenticated_until = Instant::ZERO;
         }
@@ -320,6 +327,16 @@ impl KafkaServer {
         while let Some(id) = self.connections.poll_idle(&env.cx) {
             self.log_and_close(env, id, LogLevel::Debug, "idle for too long");
         }
+        if let Some(isolation) = &mut self.isolation {
+            for id in isolation.poll(env.cx.now.monotonic, &mut self.connections) {
+                self.log_and_close(env, id, LogLevel::Debug, "this node is cut off from the cluster");
+            }
+        }
+    }
+
+    /// Starts or stops moving clients to other brokers.
+    pub(crate) fn set_isolated(&mut self, now: Instant, is_isolated: bool) {
+        self.isolation = is_isolated.then(|| Isolation::new(now));
     }
 
     /// Begins shutdown: ends long polls, drops backlogs, and closes each connection after its last response.
@@ -383,8 +400,12 @@ impl KafkaServer {
         {
             return Some(Instant::ZERO);
         }
-        let deadlines =
-            [self.purgatory.next_deadline(), self.connections.next_deadline(), self.authenticator.next_deadline()];
+        let deadlines = [
+            self.purgatory.next_deadline(),
+            self.connections.next_deadline(),
+            self.authenticator.next_deadline(),
+            self.isolation.as_ref().map(|isolation| isolation.check_at),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -536,6 +557,9 @@ impl KafkaServer {
                     return env.send_response(id, ShardResponse::Complete(SubResponse::Forwarded(response)));
                 };
                 response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
+                if response.has_records {
+                    connection.last_progress = now;
+                }
                 let throttle_ms = response.throttle_ms();
                 response.record(&mut env.services.requests);
                 connection.complete(id.number, response.pieces);

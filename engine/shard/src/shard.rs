@@ -471,6 +471,10 @@ impl Shard {
                 self.handle_decision(now, id, &result, actions);
             }
             Body::Probe => self.services.outbox.send(from, Body::Progress(self.logs.journal_progress()), actions),
+            Body::Isolated(is_isolated) => {
+                self.replicas.set_isolated(is_isolated);
+                self.server.set_isolated(now.monotonic, is_isolated);
+            }
             Body::Submit(_) | Body::Operation(..) | Body::Progress(_) => unreachable!("addressed to the control plane"),
             Body::MoveRequest { connection, connections } => {
                 let is_accepted = self.server.accepts_move(connections);

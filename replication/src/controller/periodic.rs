@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::ids::{PartitionIndex, TopicId};
+use crate::ids::{BrokerId, PartitionIndex, TopicId};
 use crate::limits;
 use crate::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
 use crate::placement::Placement;
@@ -15,12 +15,14 @@ pub fn default_min_isr(image: &MetadataImage, configured: u32) -> Vec<MetadataRe
     image.default_min_isr().is_none().then_some(MetadataRecord::DefaultMinIsr(configured)).into_iter().collect()
 }
 
-/// Moves leadership to preferred replicas that are in sync (`auto.leader.rebalance.enable`).
+/// Moves leadership to preferred replicas that are in sync (`auto.leader.rebalance.enable`), except to `excluded`
+/// brokers.
 #[must_use]
-pub fn balance_leaders(image: &MetadataImage) -> Vec<MetadataRecord> {
+pub fn balance_leaders(image: &MetadataImage, excluded: &[BrokerId]) -> Vec<MetadataRecord> {
     let is_needed = |partition: &PartitionAssignment| {
         let preferred = partition.replicas[0];
-        partition.leader != Some(preferred) && partition.isr.contains(&preferred) && !partition.is_reassigning()
+        let may_lead = partition.isr.contains(&preferred) && !excluded.contains(&preferred);
+        partition.leader != Some(preferred) && may_lead && !partition.is_reassigning()
     };
     elect(false, image.topics().flat_map(|topic| select(topic, is_needed)))
 }

@@ -47,6 +47,8 @@
 //!                                       string name, string principal, string host
 //! kind 24, version 1, remove ACL        as kind 23
 //! kind 25, version 1, credential        see the `credentials` module
+//! kind 26, version 1, transfer leaders  i32 leader, u32 count, each 16 bytes id, i32 partition, i32 leader epoch,
+//!                                       i32 successor
 //! ```
 //!
 //! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
@@ -63,7 +65,7 @@ use corelog_wire::acl::AclBinding;
 
 use super::broker::{NodeImage, PreviousShutdown};
 use super::partition::PartitionAssignment;
-use super::record::{BrokerEndpoint, IsrChange, MetadataRecord};
+use super::record::{BrokerEndpoint, IsrChange, LeaderTransfer, MetadataRecord};
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
@@ -104,6 +106,7 @@ const REPLICAS_LOST: u8 = 22;
 const ACL: u8 = 23;
 const REMOVE_ACL: u8 = 24;
 const CREDENTIAL: u8 = 25;
+const TRANSFER_LEADERS: u8 = 26;
 
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
@@ -118,6 +121,8 @@ const PARTITION_BYTES_MIN: usize = 20;
 const TOPIC_PARTITION_BYTES: usize = 20;
 /// Minimum encoded ISR change size: a partition, its epoch and two empty lists.
 const ISR_CHANGE_BYTES_MIN: usize = TOPIC_PARTITION_BYTES + 12;
+/// Encoded size of a leader transfer.
+const LEADER_TRANSFER_BYTES: usize = TOPIC_PARTITION_BYTES + 8;
 /// Encoded size of a broker id and a broker epoch.
 const BROKER_EPOCH_BYTES: usize = 12;
 
@@ -329,6 +334,15 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             out.extend_from_slice(&[ELECT_LEADERS, VERSION, u8::from(*is_unclean)]);
             put_list(out, partitions, put_topic_partition);
         }
+        MetadataRecord::TransferLeaders { leader, transfers } => {
+            out.extend_from_slice(&[TRANSFER_LEADERS, VERSION]);
+            put_broker(out, leader);
+            put_list(out, transfers, |out, transfer| {
+                put_topic_partition(out, &(transfer.topic_id, transfer.partition));
+                out.extend_from_slice(&transfer.leader_epoch.0.to_le_bytes());
+                put_broker(out, &transfer.successor);
+            });
+        }
         MetadataRecord::Reassign { topic_id, partition, target } => {
             out.extend_from_slice(&[REASSIGN, VERSION]);
             put_topic_partition(out, &(*topic_id, *partition));
@@ -489,7 +503,7 @@ fn put_optional(out: &mut Vec<u8>, string: Option<&str>) -> Result<(), EncodeErr
 fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError> {
     let kind = fields.u8()?;
     let version = fields.u8()?;
-    if !(TOPIC..=CREDENTIAL).contains(&kind) {
+    if !(TOPIC..=TRANSFER_LEADERS).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
     if !matches!(
@@ -548,6 +562,10 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         ELECT_LEADERS => MetadataRecord::ElectLeaders {
             is_unclean: fields.flag()?,
             partitions: fields.list(TOPIC_PARTITION_BYTES, Reader::topic_partition)?,
+        },
+        TRANSFER_LEADERS => MetadataRecord::TransferLeaders {
+            leader: fields.broker_id()?,
+            transfers: fields.list(LEADER_TRANSFER_BYTES, Reader::leader_transfer)?,
         },
         REASSIGN => {
             let (topic_id, partition) = fields.topic_partition()?;
@@ -701,6 +719,12 @@ impl<'a> Reader<'a> {
         let (topic_id, partition) = self.topic_partition()?;
         let partition_epoch = PartitionEpoch(self.i32()?);
         Ok(IsrChange { topic_id, partition, partition_epoch, add: self.broker_epochs()?, remove: self.broker_ids()? })
+    }
+
+    fn leader_transfer(&mut self) -> Result<LeaderTransfer, DecodeError> {
+        let (topic_id, partition) = self.topic_partition()?;
+        let leader_epoch = LeaderEpoch(self.i32()?);
+        Ok(LeaderTransfer { topic_id, partition, leader_epoch, successor: self.broker_id()? })
     }
 
     fn registration(&mut self, version: u8) -> Result<MetadataRecord, DecodeError> {

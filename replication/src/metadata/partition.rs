@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::broker::BrokerImage;
-use super::record::IsrChange;
+use super::record::{IsrChange, LeaderTransfer};
 use super::replay::ApplyError;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use crate::limits;
@@ -276,6 +276,13 @@ impl<'a> Transition<'a> {
         let preferred = self.new.replicas[0];
         if self.new.isr.contains(&preferred) {
             self.new.leader = Some(preferred);
+        }
+    }
+
+    pub(super) fn transfer_leader(&mut self, leader: BrokerId, transfer: &LeaderTransfer) {
+        let is_current = self.old.leader == Some(leader) && self.old.leader_epoch == transfer.leader_epoch;
+        if is_current && self.new.isr.contains(&transfer.successor) {
+            self.new.leader = Some(transfer.successor);
         }
     }
 

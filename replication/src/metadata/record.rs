@@ -13,7 +13,7 @@ use super::credentials::CredentialRecord;
 use super::partition::PartitionAssignment;
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::ids::{
-    BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 
 /// A leader's request to change the ISR of one partition.
@@ -29,6 +29,19 @@ pub struct IsrChange {
     pub add: Vec<(BrokerId, BrokerEpoch)>,
     /// The followers to remove.
     pub remove: Vec<BrokerId>,
+}
+
+/// A leader's request to hand one partition over to a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderTransfer {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch in which the requesting broker leads.
+    pub leader_epoch: LeaderEpoch,
+    /// The next leader.
+    pub successor: BrokerId,
 }
 
 /// The advertised address of one listener of a broker (KIP-103).
@@ -179,6 +192,14 @@ pub enum MetadataRecord {
         is_unclean: bool,
         /// The partitions.
         partitions: Vec<(TopicId, PartitionIndex)>,
+    },
+    /// Moves leaderships to in-sync followers. The previous leaders stay in the ISR. A transfer is skipped if its epoch is
+    /// stale or its successor is not in sync. Requires peer protocol version 2 on all nodes.
+    TransferLeaders {
+        /// The requesting broker.
+        leader: BrokerId,
+        /// The transfers, which apply independently.
+        transfers: Vec<LeaderTransfer>,
     },
     /// Starts, replaces or cancels a reassignment (KIP-455). Skipped if the partition does not exist.
     Reassign {

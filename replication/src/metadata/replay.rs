@@ -228,6 +228,11 @@ impl MetadataImage {
                     if *is_unclean { it.elect_unclean() } else { it.elect_preferred() }
                 })
             }),
+            MetadataRecord::TransferLeaders { leader, transfers } => transfers.iter().try_for_each(|transfer| {
+                self.update_partition(transfer.topic_id, transfer.partition, undo, |it| {
+                    it.transfer_leader(*leader, transfer)
+                })
+            }),
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }

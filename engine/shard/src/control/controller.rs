@@ -6,6 +6,7 @@
 //! A node id passes to a new data directory in three entries: the old member is removed from the quorum, the new
 //! directory is registered, and it is added as a learner. No image therefore gives it the votes of the old one.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,6 +18,7 @@ use corelog_replication::quorum::MembershipChange::{AddLearner, Demote, Promote,
 use corelog_replication::quorum::{ProposalId, Role};
 
 use super::Context;
+use super::fencing::PendingFencing;
 use super::links::Route;
 use super::protocol::{Heartbeat, PeerMessage, Status};
 use super::sessions::{Admission, Sessions, node_image};
@@ -33,6 +35,8 @@ const VOTERS_MAX: usize = 5;
 const TASK_INTERVAL: Micros = Micros::from_millis(200);
 /// Pause of everything but fencing after a record was rejected.
 const REJECTION_BACKOFF: Micros = Micros::from_secs(1);
+/// Time for which leader balancing skips a broker that has handed partitions over. It would return them at once.
+const TRANSFER_BACKOFF: Micros = Micros::from_secs(5);
 
 /// Returns `node` without its controller role. Unless it is a registered broker, it then leaves the cluster.
 pub(super) fn retired(node: &NodeImage) -> NodeImage {
@@ -46,6 +50,7 @@ fn is_leaving(image: &MetadataImage, node: &NodeImage) -> bool {
 pub(super) struct Controller {
     pub(super) term: u64,
     pub(super) sessions: Sessions,
+    pending_fencing: PendingFencing,
     /// The offset of the controller's last proposal.
     busy_until: MetadataOffset,
     /// The controller's proposals that have not been reported as applied.
@@ -53,6 +58,8 @@ pub(super) struct Controller {
     paused_until: Instant,
     next_tasks: Instant,
     next_balance: Instant,
+    /// The brokers that have recently handed partitions over, each with the time of that.
+    transferred_at: BTreeMap<BrokerId, Instant>,
     /// The offsets at which the periodic tasks and the leader balancing last ran.
     tasks_offset: MetadataOffset,
     balance_offset: MetadataOffset,
@@ -65,11 +72,13 @@ impl Controller {
         Self {
             term: cx.log.quorum.term(),
             sessions,
+            pending_fencing: PendingFencing::default(),
             busy_until: MetadataOffset(0),
             proposals: Vec::new(),
             paused_until: Instant::ZERO,
             next_tasks: Instant::ZERO,
             next_balance: cx.now.saturating_add(Micros::from_millis(cx.config.replication.leader_imbalance_check_ms)),
+            transferred_at: BTreeMap::new(),
             tasks_offset: MetadataOffset(0),
             balance_offset: MetadataOffset(0),
         }
@@ -96,8 +105,14 @@ impl Controller {
         cx.send(from, response);
     }
 
-    /// Backs off if the entry is a rejected proposal of the controller, which would otherwise repeat it at once.
+    /// Backs off if the controller would otherwise undo the entry, or repeat a rejected proposal at once.
     pub(super) fn handle_applied(&mut self, cx: &mut Context<'_>, applied: &Applied) {
+        for record in &applied.entry.records {
+            if let MetadataRecord::TransferLeaders { leader, .. } = record {
+                self.transferred_at.insert(*leader, cx.now);
+            }
+        }
+
         let Some(index) = self.proposals.iter().position(|id| Some(*id) == applied.entry.proposal) else { return };
         self.proposals.swap_remove(index);
         if let Err(error) = &applied.delta {
@@ -112,7 +127,7 @@ impl Controller {
         if cx.log.image().offset() < self.busy_until || !cx.log.quorum.is_accepting_proposals() {
             return;
         }
-        let fencing = self.sessions.fencing_records(cx);
+        let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);
         self.propose(cx, &fencing);
         // Fail-over comes first, and changes the image that the other steps depend on.
         if !fencing.is_empty() || cx.now < self.paused_until {
@@ -245,11 +260,16 @@ impl Controller {
             batches.push(grow_internal_topic(image, SHARE_STATE_TOPIC, cx.config.share.topic_replication_factor));
         }
         if config.auto_leader_rebalance && cx.now >= self.next_balance {
-            let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image) };
+            self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
+            let excluded: Vec<_> = self.transferred_at.keys().copied().collect();
+            let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
+
             // The output is bounded, so the task continues until nothing is left.
             if records.is_empty() {
                 self.next_balance = cx.now.saturating_add(Micros::from_millis(config.leader_imbalance_check_ms));
-                self.balance_offset = offset;
+                if excluded.is_empty() {
+                    self.balance_offset = offset;
+                }
             }
             batches.push(records);
         }

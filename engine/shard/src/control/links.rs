@@ -175,6 +175,11 @@ impl Links {
         }
     }
 
+    /// Returns the time of the latest input from `node` on a connection that is still open.
+    pub(super) fn last_received(&self, node: BrokerId) -> Option<Instant> {
+        self.by_node.get(&node)?.iter().map(|connection| self.links[connection].last_received).max()
+    }
+
     /// Returns whether the node's process is known to be gone.
     pub(super) fn is_down(&self, node: BrokerId) -> bool {
         self.down.contains(&node)

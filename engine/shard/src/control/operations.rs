@@ -25,6 +25,8 @@ use crate::types::{Instant, Micros};
 
 /// Maximum time for which a response waits for the other brokers.
 const PROPAGATION_WAIT: Micros = Micros::from_millis(500);
+/// The number of submissions that may wait for room in the metadata log. The senders of further ones try again later.
+const QUEUED_SUBMISSIONS_MAX: usize = 64;
 
 /// The origin of a request.
 #[derive(Clone, Copy)]
@@ -53,6 +55,9 @@ pub(super) struct Operations {
     proposed: BTreeMap<ProposalId, Origin>,
     /// In offset order.
     applied: VecDeque<Response>,
+    /// Encoded ISR changes and leader transfers that the log had no room for. Their senders get no response, and would
+    /// wait a second before they repeat them.
+    submissions: VecDeque<Vec<u8>>,
 }
 
 impl Operations {
@@ -64,6 +69,7 @@ impl Operations {
         operation: Operation,
     ) {
         let proposed = match operation {
+            Operation::Propose(batch) if origin.id == NO_RESPONSE => return self.submit(cx, batch),
             Operation::Propose(batch) => propose(cx, &batch),
             Operation::Barrier => Err(Outcome::decided(cx.log.image().offset().0, Ok(()))),
             Operation::DescribeQuorum => Err(Outcome::Described(describe(cx, sessions))),
@@ -77,9 +83,21 @@ impl Operations {
             Operation::UnregisterController { node } => unregister_controller(cx, BrokerId(node)),
         };
         match proposed {
-            Ok(_) if origin.id == NO_RESPONSE => {}
             Ok(proposal) => drop(self.proposed.insert(proposal, origin)),
             Err(outcome) => origin.respond(cx, outcome),
+        }
+    }
+
+    fn submit(&mut self, cx: &mut Context<'_>, batch: Vec<u8>) {
+        if self.submissions.len() < QUEUED_SUBMISSIONS_MAX && !self.submissions.contains(&batch) {
+            self.submissions.push_back(batch);
+        }
+        self.propose_submissions(cx);
+    }
+
+    fn propose_submissions(&mut self, cx: &mut Context<'_>) {
+        while self.submissions.front().is_some_and(|batch| propose(cx, batch) != Err(Outcome::Retry)) {
+            self.submissions.pop_front();
         }
     }
 
@@ -91,6 +109,12 @@ impl Operations {
 
     /// Sends the responses that are due. `sessions` is absent unless this node is the active controller.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, sessions: Option<&Sessions>) {
+        if sessions.is_some() {
+            self.propose_submissions(cx);
+        } else {
+            self.submissions.clear();
+        }
+
         for proposal in cx.log.quorum.take_abandoned() {
             if let Some(origin) = self.proposed.remove(&proposal) {
                 origin.respond(cx, Outcome::unknown());

@@ -9,6 +9,7 @@ use corelog_replication::ids::{BrokerId, DirectoryId};
 use corelog_replication::metadata::{BrokerImage, MetadataRecord, NodeImage, encoding};
 
 use super::Context;
+use super::fencing::PendingFencing;
 use super::protocol::Heartbeat;
 use crate::io::{LogLevel, PeerIdentity};
 use crate::types::{Instant, Micros};
@@ -153,8 +154,11 @@ impl Sessions {
     }
 
     /// Returns the records that fence and unfence brokers.
-    pub(super) fn fencing_records(&self, cx: &mut Context<'_>) -> Vec<MetadataRecord> {
-        let (mut fenced, mut records, mut lines) = (Vec::new(), Vec::new(), Vec::new());
+    pub(super) fn fencing_records(&self, cx: &mut Context<'_>, pending: &mut PendingFencing) -> Vec<MetadataRecord> {
+        let mut failed = Vec::new();
+        let mut healthy = Vec::new();
+        let mut records = Vec::new();
+        let mut lines = Vec::new();
         for broker in cx.log.image().brokers().values() {
             let Some(session) = self.get(broker.id) else { continue };
             let (heartbeat, incarnation) = (session.heartbeat.as_ref(), broker.incarnation.0);
@@ -166,12 +170,13 @@ impl Sessions {
                 _ if self.is_gone(cx, broker.id) => Some("its session expired"),
                 _ => Some("it makes no progress"),
             };
+            if heartbeat.is_some_and(|it| it.incarnation == incarnation && it.is_healthy) {
+                healthy.push(broker.id);
+            }
+
             let has_recovered = |it: &Heartbeat| it.incarnation == incarnation && it.is_fenced && it.is_healthy;
             match reason {
-                Some(reason) if !broker.is_fenced => {
-                    lines.push(format!("fencing broker {}: {reason}", broker.id));
-                    fenced.push((broker.id, broker.epoch));
-                }
+                Some(reason) if !broker.is_fenced => failed.push((broker.id, reason)),
                 None if broker.is_fenced && heartbeat.is_some_and(has_recovered) => {
                     lines.push(format!("unfencing broker {}", broker.id));
                     records.push(MetadataRecord::UnfenceBroker { broker_id: broker.id, epoch: broker.epoch });
@@ -179,8 +184,15 @@ impl Sessions {
                 _ => {}
             }
         }
+
+        let ids: Vec<_> = failed.iter().map(|(id, _)| *id).collect();
+        if pending.update(cx, &ids, &healthy) {
+            lines.extend(failed.iter().map(|(id, reason)| format!("fencing broker {id}: {reason}")));
+            let brokers = ids.into_iter().map(|id| (id, cx.log.image().brokers()[&id].epoch)).collect();
+            records.push(MetadataRecord::FenceBrokers { brokers });
+        }
+
         lines.into_iter().for_each(|line| cx.log(LogLevel::Info, line));
-        records.extend((!fenced.is_empty()).then_some(MetadataRecord::FenceBrokers { brokers: fenced }));
         records
     }
 

@@ -410,3 +410,66 @@ fn forced_quorum_skips_lost_epochs_and_keeps_other_survivors() {
     cluster.join(1);
     assert_eq!(cluster.members(1, Voter), [1, 3, 4]);
 }
+
+#[test]
+fn brokers_that_fail_together_stay_eligible() {
+    // Node 5 falls silent at the moment in which the other replicas are killed.
+    let mut cluster = TestCluster::default();
+    for (host, roles) in [(1, "controller"), (3, "broker"), (4, "broker"), (5, "broker")] {
+        cluster.host(host).settings = [("process.roles", roles)].into();
+        cluster.join(host);
+    }
+    assert_eq!(cluster.create_topic(3, "t", 3), ErrorCode::NONE);
+    cluster.paused.insert(5);
+    cluster.kill(3);
+    cluster.kill(4);
+    cluster.wait(|cluster| cluster.is_fenced(1, 5));
+
+    cluster.join(3);
+    let partitions = cluster.image(1).topic_by_name("t").unwrap().partitions();
+    assert!(partitions.iter().all(|partition| partition.leader == Some(BrokerId(3))), "{partitions:?}");
+}
+
+#[test]
+fn lost_quorum_isolates_only_if_a_broker_is_unreachable() {
+    let mut cluster = TestCluster::default();
+    for (host, roles) in [(1, "controller"), (2, "broker"), (3, "broker")] {
+        cluster.host(host).settings = [("process.roles", roles)].into();
+        cluster.join(host);
+    }
+    let is_isolated = |cluster: &TestCluster| cluster.control(2).metrics().control.unwrap().is_isolated;
+
+    cluster.kill(1);
+    cluster.wait(|cluster| cluster.count_lines("nothing fails over") == 2);
+    assert_eq!(cluster.count_lines("disconnecting clients"), 0);
+
+    cluster.kill(3);
+    cluster.wait(is_isolated);
+    cluster.join(1);
+    cluster.wait(|cluster| !is_isolated(cluster));
+}
+
+#[test]
+fn full_disks_never_take_an_isr_below_its_minimum() {
+    let mut cluster = TestCluster::default();
+    for host in 1..=3 {
+        cluster.host(host).settings = [("min.insync.replicas", "2")].into();
+        cluster.join(host);
+    }
+    cluster.create_topic(1, "t", 3);
+    let all = |cluster: &TestCluster, holds: &dyn Fn(Option<BrokerId>, &[BrokerId]) -> bool| {
+        cluster.image(1).topic_by_name("t").unwrap().partitions().iter().all(|it| holds(it.leader, &it.isr))
+    };
+
+    cluster.set_free_space(1, 0);
+    assert!(cluster.wait(|cluster| all(cluster, &|_, isr| !isr.contains(&BrokerId(1)))) < SECOND);
+
+    cluster.set_free_space(2, 0);
+    cluster.wait(|cluster| all(cluster, &|leader, _| leader == Some(BrokerId(3))));
+    cluster.set_free_space(3, 0);
+    cluster.run_for(Micros::from_secs(3));
+    assert!(all(&cluster, &|leader, isr| leader == Some(BrokerId(3)) && isr.len() == 2));
+
+    (1..=3).for_each(|host| cluster.set_free_space(host, 1 << 39));
+    assert!(cluster.wait(|cluster| all(cluster, &|_, isr| isr.len() == 3)) < SECOND);
+}

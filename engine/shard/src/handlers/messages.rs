@@ -66,6 +66,8 @@ pub(crate) enum Body {
     Probe,
     /// The last sequence that the sender's journal has written, or `None` if it is idle.
     Progress(Option<u64>),
+    /// From the control plane: whether this node is cut off from the cluster.
+    Isolated(bool),
     /// Shutdown, from the control plane: the controlled shutdown has ended.
     Stop,
     /// Shutdown, from the control plane to the metadata shard: the metadata log is closed.

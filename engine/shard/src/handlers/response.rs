@@ -103,6 +103,8 @@ impl ReplyTo {
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) pieces: Pieces,
+    /// Whether this is a Fetch response with records.
+    pub(crate) has_records: bool,
     /// Position of `throttle_time_ms` in the first piece, if it is the first field of the response.
     position: Option<u8>,
     api: ApiKey,
@@ -121,7 +123,7 @@ impl Frame {
     ) -> Self {
         let header = u8::try_from(to.api.response_header_version(to.version)).expect("0 or 1");
         let position = starts_with_throttle_time::<M>(to.version).then_some(LENGTH_AND_CORRELATION_ID + header);
-        Self { pieces, position, api: to.api, errors, throttle_ms }
+        Self { pieces, has_records: false, position, api: to.api, errors, throttle_ms }
     }
 
     /// Adds the error codes and the throttle time to the metrics.

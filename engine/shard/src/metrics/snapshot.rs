@@ -265,6 +265,8 @@ pub struct NodeStats {
 pub struct ControlStats {
     /// Whether this node is the active controller.
     pub is_active_controller: bool,
+    /// Whether this node receives no metadata while other brokers may have taken over its partitions.
+    pub is_isolated: bool,
     /// Node id of the active controller, if known.
     pub controller_id: Option<i32>,
     /// Partitions without a leader.

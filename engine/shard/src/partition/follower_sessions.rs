@@ -34,6 +34,8 @@ const OFFSET_UPDATE_DELAY: Micros = Micros::from_millis(5);
 const THROTTLE_RETRY: Micros = Micros::from_millis(50);
 /// A session without requests for this long is closed.
 const SESSION_TIMEOUT: Micros = Micros::from_secs(10);
+/// A follower pings once a second, so one that sends nothing for this long is probably unreachable.
+const SILENCE_MAX: Micros = Micros::from_secs(2);
 
 /// The inbound replication sessions of a shard.
 #[derive(Debug, Default)]
@@ -66,6 +68,7 @@ struct Session {
     response: Response,
     is_pinged: bool,
     is_disk_low: bool,
+    last_request_at: Instant,
     expires_at: Instant,
 }
 
@@ -102,6 +105,7 @@ impl FollowerSessions {
             response: Response::default(),
             is_pinged: false,
             is_disk_low: false,
+            last_request_at: cx.now.monotonic,
             expires_at: cx.now.monotonic + SESSION_TIMEOUT,
         };
         self.sessions.insert(connection, session);
@@ -111,9 +115,14 @@ impl FollowerSessions {
         self.sessions.contains_key(&connection)
     }
 
-    /// Returns whether the follower of a session has reported that its disk is nearly full.
-    pub(super) fn is_disk_low(&self, connection: ConnectionId) -> bool {
-        self.sessions.get(&connection).is_some_and(|session| session.is_disk_low)
+    /// Returns whether a session has missed its pings.
+    pub(super) fn is_silent(&self, now: Instant, connection: ConnectionId) -> bool {
+        self.sessions.get(&connection).is_none_or(|session| now >= session.last_request_at + SILENCE_MAX)
+    }
+
+    fn update_low_disk_brokers(&self, table: &mut ReplicaTable) {
+        let low = self.sessions.values().filter(|session| session.is_disk_low);
+        table.low_disk_brokers = low.map(|session| session.follower).collect();
     }
 
     pub(super) fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
@@ -125,6 +134,7 @@ impl FollowerSessions {
     /// Ends a session and its streams. The followers keep their place in the ISR until they lag.
     pub(super) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, id: ConnectionId) {
         let Some(session) = self.sessions.remove(&id) else { return };
+        self.update_low_disk_brokers(table);
         for partition in table.ids() {
             if let Some(follower) = table.leader_mut(partition).and_then(|leader| leader.follower(session.follower))
                 && follower.stream.as_ref().is_some_and(|stream| stream.session == id)
@@ -143,10 +153,13 @@ impl FollowerSessions {
         frame: &Bytes,
     ) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
+        let was_disk_low = session.is_disk_low;
         if let Err(error) = Request::decode(frame).and_then(|request| session.handle_request(cx, table, &request)) {
             cx.log(LogLevel::Warn, format!("closing the replication session of node {}: {error}", session.follower));
             cx.actions.push(Action::Close(connection));
             self.handle_closed(cx, table, connection);
+        } else if was_disk_low && !session.is_disk_low {
+            self.update_low_disk_brokers(table);
         }
     }
 
@@ -232,11 +245,16 @@ impl Session {
         table: &mut ReplicaTable,
         request: &Request,
     ) -> Result<(), ProtocolError> {
+        self.last_request_at = cx.now.monotonic;
         self.expires_at = cx.now.monotonic + SESSION_TIMEOUT;
         self.credit = (self.credit + i64::from(request.credit)).min(CREDIT_MAX);
         self.throttle_rate = request.throttle;
         self.is_pinged |= request.is_ping;
         self.is_disk_low = request.is_disk_low;
+        // This precedes the subscriptions, which could otherwise add the follower to an ISR.
+        if self.is_disk_low && !table.low_disk_brokers.contains(&self.follower) {
+            table.low_disk_brokers.push(self.follower);
+        }
         for id in &request.cancellations {
             self.end_stream(cx, table, *id);
         }

@@ -34,6 +34,8 @@ pub(super) struct Leader {
     pub(super) replication_factor: usize,
     pub(super) followers: Vec<Follower>,
     pub(super) proposal: Option<IsrChange>,
+    /// The earliest time for a request to hand the partition over.
+    pub(super) next_transfer_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +97,7 @@ impl Leader {
             replication_factor: 1,
             followers: Vec::new(),
             proposal: None,
+            next_transfer_at: Instant::ZERO,
         }
     }
 
@@ -164,11 +167,14 @@ impl Leader {
     }
 
     /// Lets followers that have caught up start joining the ISR, and stops waiting for those that cannot join.
-    pub(super) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage) {
+    ///
+    /// A follower on one of the `low_disk_brokers` joins only if the ISR needs it to reach the minimum.
+    pub(super) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, low_disk_brokers: &[BrokerId]) {
         for follower in &mut self.followers {
             if matches!(follower.state, SyncState::OutOfSync | SyncState::Joining) {
                 let has_caught_up = follower.is_close || follower.durable_end >= log.log_end;
-                let may_join = has_caught_up && follower.eligible_epoch(image).is_some();
+                let is_wanted = !self.has_min_isr || !low_disk_brokers.contains(&follower.broker);
+                let may_join = has_caught_up && is_wanted && follower.eligible_epoch(image).is_some();
                 follower.state = if may_join { SyncState::Joining } else { SyncState::OutOfSync };
             }
         }
@@ -200,6 +206,19 @@ impl Leader {
         let lagging = self.in_sync().filter(|follower| follower.lag(now) > lag_max);
         let remove = lagging.map(|follower| follower.broker).collect();
         self.proposal.is_none() && self.propose(log, Vec::new(), remove)
+    }
+
+    /// Proposes to remove as many of `brokers` as `min.insync.replicas` allows. Returns whether there is a new proposal.
+    pub(super) fn propose_removal(&mut self, log: &PartitionLog, brokers: &[BrokerId]) -> bool {
+        if self.proposal.is_some() {
+            return false;
+        }
+
+        // Those that stay must be able to store the markers of open transactions, so the ones that lag go first.
+        let mut leaving: Vec<_> = self.in_sync().filter(|follower| brokers.contains(&follower.broker)).collect();
+        leaving.sort_by_key(|follower| follower.durable_end);
+        let remove = leaving.iter().take(self.spare_followers).map(|follower| follower.broker).collect();
+        self.propose(log, Vec::new(), remove)
     }
 
     fn propose(&mut self, log: &PartitionLog, add: Vec<(BrokerId, BrokerEpoch)>, remove: Vec<BrokerId>) -> bool {

@@ -7,7 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::{BrokerEpoch, BrokerId};
-use corelog_replication::metadata::{MetadataImage, PartitionAssignment};
+use corelog_replication::metadata::{BrokerList, MetadataImage, PartitionAssignment};
 use corelog_wire::ids::TopicId;
 
 use super::leader::Leader;
@@ -155,6 +155,8 @@ pub(super) struct ReplicaTable {
     pub(super) role_changes: Vec<(PartitionId, bool)>,
     /// Leaders with an ISR proposal that was not submitted yet.
     pub(super) unsent_proposals: BTreeSet<PartitionId>,
+    /// The brokers that follow this shard and report that their disk is nearly full.
+    pub(super) low_disk_brokers: BrokerList,
 }
 
 impl ReplicaTable {
@@ -226,8 +228,10 @@ impl ReplicaTable {
 
     /// Recomputes a leader's high watermark and expands its ISR, after a follower or the metadata changed.
     pub(super) fn advance(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
-        let Some(leader) = self.leader_mut(id) else { return };
-        leader.update_joining(cx.logs.partition(id), cx.image);
+        let Some(Some(Replica { role: Role::Leader(leader), .. })) = self.replicas.get_mut(id.0 as usize) else {
+            return;
+        };
+        leader.update_joining(cx.logs.partition(id), cx.image, &self.low_disk_brokers);
         cx.logs.set_replicated_end(id, leader.replicated_end(cx.logs.partition(id)));
         if leader.propose_expansion(cx.logs.partition(id), cx.image) {
             self.unsent_proposals.insert(id);

@@ -22,7 +22,8 @@ use corelog_wire::ids::TopicId;
 use super::calls::{Call, CallOwner, Calls};
 use super::fetcher::Fetchers;
 use super::follower_sessions::FollowerSessions;
-use super::leader::Leader;
+use super::leader::{Follower, Leader};
+use super::low_disk::LowDiskMonitor;
 use super::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
 use crate::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
 use crate::metrics::ReplicationStats;
@@ -55,6 +56,9 @@ pub(crate) struct Replicas {
     table: ReplicaTable,
     sessions: FollowerSessions,
     fetchers: Fetchers,
+    low_disk: LowDiskMonitor,
+    /// Whether this node is cut off from the cluster, which may have elected other leaders.
+    is_isolated: bool,
     corrupt: BTreeMap<PartitionId, Repair>,
     /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
     unsent_checks: Vec<(PartitionId, BrokerId)>,
@@ -102,10 +106,24 @@ impl Replicas {
     /// new records, because that follower would stop at them and never store the markers that end open transactions.
     #[inline]
     pub(crate) fn lacks_follower_space(&self, id: PartitionId) -> bool {
-        self.table.leader(id).filter(|leader| !leader.followers.is_empty()).is_some_and(|leader| {
-            let streams = leader.in_sync().filter_map(|follower| follower.stream.as_ref());
-            streams.filter(|stream| self.sessions.is_disk_low(stream.session)).count() > leader.spare_followers
-        })
+        let low = &self.table.low_disk_brokers;
+        !low.is_empty()
+            && self.table.leader(id).is_some_and(|leader| {
+                leader.in_sync().filter(|follower| low.contains(&follower.broker)).count() > leader.spare_followers
+            })
+    }
+
+    pub(crate) fn set_isolated(&mut self, is_isolated: bool) {
+        self.is_isolated = is_isolated;
+    }
+
+    /// Returns whether this node is isolated and does not reach an in-sync follower, which may be the leader by now.
+    /// Records that this replica accepted would then be lost.
+    #[inline]
+    pub(crate) fn may_be_deposed(&self, now: Instant, id: PartitionId) -> bool {
+        let is_silent =
+            |follower: &Follower| follower.stream.as_ref().is_none_or(|it| self.sessions.is_silent(now, it.session));
+        self.is_isolated && self.table.leader(id).is_some_and(|leader| leader.in_sync().any(is_silent))
     }
 
     /// Returns whether consumers may read this replica's committed records.
@@ -404,7 +422,10 @@ impl Replicas {
         if let Some(epoch) = cx.broker_epoch {
             self.fetchers.poll_requests(cx, &mut self.table, epoch);
         }
-        self.poll_proposals(cx)
+        let transfers = self.low_disk.poll(cx, &mut self.table);
+        let mut records = self.poll_proposals(cx);
+        records.extend(transfers);
+        (!records.is_empty()).then_some(records)
     }
 
     /// Returns the time by which [`Self::poll`] must be called.
@@ -412,7 +433,13 @@ impl Replicas {
     pub(crate) fn next_deadline(&self, logs: &LogStore) -> Option<Instant> {
         let check_at = self.check_at.filter(|_| !logs.is_stopping())?;
         let submit_at = (!self.table.unsent_proposals.is_empty()).then_some(self.submit_at);
-        let deadlines = [self.sessions.next_deadline(), self.fetchers.next_deadline(), submit_at, self.resubmit_at];
+        let deadlines = [
+            self.sessions.next_deadline(),
+            self.fetchers.next_deadline(),
+            self.low_disk.next_deadline(),
+            submit_at,
+            self.resubmit_at,
+        ];
         deadlines.into_iter().flatten().chain([check_at]).min()
     }
 
@@ -518,7 +545,7 @@ impl Replicas {
         }
     }
 
-    fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Option<Vec<MetadataRecord>> {
+    fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<MetadataRecord> {
         let (now, node, mut records) = (cx.now.monotonic, BrokerId(cx.config.node_id), vec![]);
         if self.resubmit_at.take_if(|at| *at <= now).is_some() {
             let is_pending = |id: &PartitionId| self.table.leader(*id).is_some_and(|leader| leader.proposal.is_some());
@@ -539,7 +566,7 @@ impl Replicas {
         if !records.is_empty() || !self.corrupt.is_empty() {
             self.resubmit_at.get_or_insert(now + PROPOSAL_RETRY);
         }
-        (!records.is_empty()).then_some(records)
+        records
     }
 
     /// Requests the reset of each corrupt replica that has an intact in-sync copy, and looks for one for the others.

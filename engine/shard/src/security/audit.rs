@@ -208,6 +208,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::RegisterNode(_)
         | MetadataRecord::UnregisterNode { .. }
         | MetadataRecord::AlterIsr { .. }
+        | MetadataRecord::TransferLeaders { .. }
         | MetadataRecord::ResetReplica { .. }
         | MetadataRecord::DefaultMinIsr(_)
         | MetadataRecord::RaiseLeaderEpochs { .. } => return None,

@@ -33,6 +33,8 @@ pub(crate) struct Connection {
     /// End of the SASL session: [`Instant::ZERO`] while there is none, [`Instant::MAX`] if it never ends or is not needed.
     pub(super) authenticated_until: Instant,
     last_active: Instant,
+    /// Time at which the connection was opened or last fetched records.
+    pub(super) last_progress: Instant,
     /// Time of the next idle check; [`Instant::ZERO`] if none is scheduled.
     pub(super) idle_check: Instant,
     /// Request number of the first slot.
@@ -85,6 +87,7 @@ impl Connection {
             session,
             authenticated_until: Instant::MAX,
             last_active: now,
+            last_progress: now,
             idle_check: Instant::ZERO,
             first: 0,
             slots: VecDeque::new(),

@@ -44,7 +44,7 @@ impl DiskSpace {
 
     /// Returns whether leaders should stop accepting records that this disk must store.
     pub(super) fn is_low(&self) -> bool {
-        self.available < self.reserve_bytes.min(FOLLOWER_HEADROOM_BYTES_MAX)
+        self.is_full() || self.available < self.reserve_bytes.min(FOLLOWER_HEADROOM_BYTES_MAX)
     }
 
     /// Checks that a new batch fits and does not follow a rejected first batch.

@@ -354,6 +354,8 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 fn quorum(control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {
     out.gauge("kafka_server_raftmetrics_current_leader", "Node id of the active controller, or -1.")?
         .sample_i64(&[], control.controller_id.map_or(-1, i64::from))?;
+    out.gauge("corelog_isolated", "1 while this node receives no metadata and may have been replaced as a leader.")?
+        .sample(&[], control.is_isolated.into())?;
     let state = match (control.is_active_controller, control.is_voter, control.controller_id) {
         (true, ..) => "leader",
         (false, false, _) => "observer",

@@ -50,5 +50,17 @@ fn released_encodings_are_unchanged() {
     let bytes = snapshot::to_bytes(&cluster.image);
     assert_eq!(snapshot::from_bytes(&bytes), Ok(cluster.image));
     samples.push(("snapshot", bytes));
+
+    // Added after the snapshot, whose sample must stay as it was released.
+    let transfer = LeaderTransfer {
+        topic_id: TOPIC,
+        partition: PartitionIndex(1),
+        leader_epoch: LeaderEpoch(2),
+        successor: BrokerId(3),
+    };
+    let batch = vec![MetadataRecord::TransferLeaders { leader: BrokerId(4), transfers: vec![transfer] }];
+    let bytes = encoding::encode(&batch).unwrap();
+    assert_eq!(encoding::decode(&bytes), Ok(batch));
+    samples.push(("transfer leaders", bytes));
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
 }

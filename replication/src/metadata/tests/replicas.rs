@@ -310,11 +310,11 @@ fn periodic_tasks_elect_preferred_and_unclean_leaders() {
     let mut cluster = cluster(&[1, 2], 1);
     cluster.fence(&[1]);
     cluster.unfence(1);
-    assert_eq!(controller::balance_leaders(&cluster.image), []);
+    assert_eq!(controller::balance_leaders(&cluster.image, &[]), []);
     cluster.alter_isr(0, &[1], &[]);
-    cluster.apply(&controller::balance_leaders(&cluster.image));
+    cluster.apply(&controller::balance_leaders(&cluster.image, &[]));
     cluster.expect(1, 2, &[2, 1], &[]);
-    assert_eq!(controller::balance_leaders(&cluster.image), []);
+    assert_eq!(controller::balance_leaders(&cluster.image, &[]), []);
 
     cluster.alter_isr(0, &[], &[2]);
     cluster.fence(&[1]);
@@ -349,7 +349,7 @@ fn offsets_topic_grows_onto_available_brokers() {
         }
     }
     assert_eq!(controller::grow_internal_topic(&cluster.image, "__consumer_offsets", 4), []);
-    cluster.apply(&controller::balance_leaders(&cluster.image));
+    cluster.apply(&controller::balance_leaders(&cluster.image, &[]));
     let leaders: Vec<_> = cluster.partitions().iter().filter_map(|partition| partition.leader).collect();
     assert_eq!(numbers(&leaders), [1, 2, 3, 1, 2, 3]);
 }

@@ -69,6 +69,11 @@ impl World {
             (9..11, _) => {
                 MetadataRecord::ElectLeaders { is_unclean: self.rng.bool(), partitions: vec![(TOPIC, partition)] }
             }
+            (21, Some(leader)) => {
+                let transfer =
+                    LeaderTransfer { topic_id, partition, leader_epoch: state.leader_epoch, successor: broker_id };
+                MetadataRecord::TransferLeaders { leader, transfers: vec![transfer] }
+            }
             (11..13, _) => {
                 MetadataRecord::Reassign { topic_id, partition, target: (self.rng.u8(..3) > 0).then_some(brokers) }
             }

@@ -55,7 +55,7 @@ fn work_per_fail_over_does_not_grow_with_the_cluster() {
         let records: Vec<_> =
             by_leader.into_iter().map(|(leader, changes)| MetadataRecord::AlterIsr { leader, changes }).collect();
         assert_eq!(measure(&mut cluster, "rejoin ISRs", &records).1, replicas);
-        let records = controller::balance_leaders(&cluster.image);
+        let records = controller::balance_leaders(&cluster.image, &[]);
         assert_eq!(
             measure(&mut cluster, "balance leaders", &records).1,
             leaders.min(limits::PARTITION_CHANGES_PER_ENTRY_MAX)

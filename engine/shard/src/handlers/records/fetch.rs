@@ -622,11 +622,13 @@ impl DelayedOperation for DelayedFetch {
             return self.sub_response(inbound);
         }
         self.enforce_revocations(cx);
+        let record_bytes = self.record_bytes();
         let FetchDecision { is_sent, throttle_ms } =
-            cx.quotas.charge_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
+            cx.quotas.charge_fetch(self.to.client, record_bytes, cx.now.monotonic);
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
         if let HandlerResult::Respond(response) = &mut result {
             response.throttle(throttle_ms);
+            response.has_records = record_bytes > 0;
         }
         result
     }

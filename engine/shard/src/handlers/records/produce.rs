@@ -332,6 +332,11 @@ fn check_append<'r>(
             "Produce requests must have at least one record batch per partition",
         )));
     };
+    if cx.replicas.may_be_deposed(cx.now.monotonic, id) {
+        record_refusal(cx, topic, index, Some(records));
+        let message = "This broker reaches neither the controller nor all in-sync replicas";
+        return Err(Box::new(result.with_error_message(ErrorCode::NOT_LEADER_OR_FOLLOWER, message)));
+    }
     if params.acks == -1 && !cx.replicas.has_min_isr(id) {
         let (isr, needed) = (assignment.isr.len(), cx.metadata.image().min_isr(topic, assignment));
         let message = format!(
