@@ -199,7 +199,7 @@ impl History {
         self.violation.get_or_insert(message);
     }
 
-    fn check(&mut self, holds: bool, message: impl FnOnce() -> String) {
+    pub(super) fn check(&mut self, holds: bool, message: impl FnOnce() -> String) {
         if !holds {
             self.fail(message());
         }

@@ -6,6 +6,7 @@
 mod cluster;
 mod consumer_groups;
 mod fault_free;
+mod minority;
 mod queues;
 mod scenarios;
 mod steady;
@@ -27,6 +28,7 @@ use super::disk::{FaultKind, FaultRate, StepKind};
 use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
 use super::workload::{Operation, ProducerPlan, TopicSpec, TransactionPlan};
+pub use minority::{MinorityFault, MinorityPlan};
 pub use scenarios::Scenario;
 pub use transactions::TARGET_TRANSACTIONAL_ID;
 
@@ -53,6 +55,8 @@ pub enum ClientPlan {
     Producer(ProducerPlan, ProducerConfig),
     /// Reads a topic.
     Reader(String),
+    /// Reads a topic from the start, without seeks.
+    SequentialReader(String),
     /// Reads a partition from the start with a fetch wait that never expires.
     LongPollReader(String, i32),
     /// Reads as a member of a group.
@@ -176,6 +180,8 @@ pub enum Fault {
     Pause(Duration),
     /// Cuts the network between the target and other nodes. Clients are unaffected.
     Partition(Target, Direction, Duration),
+    /// Drops all packets between the target and the clients. The other nodes still reach it.
+    ClientPartition(Duration),
     /// Kills a node, which returns with an empty disk after this downtime.
     Wipe(Duration),
     /// Corrupts a sealed segment.
@@ -195,7 +201,7 @@ impl Fault {
     pub const SINGLE_NODE_KINDS: usize = 12;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 20] = [
+    pub const KINDS: [&str; 21] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -214,6 +220,7 @@ impl Fault {
         "fault: corruption",
         "fault: node added",
         "fault: node removed",
+        "fault: client partition",
         "availability check",
         "segment restored",
     ];
@@ -237,8 +244,9 @@ impl Fault {
             Self::Corrupt => 15,
             Self::Join => 16,
             Self::Retire => 17,
-            Self::ExpectCommits(_) => 18,
-            Self::RestoreSegment => 19,
+            Self::ClientPartition(_) => 18,
+            Self::ExpectCommits(_) => 19,
+            Self::RestoreSegment => 20,
         }]
     }
 }

@@ -10,6 +10,7 @@ mod clients;
 mod cluster;
 mod faults;
 mod latency;
+mod minority;
 mod peers;
 mod probe;
 mod sasl;
@@ -158,6 +159,8 @@ struct Node {
     wipes: u8,
     /// The host does not respond before this time.
     powered_off_until: u64,
+    /// Clients cannot connect before this time.
+    cut_from_clients_until: u64,
     disk: Option<FaultDisk>,
     process: Option<Process>,
     incarnations: u32,
@@ -218,6 +221,7 @@ impl World {
             is_wiped: false,
             wipes: 0,
             powered_off_until: 0,
+            cut_from_clients_until: 0,
             disk: Some(new_disk(node, plan.seed ^ index << 32)),
             process: None,
             incarnations: 0,

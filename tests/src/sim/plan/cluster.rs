@@ -309,6 +309,7 @@ pub(super) fn fault(random: &mut Random, nodes: usize, clients: usize) -> (Targe
                 Fault::Restart { end, shards: shards(random), downtime: duration, recovery_power_cuts, trigger };
             return (if random.chance(10) { ALL } else { target }, restart);
         }
+        13 if random.chance(50) => Fault::ClientPartition(duration),
         9..14 => {
             let direction =
                 *random.one_of(&[Direction::Both, Direction::Both, Direction::Inbound, Direction::Outbound]);

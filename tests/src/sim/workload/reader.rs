@@ -48,6 +48,11 @@ impl Reader {
         Self { only: Some(partition), ..Self::sequential(topic) }
     }
 
+    /// Returns the next offset to fetch from a partition, or -1 if that is not known yet.
+    pub fn position(&self, partition: i32) -> i64 {
+        self.positions.get(&partition).copied().unwrap_or(-1)
+    }
+
     pub(super) fn next_at(&self) -> Option<Duration> {
         self.next_at
     }

@@ -9,7 +9,7 @@ use corelog_client::address::Address;
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::cluster;
 use corelog_client::connection::ConnectionError;
-use corelog_client::producer::ProducerConfig;
+use corelog_client::producer::{Acks, ProducerConfig};
 use corelog_shard::shard::Event;
 use corelog_shard::types::{ConnectionId, ListenerId, Principal};
 use corelog_wire::api_key::ApiKey;
@@ -20,9 +20,9 @@ use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
     AclProber, Admin, DuplicateProducer, FinalProducer, Importer, Member, Observer, Operator, PROBER,
-    PipelinedProducer, Producer, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader,
-    SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TransactionObserver, TransactionalProducer,
-    WorkloadContext,
+    PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader,
+    SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
+    TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
 use super::{SimEvent, World, host, node_of};
@@ -48,6 +48,8 @@ pub(super) struct Actor {
     links: BTreeMap<cluster::ConnectionId, u64>,
     /// The client reads no responses before this time.
     pub(super) reads_paused_until: u64,
+    /// The client has exited for good.
+    is_stopped: bool,
 }
 
 impl World {
@@ -75,6 +77,7 @@ impl World {
             actions,
             links,
             reads_paused_until: 0,
+            is_stopped: false,
         });
         self.wake_client(self.actors.len() - 1, self.now_us);
     }
@@ -84,6 +87,49 @@ impl World {
         let role = Role::TopicSetup(TopicSetup::new(self.plan.topics.clone()));
         self.spawn_client(None, None, self.client_config(), role);
         self.run_until_clients_finish("topic setup began");
+    }
+
+    /// Creates one more topic.
+    pub(super) fn create_topic(&mut self, topic: TopicSpec) {
+        self.spawn_client(None, None, self.client_config(), Role::TopicSetup(TopicSetup::new(vec![topic])));
+        self.run_until_clients_finish("topic setup began");
+    }
+
+    /// Starts a client that no fault of the plan targets. Returns its index.
+    pub(super) fn spawn_unnumbered(&mut self, plan: &ClientPlan) -> usize {
+        let (config, role) = self.role(plan);
+        self.spawn_client(None, None, config, role);
+        self.actors.len() - 1
+    }
+
+    /// Starts a producer with `acks=1` whose only bootstrap server is `node`.
+    pub(super) fn spawn_misdirected_producer(&mut self, node: usize, topic: &str) {
+        let plan = ProducerPlan {
+            topic: topic.to_owned(),
+            interval: Duration::from_millis(50),
+            burst: 1..6,
+            keys: 20,
+            is_idempotent: false,
+            is_committed_on_ack: false,
+        };
+        let producer = ProducerConfig { acks: Acks::Leader, idempotent: false, ..ProducerConfig::default() };
+        let (mut config, role) = self.role(&ClientPlan::Producer(plan, producer));
+        config.bootstrap = vec![Address::new(host(node), PORT)];
+        self.spawn_client(None, None, config, role);
+    }
+
+    /// Returns the next offset that a reader will fetch from a partition, or -1.
+    pub(super) fn read_position(&self, reader: usize, partition: i32) -> i64 {
+        let Role::Reader(role) = &self.actors[reader].role else { panic!("client {reader} is not a reader") };
+        role.position(partition)
+    }
+
+    /// Ends all clients that exist now.
+    pub(super) fn stop_clients(&mut self) {
+        self.actors.iter_mut().for_each(|actor| actor.is_stopped = true);
+        for link in self.links.keys().copied().collect::<Vec<_>>() {
+            self.close_link(link);
+        }
     }
 
     /// Starts the plan's clients.
@@ -103,6 +149,7 @@ impl World {
                 Role::Producer(Producer::new(plan.clone(), self.senders))
             }
             ClientPlan::Reader(topic) => Role::Reader(Reader::new(topic.clone())),
+            ClientPlan::SequentialReader(topic) => Role::Reader(Reader::sequential(topic.clone())),
             ClientPlan::LongPollReader(topic, partition) => {
                 config.consumer.wait_max = LONG_TIMEOUT;
                 Role::Reader(Reader::of_partition(topic.clone(), *partition))
@@ -187,14 +234,15 @@ impl World {
 
     /// Describes the outstanding work of the first unfinished client.
     pub(super) fn pending_work(&self) -> Option<String> {
-        let pending = self.actors.iter().find_map(|actor| actor.role.pending_work(&actor.client, &self.history));
+        let mut running = self.actors.iter().filter(|actor| !actor.is_stopped);
+        let pending = running.find_map(|actor| actor.role.pending_work(&actor.client, &self.history));
         pending.or_else(|| self.pending_assignment())
     }
 
     /// Describes a subscribed partition that does not have exactly one owner in its group.
     fn pending_assignment(&self) -> Option<String> {
         let mut owners = BTreeMap::new();
-        for actor in &self.actors {
+        for actor in self.actors.iter().filter(|actor| !actor.is_stopped) {
             let Some(ClientPlan::Member(config)) = &actor.plan else { continue };
             for (rules, count) in self.history.topics().filter(|(rules, _)| config.topics.contains(&rules.name)) {
                 for partition in 0..count {
@@ -249,6 +297,9 @@ impl World {
 
     /// Polls a client and its role until both are idle, then schedules the next poll.
     pub(super) fn poll_client(&mut self, client: usize) {
+        if self.actors[client].is_stopped {
+            return;
+        }
         let (now, wall_ms) = (Duration::from_micros(self.now_us), self.wall_ms());
         let mut actions = std::mem::take(&mut self.actors[client].actions);
         for round in 0.. {
@@ -335,6 +386,11 @@ impl World {
 
     fn connect(&mut self, client: usize, client_connection: cluster::ConnectionId, node: usize) {
         let us = 2 * self.latency();
+        let cut_until = self.nodes[node].cut_from_clients_until;
+        if self.now_us < cut_until {
+            let event = SimEvent::Disconnected { client, client_connection: client_connection.0 };
+            return self.schedule_at(cut_until, event);
+        }
         let process = self.nodes[node].process.as_ref().filter(|process| process.is_ready && !process.has_stopped());
         // Pick the core with the fewest connections.
         let Some(core) = process.and_then(|it| (0..it.shards().count()).min_by_key(|core| it.cores[*core].connections))
@@ -465,6 +521,15 @@ impl World {
             } else {
                 self.close_link(link);
             }
+        }
+    }
+
+    /// Drops the packets between a node and all clients. The connections are reset at `until_us`.
+    pub(super) fn cut_from_clients(&mut self, node: usize, until_us: u64) {
+        self.nodes[node].cut_from_clients_until = until_us;
+        for link in self.links_to(node) {
+            self.links.get_mut(&link).expect("listed").state = State::Blackholed;
+            self.schedule_at(until_us, SimEvent::HalfOpenTimeout { link });
         }
     }
 

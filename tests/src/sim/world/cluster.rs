@@ -46,6 +46,12 @@ impl World {
         self.spawn_auditors();
         self.run_phase("the final read", |world| world.pending_work());
         self.audit();
+        if let Some(plan) = self.plan.minority() {
+            self.run_minority_fault(plan);
+            self.run_phase("the end of the minority fault", |world| {
+                world.pending_membership().or_else(|| world.pending_replication(false)).or_else(|| world.pending_work())
+            });
+        }
         self.disconnect_clients(Duration::from_secs(1));
         self.run_phase("converging", |world| {
             let pending = world.pending_replication(true).or_else(|| world.stray_replica());

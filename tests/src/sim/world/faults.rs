@@ -71,13 +71,8 @@ impl World {
                 let until = until(duration);
                 self.nodes[node].disk.as_mut().expect("a process has a disk").stall("", until);
             }
-            Fault::DiskFull(duration) => {
-                let until = until(duration);
-                let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
-                disk.set_capacity(disk.total_bytes() - disk.free_bytes());
-                self.nodes[node].full_until = until;
-                self.schedule_at(until, SimEvent::SpaceRestored { node });
-            }
+            Fault::DiskFull(duration) => self.fill_disk(node, until(duration)),
+            Fault::ClientPartition(duration) => self.cut_from_clients(node, until(duration)),
             Fault::Clock(ms) if self.plan.is_cluster() => self.nodes[node].clock.skew_ms = ms,
             Fault::Clock(ms) => self.clock_skew_ms = ms,
             Fault::ClientCrash(number) => {
@@ -99,6 +94,14 @@ impl World {
                 self.retire_if_drained(node);
             }
         }
+    }
+
+    /// Removes all free space from a node's disk until `until_us`.
+    pub(super) fn fill_disk(&mut self, node: usize, until_us: u64) {
+        let disk = self.nodes[node].disk.as_mut().expect("a process has a disk");
+        disk.set_capacity(disk.total_bytes() - disk.free_bytes());
+        self.nodes[node].full_until = until_us;
+        self.schedule_at(until_us, SimEvent::SpaceRestored { node });
     }
 
     fn stall_core(&mut self, node: usize, core: usize, until: u64) {

@@ -75,6 +75,11 @@ impl PeerNetwork {
         *end = until_us.max(*end);
     }
 
+    /// Ends all cuts. Packets that are held back keep their delay.
+    pub(super) fn heal(&mut self) {
+        self.cuts.clear();
+    }
+
     pub(super) fn has_connection(&self, connection: ConnectionId) -> bool {
         self.ends.contains_key(&link_of(connection))
     }

@@ -3,12 +3,48 @@
 use super::Mutant;
 
 const LEADER: &str = "engine/shard/src/partition/leader.rs";
+const LOW_DISK: &str = "engine/shard/src/partition/low_disk.rs";
 const MANAGER: &str = "engine/shard/src/partition/replica_manager.rs";
 const REPLICA: &str = "engine/shard/src/partition/replica.rs";
 const FETCHER: &str = "engine/shard/src/partition/fetcher.rs";
 const PARTITION: &str = "replication/src/metadata/partition.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "full-disk-keeps-leadership",
+        breaks: "a leader whose disk is full does not hand its partitions over",
+        file: LOW_DISK,
+        original: "let must_transfer = cx.logs.is_disk_low()",
+        mutated: "let must_transfer = !MUTANT && cx.logs.is_disk_low()",
+    },
+    Mutant {
+        name: "full-disk-stays-in-isr",
+        breaks: "a follower whose disk is full stays in the ISR until it lags",
+        file: LOW_DISK,
+        original: "if leader.propose_removal(",
+        mutated: "if !MUTANT && leader.propose_removal(",
+    },
+    Mutant {
+        name: "fencing-strands-partition",
+        breaks: "restarted brokers are fenced before one that stays away, which remains the only eligible replica",
+        file: "engine/shard/src/control/fencing.rs",
+        original: "cx.now >= since +",
+        mutated: "MUTANT || cx.now >= since +",
+    },
+    Mutant {
+        name: "isolated-node-keeps-clients",
+        breaks: "a node that is cut off from the cluster keeps its client connections",
+        file: "engine/shard/src/server/isolation.rs",
+        original: "self.draining.push(id);",
+        mutated: "if !MUTANT { self.draining.push(id); }",
+    },
+    Mutant {
+        name: "isolated-node-accepts-writes",
+        breaks: "a node that is cut off from the cluster acknowledges records that it cannot replicate",
+        file: MANAGER,
+        original: "self.is_isolated && self.table",
+        mutated: "!MUTANT && self.is_isolated && self.table",
+    },
     Mutant {
         name: "watermark-ignores-follower",
         breaks: "the high watermark waits for only one follower",
