@@ -4,13 +4,13 @@
 //! must hold every acknowledged record exactly once and in order.
 
 mod history;
+mod lasting;
 mod load;
 mod network;
 
 use std::process::Command;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use corelog_tests::harness::broker::binary;
 use corelog_tests::harness::cluster::Cluster;
@@ -18,12 +18,11 @@ use corelog_tests::harness::cluster_client::ClusterClient;
 use nix::sys::signal::Signal;
 
 use history::History;
+use load::{Load, Timeouts};
 use network::{NETWORK, Network};
 
 const PARTITIONS: i32 = 6;
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// Time for which an isolated node serves clients, unless they all make progress earlier.
-const ISOLATED_SERVING_MAX: Duration = Duration::from_secs(30);
 
 struct Scenario {
     network: Network,
@@ -33,6 +32,66 @@ struct Scenario {
 }
 
 impl Scenario {
+    /// Enters a network for four nodes, none of which runs yet.
+    fn new() -> Self {
+        let options = Cluster::small()
+            .set("corelog.peer.secret", "the secret of this test")
+            .set("offsets.topic.num.partitions", "1")
+            .set("group.initial.rebalance.delay.ms", "0")
+            .set("leader.imbalance.check.interval.seconds", "1")
+            .set("log.segment.bytes", "1048576");
+        Self {
+            network: Network::enter(4),
+            cluster: Cluster::new(3, options).in_network(NETWORK),
+            histories: ["librdkafka", "java"].map(History::new),
+            started: Instant::now(),
+        }
+    }
+
+    /// Waits until nodes 1 to 3 have formed the cluster.
+    fn wait_until_formed(&mut self) {
+        self.cluster.wait_ready();
+        let mut client = self.client(1);
+        client.wait_for_brokers(&[1, 2, 3]);
+        client.wait_for_voters(&[1, 2, 3]);
+    }
+
+    /// Creates the topic of each history.
+    fn create_topics(&mut self, min_isr: i16) {
+        self.wait_until_formed();
+        for history in &self.histories {
+            self.client(1).create_topic_with_min_isr(history.name, PARTITIONS, 3, min_isr);
+        }
+    }
+
+    fn producers(&self, class_path: &str, timeouts: Timeouts) -> [Load; 2] {
+        let bootstrap = self.cluster.bootstrap();
+        let [native, java] = &self.histories;
+        [
+            load::librdkafka_producer(&bootstrap, timeouts, native),
+            load::java_producer(class_path, &bootstrap, timeouts, java),
+        ]
+    }
+
+    fn consumers(&self, class_path: &str, timeouts: Timeouts) -> [Load; 2] {
+        let bootstrap = self.cluster.bootstrap();
+        let [native, java] = &self.histories;
+        [
+            load::librdkafka_consumer(&bootstrap, timeouts, native),
+            load::java_consumer(class_path, &bootstrap, timeouts, java),
+        ]
+    }
+
+    /// Compares the logs and the committed offsets with the histories, once the producers have stopped.
+    fn verify(&self, node: i32) {
+        let mut client = self.client(node);
+        for history in &self.histories {
+            history.wait_until_consumed();
+            history.check_commits(&mut client);
+            self.log(&format!("{}: {} records verified", history.name, history.check_log(&mut client)));
+        }
+    }
+
     fn spawn(&mut self, node: i32) {
         self.cluster.spawn(node, self.network.place(node, self.cluster.options(node).cores(1 + node as u32 % 2)));
     }
@@ -114,20 +173,7 @@ impl Scenario {
                 self.network.block(node, other);
             }
         }
-        thread::scope(|scope| {
-            // librdkafka can keep asking the isolated node for metadata and coordinators, and then never learns of the
-            // fail-over (see docs/cluster.md). An operator would stop that node.
-            let (_running, finished) = mpsc::channel::<()>();
-            let isolated = self.cluster.node(node);
-            scope.spawn(move || {
-                if finished.recv_timeout(ISOLATED_SERVING_MAX) == Err(RecvTimeoutError::Timeout) {
-                    println!("  pausing the isolated node");
-                    isolated.signal(Signal::SIGSTOP);
-                }
-            });
-            self.wait_for_failover(node);
-        });
-        self.cluster.node(node).signal(Signal::SIGCONT);
+        self.wait_for_failover(node);
         self.network.heal();
         self.wait_for_recovery();
     }
@@ -165,31 +211,11 @@ impl Scenario {
 }
 
 fn run(class_path: &str) {
-    let options = Cluster::small()
-        .set("corelog.peer.secret", "the secret of this test")
-        .set("offsets.topic.num.partitions", "1")
-        .set("group.initial.rebalance.delay.ms", "0")
-        .set("leader.imbalance.check.interval.seconds", "1")
-        .set("log.segment.bytes", "1048576");
-    let mut scenario = Scenario {
-        network: Network::enter(4),
-        cluster: Cluster::new(3, options).in_network(NETWORK),
-        histories: ["librdkafka", "java"].map(History::new),
-        started: Instant::now(),
-    };
+    let mut scenario = Scenario::new();
     (1..=3).for_each(|node| scenario.spawn(node));
-    scenario.cluster.wait_ready();
-    let mut client = scenario.client(1);
-    client.wait_for_brokers(&[1, 2, 3]);
-    client.wait_for_voters(&[1, 2, 3]);
-    let (bootstrap, [native, java]) = (scenario.cluster.bootstrap(), scenario.histories.clone());
-    [&native, &java].iter().for_each(|history| client.create_topic(history.name, PARTITIONS, 3));
-    scenario.log("start the clients");
-    let producers =
-        [load::librdkafka_producer(&bootstrap, &native), load::java_producer(class_path, &bootstrap, &java)];
-    let consumers =
-        || [load::librdkafka_consumer(&bootstrap, &native), load::java_consumer(class_path, &bootstrap, &java)];
-    let first_consumers = consumers();
+    scenario.create_topics(2);
+    let producers = scenario.producers(class_path, Timeouts::Short);
+    let first_consumers = scenario.consumers(class_path, Timeouts::Short);
     scenario.wait_for_recovery();
 
     scenario.kill(scenario.coordinator());
@@ -198,23 +224,23 @@ fn run(class_path: &str) {
     scenario.isolate(scenario.coordinator(), true);
     scenario.log("replace the consumers");
     drop(first_consumers);
-    let _consumers = consumers();
+    let _consumers = scenario.consumers(class_path, Timeouts::Short);
     scenario.replace(scenario.coordinator(), 4);
     scenario.cluster.ids().into_iter().for_each(|node| scenario.restart_gracefully(node));
 
     drop(producers);
-    let mut client = scenario.client(4);
-    for history in &scenario.histories {
-        history.wait_until_consumed();
-        history.check_commits(&mut client);
-        scenario.log(&format!("{}: {} records verified", history.name, history.check_log(&mut client)));
-    }
+    scenario.verify(4);
+}
+
+/// Runs a scenario in its own thread, which enters new namespaces.
+fn run_in_thread(scenario: fn(&str)) {
+    // The download needs the host's network.
+    let class_path = load::class_path();
+    thread::spawn(move || scenario(&class_path)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn acknowledged_records_and_commits_survive() {
-    // The download needs the host's network, and only the new thread leaves it.
-    let class_path = load::class_path();
-    thread::spawn(move || run(&class_path)).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    run_in_thread(run);
 }

@@ -21,9 +21,26 @@ use serde_json::Value;
 use super::PARTITIONS;
 use super::history::{History, Observation};
 
-/// Settings of all clients. Short timeouts keep the scenario short.
-const COMMON: [(&str, &str); 3] =
-    [("metadata.max.age.ms", "2000"), ("reconnect.backoff.max.ms", "500"), ("retry.backoff.max.ms", "300")];
+/// The timeouts of the clients.
+#[derive(Clone, Copy)]
+pub(super) enum Timeouts {
+    /// As an application has them unless it changes them.
+    Default,
+    /// Short ones, for faults that a client notices only by a timeout.
+    Short,
+}
+
+impl Timeouts {
+    /// Returns the settings that both kinds of client know, followed by `own`, unless the defaults apply.
+    fn settings(self, own: &[(&'static str, &'static str)]) -> Vec<(&'static str, &'static str)> {
+        let common =
+            [("metadata.max.age.ms", "2000"), ("reconnect.backoff.max.ms", "500"), ("retry.backoff.max.ms", "300")];
+        match self {
+            Self::Default => Vec::new(),
+            Self::Short => [&common, own].concat(),
+        }
+    }
+}
 
 /// A running client. Dropping it stops the client.
 pub(super) struct Load {
@@ -64,15 +81,15 @@ fn value_of(message: &impl Message) -> u64 {
     message.payload_view::<str>().unwrap().unwrap().trim().parse().unwrap()
 }
 
-fn librdkafka_config(bootstrap: &str) -> ClientConfig {
-    let own = [("bootstrap.servers", bootstrap), ("socket.timeout.ms", "4000")];
-    COMMON.into_iter().chain(own).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+fn librdkafka_config(bootstrap: &str, settings: Vec<(&str, &str)>) -> ClientConfig {
+    let settings = settings.into_iter().chain([("bootstrap.servers", bootstrap)]);
+    settings.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-pub(super) fn librdkafka_producer(bootstrap: &str, history: &History) -> Load {
-    let producer: BaseProducer<History> = librdkafka_config(bootstrap)
+pub(super) fn librdkafka_producer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
+    let settings = timeouts.settings(&[("socket.timeout.ms", "4000"), ("request.timeout.ms", "3000")]);
+    let producer: BaseProducer<History> = librdkafka_config(bootstrap, settings)
         .set("enable.idempotence", "true")
-        .set("request.timeout.ms", "3000")
         .set("linger.ms", "20")
         .create_with_context(history.clone())
         .unwrap();
@@ -88,13 +105,12 @@ pub(super) fn librdkafka_producer(bootstrap: &str, history: &History) -> Load {
     })
 }
 
-pub(super) fn librdkafka_consumer(bootstrap: &str, history: &History) -> Load {
-    let consumer: BaseConsumer = librdkafka_config(bootstrap)
+pub(super) fn librdkafka_consumer(bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
+    let short = [("socket.timeout.ms", "4000"), ("session.timeout.ms", "10000"), ("heartbeat.interval.ms", "1000")];
+    let consumer: BaseConsumer = librdkafka_config(bootstrap, timeouts.settings(&short))
         .set("group.id", history.name)
         .set("enable.auto.commit", "false")
         .set("auto.offset.reset", "earliest")
-        .set("session.timeout.ms", "10000")
-        .set("heartbeat.interval.ms", "1000")
         .create()
         .unwrap();
     consumer.subscribe(&[history.name]).unwrap();
@@ -133,23 +149,27 @@ pub(super) fn class_path() -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-pub(super) fn java_producer(class_path: &str, bootstrap: &str, history: &History) -> Load {
+const JAVA_SHORT_TIMEOUTS: [(&str, &str); 2] =
+    [("request.timeout.ms", "4000"), ("socket.connection.setup.timeout.ms", "2000")];
+
+pub(super) fn java_producer(class_path: &str, bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
     let arguments = ["VerifiableProducer", "--acks=-1", "--throughput=200", "--repeating-keys=64"];
-    let settings = "enable.idempotence=true\nretries=2147483647\nlinger.ms=20";
-    java(class_path, bootstrap, history, &arguments, settings)
+    let mut settings = timeouts.settings(&JAVA_SHORT_TIMEOUTS);
+    settings.extend([("enable.idempotence", "true"), ("retries", "2147483647"), ("linger.ms", "20")]);
+    java(class_path, bootstrap, history, &arguments, &settings)
 }
 
-pub(super) fn java_consumer(class_path: &str, bootstrap: &str, history: &History) -> Load {
+pub(super) fn java_consumer(class_path: &str, bootstrap: &str, timeouts: Timeouts, history: &History) -> Load {
     let arguments = ["VerifiableConsumer", "--verbose", "--reset-policy=earliest", "--group-id", history.name];
-    let settings = "session.timeout.ms=10000\nheartbeat.interval.ms=1000\ndefault.api.timeout.ms=8000";
-    java(class_path, bootstrap, history, &arguments, settings)
+    let own = [("session.timeout.ms", "10000"), ("heartbeat.interval.ms", "1000"), ("default.api.timeout.ms", "8000")];
+    let settings = timeouts.settings(&[&JAVA_SHORT_TIMEOUTS[..], &own].concat());
+    java(class_path, bootstrap, history, &arguments, &settings)
 }
 
 /// Runs the tool named by the first argument.
-fn java(class_path: &str, bootstrap: &str, history: &History, arguments: &[&str], settings: &str) -> Load {
+fn java(class_path: &str, bootstrap: &str, history: &History, arguments: &[&str], settings: &[(&str, &str)]) -> Load {
     let mut file = tempfile::NamedTempFile::new().unwrap();
-    COMMON.iter().for_each(|(key, value)| writeln!(file, "{key}={value}").unwrap());
-    writeln!(file, "request.timeout.ms=4000\nsocket.connection.setup.timeout.ms=2000\n{settings}").unwrap();
+    settings.iter().for_each(|(key, value)| writeln!(file, "{key}={value}").unwrap());
     let mut child = Command::new("java")
         .args(["-Xmx192m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", class_path])
         .arg(format!("org.apache.kafka.tools.{}", arguments[0]))
