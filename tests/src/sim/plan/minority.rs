@@ -45,7 +45,7 @@ impl Plan {
     /// Returns the minority fault of this plan. Half of the random cluster plans have one.
     pub fn minority(&self) -> Option<MinorityPlan> {
         let mut random = Random::for_stream(self.seed, 0x3150);
-        if self.scenario.is_some() || !random.chance(50) {
+        if self.scenario.is_some() || self.latency_max.is_some() || !random.chance(50) {
             return None;
         }
 
