@@ -226,6 +226,10 @@ pub struct BrokerConfig {
     pub retention_check_interval_ms: u64,
     /// `producer.id.expiration.ms`: how long an idle producer's state is kept.
     pub producer_id_expiration_ms: u64,
+    /// `corelog.producer.id.expiration.min.ms`: how long it is kept when memory is short.
+    pub producer_id_expiration_min_ms: u64,
+    /// `corelog.producer.states.max`: producer states per shard, or `None` to derive the limit from the memory budget.
+    pub producer_states_max: Option<usize>,
     /// `quota.window.num` and `quota.window.size.seconds`.
     pub quota_windows: (u32, u32),
     /// `controller.quota.window.num` and `controller.quota.window.size.seconds`.
@@ -296,6 +300,8 @@ impl Default for BrokerConfig {
             fetch_sessions_max: 0,
             retention_check_interval_ms: 0,
             producer_id_expiration_ms: 0,
+            producer_id_expiration_min_ms: 0,
+            producer_states_max: None,
             quota_windows: (0, 0),
             mutation_quota_windows: (0, 0),
             telemetry_bytes_max: 0,

@@ -64,6 +64,7 @@ mod tests {
     use super::*;
     use crate::config::TopicConfig;
     use crate::storage::log::partition_log::{JournalPlacement, NewBatch};
+    use crate::storage::log::producer_state::LastWrite;
     use crate::storage::log::tail::ChunkPool;
     use crate::storage::{Durability, FlushPoint, PartitionId};
     use crate::types::LeaderEpoch;
@@ -80,8 +81,13 @@ mod tests {
             crc: 0,
             producer: None,
         };
-        let placement =
-            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let placement = JournalPlacement {
+            ordinal: 1,
+            sequence: 0,
+            level: Durability::Memory,
+            leader_epoch: LeaderEpoch(0),
+            last_write: LastWrite::Unknown,
+        };
         p.append(&new, placement, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 

@@ -439,6 +439,8 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         scrub: config.scrub,
         retention_check_ms: config.retention_check_interval_ms,
         producer_expiration_ms: config.producer_id_expiration_ms,
+        producer_expiration_min_ms: config.producer_id_expiration_min_ms,
+        producers_max: config.producer_states_max,
         cleaner: config.cleaner,
         cleaner_bytes: config.memory.cleaner,
         syncfs_partitions_min: config.syncfs_partitions_min,

@@ -11,6 +11,7 @@ use crate::storage::compaction::Replacement;
 use crate::storage::journal::fragments::Reassembly;
 use crate::storage::journal::{EntryHeader, EntryKind};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::storage::log::producer_state::LastWrite;
 use crate::storage::log::segment::can_span;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::truncation;
@@ -261,7 +262,8 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
     }
     let new = NewBatch::of(&batch);
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
-    let placement = JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch };
+    let placement =
+        JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch, last_write: LastWrite::Unknown };
     partition.append(&new, placement, &[&entry.payload], now_ms, &mut ChunkPool::default());
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::storage::index_repair::{CHUNK_BYTES, RepairContext, WAITING_MAX};
 use crate::storage::log::aborted::{AbortedFile, AbortedSummary, AbortedTransaction};
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_snapshot;
-use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
+use crate::storage::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
 use crate::storage::paths;
 use crate::storage::read::{ReadContext, on_disk_len};
 use crate::storage::submit::{Io, opened_files};
@@ -210,14 +210,19 @@ impl Job {
                     if needed <= log.config.stored_batch_bytes_max() && (position > start || needed as u64 > len) =>
                 {
                     // Only the producers with open transactions matter.
-                    self.producers.expire(i64::MAX);
+                    self.producers.remove(|_| true);
                     return Ok(Stage::Batches { position, len: CHUNK_BYTES.max(needed as u64) });
                 }
                 _ => return Err(format!("the batch at byte {position} of its segment is corrupt")),
             };
             if let Some(producer) = ProducerBatch::of(&batch) {
-                let ended =
-                    self.producers.append(producer, Offset(batch.base_offset()), Offset(batch.last_offset()), 0, 0);
+                let ended = self.producers.append(
+                    producer,
+                    Offset(batch.base_offset()),
+                    Offset(batch.last_offset()),
+                    0,
+                    LastWrite::Unknown,
+                );
                 self.entries.extend(ended.and_then(|ended| ended.aborted));
             }
             (position, data) = (position + batch.size() as u64, &data[batch.size()..]);

@@ -7,10 +7,11 @@
 use crate::storage::disk_space::DiskSpace;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
 use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::storage::log::producer_state::{BatchKind, ProducerBatch, SequenceCheck};
+use crate::storage::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
 use crate::storage::log::segment::can_span;
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
+use crate::storage::refusals::Refusals;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::WriteBack;
 use crate::storage::{
@@ -34,6 +35,8 @@ struct StampedBatch<'a> {
     records: u64,
     /// The base offset, if it is above the log end.
     after_gap: Option<Offset>,
+    /// Whether its producer wrote it at an unknown earlier time.
+    is_historic: bool,
 }
 
 /// The parts of the store that appends borrow.
@@ -43,6 +46,7 @@ pub(super) struct AppendContext<'a> {
     pub(super) tails: &'a mut TailCache,
     pub(super) disk: &'a mut DiskSpace,
     pub(super) producer_limit: &'a mut ProducerLimit,
+    pub(super) refusals: &'a mut Refusals,
     pub(super) write_back: &'a mut WriteBack,
     pub(super) events: &'a mut LogEvents,
 }
@@ -86,6 +90,14 @@ impl Appender {
         if let Some(producer) = producer {
             match partition.producers.check(producer) {
                 Ok(SequenceCheck::New) => {}
+                // Offset commits have no sequence. Their number is limited by that of the open transactions.
+                Ok(SequenceCheck::UnknownProducer) if producer.base_sequence < 0 => {}
+                Ok(SequenceCheck::UnknownProducer) => {
+                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    if cx.producer_limit.is_full() {
+                        return Err(AppendError::TooManyProducers);
+                    }
+                }
                 Ok(SequenceCheck::Duplicate(original)) => {
                     return Ok(Appended {
                         base_offset: original.base_offset,
@@ -100,26 +112,23 @@ impl Appender {
                     let (log_start_offset, ack) = (partition.log_start, partition.durable_at);
                     return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
                 }
+                Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
+                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    return Err(error);
+                }
                 Err(error) => return Err(error),
             }
         }
-        let sequenced = producer.filter(|producer| producer.base_sequence >= 0);
         if validated.is_transactional
             && partition.open_transaction(validated.producer_id).is_none()
             && !cx.producer_limit.can_open(cx.partitions)
         {
-            if let Some(first) = sequenced.filter(|first| !partition.producers.contains(first.producer_id)) {
-                cx.disk.record_refusal(partition.topic_id, partition.index, first);
-            }
             return Err(AppendError::TooManyTransactions);
         }
         if !is_reserved {
-            cx.disk.check_append(partition, validated.size, sequenced)?;
+            cx.disk.check_append(validated.size)?;
         }
         if lacks_journal_files(cx.journal, validated.size) {
-            if let Some(first) = sequenced.filter(|first| !partition.producers.contains(first.producer_id)) {
-                cx.disk.record_refusal(partition.topic_id, partition.index, first);
-            }
             return Err(AppendError::DiskFull);
         }
         let partition = &mut cx.partitions[id];
@@ -147,7 +156,12 @@ impl Appender {
         let records = validated.record_count.unsigned_abs().into();
         partition.counts.bytes_in += u64::from(new.size);
         partition.counts.records_in += records;
-        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap: None }, cx))
+        Ok(self.store(
+            now,
+            id,
+            StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false },
+            cx,
+        ))
     }
 
     /// Appends a marker that passed the checks of [`super::LogStore::append_marker`].
@@ -176,7 +190,12 @@ impl Appender {
         let (batch, _) = RecordBatch::split_from(&bytes).expect("it is valid");
         cx.events.appended.extend(log.is_replicated.then_some(id));
         let (new, pieces) = (NewBatch::of(&batch), [batch.header(), batch.payload()]);
-        self.store(now, id, StampedBatch { new, pieces, leader_epoch, records: 1, after_gap: None }, cx)
+        self.store(
+            now,
+            id,
+            StampedBatch { new, pieces, leader_epoch, records: 1, after_gap: None, is_historic: false },
+            cx,
+        )
     }
 
     /// See [`super::LogStore::append_as_follower`] and [`Self::append`].
@@ -208,8 +227,17 @@ impl Appender {
             return Err(FollowerAppendError::DiskFull);
         }
         if !is_reserved {
-            cx.disk.check_append(log, batch.size(), None).map_err(|_| FollowerAppendError::DiskFull)?;
+            cx.disk.check_append(batch.size()).map_err(|_| FollowerAppendError::DiskFull)?;
         }
+        if cx.producer_limit.is_full_for_followers()
+            && batch.producer_id() >= 0
+            && batch.base_sequence() >= 0
+            && !log.producers.contains(batch.producer_id())
+        {
+            return Err(FollowerAppendError::TooManyProducers);
+        }
+        // A batch that is committed without this replica, or imported, may be of any age.
+        let is_historic = base < log.replicated_end || log.config.is_migrating;
         let after_gap = (base > log.log_end).then_some(base);
         if after_gap.is_some() && !can_span(log.active().base_offset, next) {
             log.roll_at(base, now.wall_ms);
@@ -217,15 +245,14 @@ impl Appender {
             cx.tails.dirty_bytes += log.tail.segment_memory();
         }
         let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
-        cx.disk.forget_refusal(log, batch.producer_id());
         let pieces = [batch.header(), batch.payload()];
-        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap }, cx))
+        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
     }
 
     /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
     #[inline(always)]
     fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
-        let StampedBatch { new, pieces, leader_epoch, records, after_gap } = batch;
+        let StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic } = batch;
         let (partition, size) = (&mut cx.partitions[id], new.size as usize);
         assert!(!partition.is_truncating, "nothing is appended during a truncation");
         if partition.roll_if_due(&new, now.wall_ms) {
@@ -275,7 +302,9 @@ impl Appender {
             (false, false) => cx.journal.append(entry, &pieces),
         };
         let memory = partition.tail.memory();
-        let placement = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
+        let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
+        let placement =
+            JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch, last_write };
         let position = partition.active().len;
         let producers = partition.producers.len();
         let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
@@ -298,6 +327,11 @@ impl Appender {
         // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
         partition.durable_at = self.reached.remaining(partition.durable_at);
         cx.producer_limit.add(partition.producers.len() - producers);
+        if !cx.refusals.is_empty()
+            && let Some(producer) = new.producer
+        {
+            cx.refusals.handle_append(partition, producer);
+        }
         cx.tails.closed_chunks.push(id, closed);
         cx.tails.memory += partition.tail.memory() - memory;
         cx.tails.dirty_bytes += u64::from(new.size);

@@ -12,7 +12,7 @@ use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::leader_epochs::EpochStart;
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
+use crate::storage::log::producer_state::{AppendedBatch, LastWrite, Producer, ProducerState};
 use crate::storage::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
 use alloc::string::String;
@@ -417,7 +417,7 @@ impl ProducerCheckpoint {
             epoch: self.epoch,
             batches: self.batches.iter().take(crate::storage::log::producer_state::BATCHES_KEPT).map(batch).collect(),
             last_timestamp_ms: self.last_timestamp_ms,
-            last_commit: 0,
+            last_write: LastWrite::Unknown,
             coordinator_epoch: self.coordinator_epoch,
             transaction_first_offset: Some(self.transaction_first_offset).filter(|first| *first != Offset::NONE),
         }

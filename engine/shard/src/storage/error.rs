@@ -42,9 +42,9 @@ pub enum TruncateError {
     /// The segment to be cut cannot be written back. Try again later; retention and the other operations still work.
     #[error("the data directory's file system is full")]
     DiskFull,
-    /// The list of retained segments and open transactions exceeds half of a journal file.
-    #[error("the log has too many segments for the journal file size")]
-    TooManySegments,
+    /// The list of retained segments and of the producers that may still retry exceeds half of a journal file.
+    #[error("the log has too many segments or producers for the journal file size")]
+    StateTooLarge,
 }
 
 /// The reason a replicated batch was rejected.
@@ -61,6 +61,8 @@ pub enum FollowerAppendError {
     TooLarge,
     #[error("the data directory's file system is full")]
     DiskFull,
+    #[error("too many producers have written to this broker recently")]
+    TooManyProducers,
 }
 
 /// The reason a batch was rejected.
@@ -87,7 +89,16 @@ pub enum AppendError {
     /// The batch would open a transaction beyond the shard's limit.
     #[error("Too many open transactions on this broker")]
     TooManyTransactions,
-    /// There is no space for this batch, or still none for the producer's preceding one.
+    /// The batch would add a producer beyond the shard's limit.
+    #[error("Too many producers have written to this broker recently")]
+    TooManyProducers,
+    /// An earlier batch of the producer was refused with a retriable error, and has not been sent again.
+    #[error("An earlier batch of this producer was refused and must be retried first")]
+    FollowsRefusal {
+        /// Whether the reason was a full disk.
+        is_disk_full: bool,
+    },
+    /// There is no space for this batch.
     #[error("Disk error: the data directory's file system is full")]
     DiskFull,
 }
@@ -100,9 +111,11 @@ impl AppendError {
             Self::OpenTransaction(_) => ErrorCode::INVALID_TXN_STATE,
             Self::CoordinatorFenced(..) => ErrorCode::TRANSACTION_COORDINATOR_FENCED,
             // Unlike THROTTLING_QUOTA_EXCEEDED, every producer retries this code.
-            Self::TooManyTransactions => ErrorCode::NOT_ENOUGH_REPLICAS,
+            Self::TooManyTransactions | Self::TooManyProducers | Self::FollowsRefusal { is_disk_full: false } => {
+                ErrorCode::NOT_ENOUGH_REPLICAS
+            }
             Self::OutOfOrderSequence(..) | Self::NewEpochSequence(_) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
-            Self::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
+            Self::DiskFull | Self::FollowsRefusal { is_disk_full: true } => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }
 }

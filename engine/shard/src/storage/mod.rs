@@ -20,6 +20,7 @@ mod partitions;
 pub mod paths;
 mod producer_limit;
 mod read;
+mod refusals;
 mod removal;
 pub mod repair_marker;
 mod retention;
@@ -36,6 +37,7 @@ pub use crate::types::Durability;
 pub use compaction::CleanerStats;
 pub use error::{AppendError, FollowerAppendError, StorageError, TruncateError};
 pub use log::aborted::AbortedTransaction;
+pub use refusals::RefusedTopic;
 pub use store::LogStore;
 
 use crate::config::{CleanerConfig, ScrubConfig, SegmentReads};
@@ -313,6 +315,10 @@ pub struct LogLimits {
     pub retention_check_ms: u64,
     /// `producer.id.expiration.ms`.
     pub producer_expiration_ms: u64,
+    /// `corelog.producer.id.expiration.min.ms`.
+    pub producer_expiration_min_ms: u64,
+    /// `corelog.producer.states.max`, or `None` to derive it from the memory.
+    pub producers_max: Option<usize>,
     /// Compaction settings.
     pub cleaner: CleanerConfig,
     /// Memory for the compaction offset map, in bytes.

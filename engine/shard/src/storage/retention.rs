@@ -26,10 +26,11 @@ pub(super) struct RetentionContext<'a> {
     pub(super) reads: &'a mut Reads,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Retention {
     check_interval_ms: u64,
     pub(super) producer_expiration_ms: u64,
+    retry_window: Micros,
     next_check: Instant,
     /// Log start offsets that are not yet durable: commit sequence, partition, offset.
     pending: VecDeque<(u64, PartitionId, Offset)>,
@@ -38,8 +39,15 @@ pub(super) struct Retention {
 }
 
 impl Retention {
-    pub(super) fn new(check_interval_ms: u64, producer_expiration_ms: u64) -> Self {
-        Self { check_interval_ms, producer_expiration_ms, ..Self::default() }
+    pub(super) fn new(check_interval_ms: u64, producer_expiration_ms: u64, retry_window: Micros) -> Self {
+        Self {
+            check_interval_ms,
+            producer_expiration_ms,
+            retry_window,
+            next_check: Instant::ZERO,
+            pending: VecDeque::new(),
+            deferred: Vec::new(),
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -59,8 +67,13 @@ impl Retention {
         }
         self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
+        // Timestamps alone would expire an active producer that writes old ones, and its retry would be stored twice.
+        let idle_min = self.retry_window.min(Micros(self.producer_expiration_ms.saturating_mul(1_000)));
         for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
-            log.expire_producers(expired_ms);
+            log.producers.start_windows(now.monotonic);
+            log.remove_producers(|producer| {
+                producer.last_timestamp_ms <= expired_ms && producer.idle_since(now.monotonic, idle_min).is_some()
+            });
             log.unstable_markers.drop_before(bound(log));
             // If the journal is full, the next check retries.
             if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {

@@ -20,6 +20,7 @@ use crate::storage::log_dirs::LogDirs;
 use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
+use crate::storage::refusals::{Refusals, RefusedTopic};
 use crate::storage::removal::Removals;
 use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
 use crate::storage::scrub::{Integrity, Scrubber};
@@ -43,6 +44,11 @@ use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 /// Journal commits that ending a transaction may take: a prepare record and a marker, each with a closing commit.
 const COMMITS_PER_OPEN_TRANSACTION: usize = 4;
 
+/// Returns the producer fields of a batch's first record, if it has a sequence. The batch need not be valid.
+fn first_record(batch: &RecordBatch<'_>) -> Option<ProducerBatch> {
+    ProducerBatch::new(batch.producer_id(), ProducerEpoch(batch.producer_epoch()), batch.base_sequence(), 0)
+}
+
 /// Owns the journal, the partition logs and their background tasks.
 ///
 /// In each iteration the shard delivers requests and I/O completions, calls [`Self::advance_watermarks`], drains
@@ -60,6 +66,7 @@ pub struct LogStore {
     disk: DiskSpace,
     slots: JobSlots,
     producer_limit: ProducerLimit,
+    refusals: Refusals,
     write_back: WriteBack,
     retention: Retention,
     removals: Removals,
@@ -91,6 +98,7 @@ macro_rules! context {
             tails: &mut $store.tails,
             disk: &mut $store.disk,
             producer_limit: &mut $store.producer_limit,
+            refusals: &mut $store.refusals,
             write_back: &mut $store.write_back,
             events: &mut $store.events,
         }
@@ -103,7 +111,7 @@ macro_rules! context {
     };
     (Truncation, $($args:tt)*) => {
         context!(
-            TruncationContext { partitions, journal, tails, slots, removals, write_back, compactor, events },
+            TruncationContext { partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, events },
             $($args)*
         )
     };
@@ -119,6 +127,7 @@ impl LogStore {
     /// Creates an empty store on a started journal.
     pub fn new(block: usize, ids: Ids, journal: Journal, limits: LogLimits, write_back: WriteBack) -> Self {
         let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
+        let producer_limit = ProducerLimit::new(&limits);
         Self {
             block,
             ids,
@@ -129,8 +138,13 @@ impl LogStore {
             tails: TailCache::new(limits.tail_bytes),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
-            producer_limit: ProducerLimit::new(limits.tail_bytes),
-            retention: Retention::new(limits.retention_check_ms, limits.producer_expiration_ms),
+            refusals: Refusals::new(producer_limit.limit.max(limits::PRODUCER_STATE_LIMIT_MIN)),
+            retention: Retention::new(
+                limits.retention_check_ms,
+                limits.producer_expiration_ms,
+                producer_limit.retry_window,
+            ),
+            producer_limit,
             removals: Removals::default(),
             recompressed_bytes: 0,
             write_back,
@@ -410,7 +424,7 @@ impl LogStore {
     /// transaction. It needs no sequence.
     ///
     /// # Errors
-    /// The producer's epoch, sequence or transaction state is invalid, or the disk is full. Nothing is stored.
+    /// The producer's epoch, sequence or transaction state is invalid, a limit is reached, or the disk is full. Nothing is stored.
     pub fn append(
         &mut self,
         now: Now,
@@ -449,21 +463,40 @@ impl LogStore {
         Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
     }
 
-    /// Records that a produced batch was refused with a retriable error before it reached [`Self::append`]. If its
-    /// producer is unknown, the batches pipelined after it are rejected until it is sent again.
-    pub fn record_refusal(&mut self, topic: TopicId, index: i32, batch: &RecordBatch<'_>) {
-        let (id, epoch) = (batch.producer_id(), ProducerEpoch(batch.producer_epoch()));
-        let is_known = self.find(topic, index).is_some_and(|log| self.partitions[log].producers.contains(id));
-        if let Some(producer) = ProducerBatch::new(id, epoch, batch.base_sequence(), 0).filter(|_| !is_known) {
-            self.disk.record_refusal(topic, index, producer);
+    /// Records that a produced batch was refused with the retriable error `code`. The batches pipelined after it then get
+    /// [`AppendError::FollowsRefusal`] until it is sent again. The partition need not exist yet.
+    pub fn record_refusal(
+        &mut self,
+        now: Now,
+        topic: RefusedTopic,
+        index: i32,
+        batch: &RecordBatch<'_>,
+        code: ErrorCode,
+    ) {
+        if let Some(producer) = first_record(batch) {
+            self.refusals.record(now.monotonic, topic, index, producer, code);
         }
+    }
+
+    /// Checks a batch that is about to be rejected for its sequence.
+    ///
+    /// # Errors
+    /// It follows a refused batch.
+    pub(crate) fn check_refusals(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<(), AppendError> {
+        let Some(producer) = first_record(batch) else { return Ok(()) };
+        self.refusals.check(now.monotonic, &self.partitions[id], producer)
     }
 
     /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
     /// in a compacted log. Producer sequences are recorded but not checked. The caller must first check [`Self::has_capacity`].
     ///
     /// # Errors
-    /// The batch is corrupt, out of order or too large, or the disk is full. Nothing is stored.
+    /// The batch is corrupt, out of order or too large, the producer limit is exceeded, or the disk is full. Nothing is stored.
     pub fn append_as_follower(
         &mut self,
         now: Now,
@@ -691,6 +724,7 @@ impl LogStore {
         if !(Offset(0)..=OFFSET_MAX).contains(&offset) {
             return Err(TruncateError::OutOfRange);
         }
+        self.refusals.clear(&self.partitions[id]);
         self.begin_change(id, Change::Reset(offset), actions)
     }
 
@@ -738,6 +772,8 @@ impl LogStore {
     pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
         let Some(mut partition) = self.partitions.remove(id) else { return };
         self.counts.removed.add(&partition.counts);
+        self.refusals.clear(&partition);
+        self.producer_limit.request_scan();
         self.tails.memory -= partition.tail.memory();
         self.tails.dirty_bytes -= partition.dirty_bytes();
         // Waiters must not be woken to read a removed partition.
@@ -807,6 +843,7 @@ impl LogStore {
         self.disk.report_if_full(actions);
         self.retention.poll(now, bound, &mut self.partitions, &mut self.journal);
         self.producer_limit.poll(now, &mut self.partitions, actions);
+        self.refusals.poll(now.monotonic);
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, bound, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));

@@ -13,7 +13,7 @@ pub(crate) mod files;
 mod prefix;
 
 use crate::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_transient};
-use crate::storage::checkpoint::{PartitionCheckpoint, ProducerCheckpoint};
+use crate::storage::checkpoint::PartitionCheckpoint;
 use crate::storage::compaction::Compactor;
 use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
@@ -21,6 +21,7 @@ use crate::storage::log::aborted::AbortedFile;
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::partitions::Partitions;
+use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::removal::Removals;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::tail_cache::TailCache;
@@ -30,7 +31,6 @@ use crate::types::{Instant, Micros, Now, Offset};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use prefix::Prefix;
 
 /// Operations in flight at once.
@@ -86,6 +86,7 @@ pub(super) struct TruncationContext<'a> {
     pub(super) slots: &'a JobSlots,
     pub(super) removals: &'a mut Removals,
     pub(super) write_back: &'a mut WriteBack,
+    pub(super) producer_limit: &'a mut ProducerLimit,
     pub(super) compactor: &'a Compactor,
     pub(super) events: &'a mut LogEvents,
 }
@@ -208,8 +209,17 @@ impl Truncations {
                     if log.busy || cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space() {
                         return Ok(None);
                     }
-                    let (kind, mut state) = job.new_state(log, cx.io.block);
-                    let payload = encode_within(&mut state, cx.journal.geometry().payload_max() / 2)?;
+                    let (kind, state) = job.new_state(log, cx.io.block);
+                    let payload = state.encode();
+                    if payload.len() > cx.journal.geometry().payload_max() / 2 {
+                        // Rather than forget a producer that may retry, fail: the replica is then copied again.
+                        let (before, window) = (log.producers.len(), cx.producer_limit.retry_window);
+                        log.remove_producers(|producer| producer.idle_since(now.monotonic, window).is_some());
+                        if log.producers.len() == before {
+                            return Err(TruncateError::StateTooLarge);
+                        }
+                        continue;
+                    }
                     if !cx.journal.has_reserve(payload.len()) {
                         return Ok(None);
                     }
@@ -301,6 +311,7 @@ impl Truncations {
             state.restore(log);
             (log.has_dir, log.compaction.file_generation) = (has_dir, file_generation + 1);
             log.durable_at = AckPoint::NOW;
+            cx.producer_limit.request_scan();
             if job.change == Change::Drop {
                 log.is_truncating = true;
                 self.dropped.push(job.id);
@@ -326,23 +337,5 @@ impl Job {
             prefix.copy(log, &mut new);
         }
         (kind, PartitionCheckpoint::capture(&new))
-    }
-}
-
-/// Encodes `state` in at most `bytes_max` bytes, evicting the least recently active producers without an open
-/// transaction if necessary.
-fn encode_within(state: &mut PartitionCheckpoint, bytes_max: usize) -> Result<Bytes, TruncateError> {
-    loop {
-        let payload = state.encode();
-        if payload.len() <= bytes_max {
-            return Ok(payload);
-        }
-        let is_open = |producer: &ProducerCheckpoint| producer.transaction_first_offset != Offset::NONE;
-        let evictable = state.producers.iter().filter(|producer| !is_open(producer)).count();
-        if evictable == 0 {
-            return Err(TruncateError::TooManySegments);
-        }
-        state.producers.sort_by_key(|producer| (is_open(producer), producer.batches.last().map(|batch| batch.3)));
-        state.producers.drain(..evictable.div_ceil(4));
     }
 }

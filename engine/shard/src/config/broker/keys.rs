@@ -720,6 +720,28 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         },
     ),
     field(
+        "corelog.producer.id.expiration.min.ms",
+        Kind::Int(1, I32_MAX),
+        Some("600000"),
+        "Time for which a producer's state is kept even if memory is short or its record timestamps are old. Must \
+         exceed the `delivery.timeout.ms` of idempotent producers.",
+        |config, value| {
+            config.producer_id_expiration_min_ms = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.producer.states.max",
+        Kind::Int(8, I32_MAX),
+        None,
+        "Number of producer states, one per producer and partition, at which a shard refuses new producers. By \
+         default, as many as fit into an eighth of the memory budget at 1 KiB each.",
+        |config, value| {
+            config.producer_states_max = Some(value.size());
+            Ok(())
+        },
+    ),
+    field(
         "corelog.log.format",
         Kind::Choice(&["text", "json"]),
         Some("text"),

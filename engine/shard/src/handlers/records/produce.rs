@@ -7,6 +7,7 @@
 
 mod authorization;
 mod import;
+mod refusal;
 mod verification;
 
 use alloc::boxed::Box;
@@ -44,7 +45,7 @@ use crate::limits;
 use crate::partition::replica::{Commit, CommitPoint};
 use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
-use crate::storage::{AckPoint, PartitionId};
+use crate::storage::{AckPoint, AppendError, PartitionId};
 use crate::types::{Offset, ShardId};
 
 /// The first version that names topics by id (KIP-516).
@@ -94,6 +95,8 @@ pub(crate) struct PartitionResult {
     /// The owning shard, if the partition is remote.
     remote_shard: Option<ShardId>,
     is_local: bool,
+    /// Whether the only reason for the error is that an earlier batch was refused.
+    follows_refusal: bool,
     error: ErrorCode,
     base_offset: Offset,
     log_append_time_ms: i64,
@@ -313,7 +316,7 @@ fn check_append<'r>(
             id
         }
         Location::Remote(shard) => return Err(Box::new(PartitionResult { remote_shard: Some(shard), ..result })),
-        Location::NotLeader => return Err(Box::new(not_leader(cx, topic, assignment, records))),
+        Location::NotLeader => return Err(Box::new(not_leader(cx, topic, assignment))),
     };
     if !matches!(params.acks, -1..=1) {
         let message = format!(
@@ -343,11 +346,9 @@ fn check_append<'r>(
             "There are fewer in-sync replicas than required: an ISR of {isr} is insufficient to \
              satisfy the min.isr requirement of {needed} (min.insync.replicas)"
         );
-        record_refusal(cx, topic, index, Some(records));
         return Err(Box::new(result.with_error_message(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
     if cx.replicas.lacks_follower_space(id) {
-        record_refusal(cx, topic, index, Some(records));
         let message = "The disks of the in-sync followers are nearly full";
         return Err(Box::new(result.with_error_message(ErrorCode::KAFKA_STORAGE_ERROR, message)));
     }
@@ -366,29 +367,14 @@ fn check_append<'r>(
 
 /// Rejects a batch for a partition that this broker does not lead. If it may lead next, the owning shard must reject it.
 #[cold]
-fn not_leader(
-    cx: &mut Context<'_>,
-    topic: &TopicImage,
-    assignment: &PartitionAssignment,
-    records: Option<&[u8]>,
-) -> PartitionResult {
+fn not_leader(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> PartitionResult {
     let (index, owner) = (assignment.index.0, cx.topology.owner(topic.id(), assignment.index.0));
     let (result, is_local) = (PartitionResult::new(index), owner == cx.topology.shard_id);
-    if assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
-        if !is_local {
-            return PartitionResult { remote_shard: Some(owner), ..result };
-        }
-        record_refusal(cx, topic, index, records);
+    if !is_local && assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
+        return PartitionResult { remote_shard: Some(owner), ..result };
     }
     let leader = Some(leader_hint(assignment));
     PartitionResult { is_local, leader, ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) }
-}
-
-/// Keeps the batches that are pipelined after a refused one from overtaking it.
-fn record_refusal(cx: &mut Context<'_>, topic: &TopicImage, index: i32, records: Option<&[u8]>) {
-    if let Some(Ok((batch, _))) = records.map(RecordBatch::split_from) {
-        cx.logs.record_refusal(topic.id(), index, &batch);
-    }
 }
 
 /// Checks a batch size against `max.message.bytes`, the broker's limit and `segment.bytes`.
@@ -426,8 +412,10 @@ fn append_batch(
         let checked =
             params.verdicts.ok_or(missing_id).and_then(|it| verification::check(cx, params.version, it, id, validated));
         if let Err((code, message)) = checked {
-            if code == ErrorCode::NOT_ENOUGH_REPLICAS {
-                cx.logs.record_refusal(cx.logs.partition(id).topic_id, result.index, batch);
+            if code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
+                && let Err(error) = cx.logs.check_refusals(cx.now, id, batch)
+            {
+                return result.with_append_error(error);
             }
             return result.with_error_message(code, message);
         }
@@ -442,9 +430,8 @@ fn append_batch(
             ..result
         },
         Err(error) => {
-            let (error, message) = (error.code(), alloc::format!("{error}"));
             let log_start_offset = cx.logs.log_start_offset(id);
-            PartitionResult { log_start_offset, ..result.with_error_message(error, message) }
+            PartitionResult { log_start_offset, ..result.with_append_error(error) }
         }
     }
 }
@@ -550,6 +537,13 @@ impl DelayedProduce {
                 match append(cx, &params, known.as_deref(), partition.index, partition.records, work.take()) {
                     Step::Done(mut result) => {
                         result.limit_record_errors(&mut self.record_errors_left);
+                        if !result.error.is_none() && !is_import {
+                            let is_owner_unknown =
+                                refusal::record(cx, known.as_deref(), &topic, partition.records, &result);
+                            if is_owner_unknown && !self.is_subrequest && self.pending_shards.is_empty() {
+                                self.pending_shards = refusal::other_shards(cx);
+                            }
+                        }
                         if let Some(topic) = known.as_deref().filter(|_| result.is_local && !result.error.is_none()) {
                             let oversized = if result.error == ErrorCode::MESSAGE_TOO_LARGE { len } else { 0 };
                             cx.logs.record_rejected_produce(topic.id(), partition.index, oversized);
@@ -788,6 +782,7 @@ impl PartitionResult {
             index,
             remote_shard: None,
             is_local: false,
+            follows_refusal: false,
             error: ErrorCode::NONE,
             base_offset: Offset::NONE,
             log_append_time_ms: NONE,
@@ -823,6 +818,12 @@ impl PartitionResult {
     fn with_error_message(self, error: ErrorCode, message: impl Into<String>) -> Self {
         let error_detail = PartitionError { message: message.into(), record_errors: Vec::new() };
         Self { error, error_detail: Some(Box::new(error_detail)), ..self }
+    }
+
+    #[cold]
+    fn with_append_error(self, error: AppendError) -> Self {
+        let follows_refusal = matches!(error, AppendError::FollowsRefusal { .. });
+        Self { follows_refusal, ..self.with_error_message(error.code(), error.to_string()) }
     }
 
     #[cold]

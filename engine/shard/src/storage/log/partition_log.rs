@@ -12,7 +12,7 @@ use crate::metrics::PartitionCounts;
 use crate::storage::log::aborted::{self, AbortedTransaction};
 use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::leader_epochs::LeaderEpochs;
-use crate::storage::log::producer_state::{BatchKind, ProducerBatch, ProducerState};
+use crate::storage::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
 use crate::storage::log::unstable::UnstableMarkers;
@@ -416,7 +416,7 @@ impl PartitionLog {
         );
         if let Some(producer) = batch.producer
             && let Some(ended) =
-                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.sequence)
+                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.last_write)
         {
             self.unstable_markers.push(last_offset, ended.first_unstable);
             if let Some(aborted) = ended.aborted {
@@ -582,21 +582,15 @@ impl PartitionLog {
                 |p: &ProducerBatch| p.kind != BatchKind::Idempotent || self.producers.contains(p.producer_id);
             if let Some(producer) = batch.producer.filter(is_needed) {
                 let ts = batch.max_timestamp_ms;
-                self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, batch.sequence);
+                self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, LastWrite::Unknown);
             }
         }
         self.flushed = after;
     }
 
-    /// Expires the producers whose last timestamp is at or before `deadline_ms`.
-    pub fn expire_producers(&mut self, deadline_ms: i64) {
-        self.producers.expire(deadline_ms);
-        self.flushed_producers.retain_known(&self.producers);
-    }
-
-    /// Evicts the producers with no activity after `last_activity`.
-    pub fn evict_producers(&mut self, last_activity: (u64, i64)) {
-        self.producers.evict_until(last_activity);
+    /// Removes the producers that match `is_removed`, except those with an open transaction.
+    pub fn remove_producers(&mut self, is_removed: impl Fn(&Producer) -> bool) {
+        self.producers.remove(is_removed);
         self.flushed_producers.retain_known(&self.producers);
     }
 
@@ -676,6 +670,8 @@ pub struct JournalPlacement {
     pub level: Durability,
     /// The leader epoch stamped on it.
     pub leader_epoch: LeaderEpoch,
+    /// The time at which its producer wrote it.
+    pub last_write: LastWrite,
 }
 
 #[cfg(test)]
@@ -700,8 +696,13 @@ mod tests {
             crc: 0,
             producer,
         };
-        let placement =
-            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let placement = JournalPlacement {
+            ordinal: 1,
+            sequence: 0,
+            level: Durability::Memory,
+            leader_epoch: LeaderEpoch(0),
+            last_write: LastWrite::Unknown,
+        };
         p.append(&new, placement, &[&[0; 100]], now_ms, &mut ChunkPool::default());
         p.durable_end = p.log_end;
     }
@@ -734,7 +735,7 @@ mod tests {
     fn write_back_does_not_resurrect_expired_producer() {
         let mut p = partition();
         append(&mut p, 0, ProducerBatch::new(7, ProducerEpoch(0), 0, 0));
-        p.expire_producers(0);
+        p.remove_producers(|_| true);
         append(&mut p, 0, ProducerBatch::new(8, ProducerEpoch(0), 0, 0));
         p.roll(0);
         let plan = p.plan_write_back(u64::MAX, 4_096).expect("a segment is complete");

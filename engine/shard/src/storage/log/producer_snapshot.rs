@@ -10,7 +10,7 @@
 //! ```
 
 use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
+use crate::storage::log::producer_state::{AppendedBatch, LastWrite, Producer, ProducerState};
 use crate::storage::paths;
 use crate::types::{Offset, ProducerEpoch};
 use alloc::string::String;
@@ -67,7 +67,7 @@ pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntr
     let mut state = p.flushed_producers.clone();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
         if let Some(producer) = batch.producer {
-            state.append(producer, batch.base_offset, batch.last_offset, batch.max_timestamp_ms, 0);
+            state.append(producer, batch.base_offset, batch.last_offset, batch.max_timestamp_ms, LastWrite::Unknown);
         }
     }
     state.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
@@ -100,7 +100,7 @@ pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
             epoch: entry.producer_epoch,
             batches: batch.into_iter().collect(),
             last_timestamp_ms: timestamp_ms,
-            last_commit: 0,
+            last_write: LastWrite::Unknown,
             coordinator_epoch: entry.coordinator_epoch,
             transaction_first_offset: Some(entry.transaction_first_offset).filter(|first| *first >= Offset(0)),
         };
@@ -259,8 +259,13 @@ mod tests {
             crc: 0,
             producer: ProducerBatch::new(id, ProducerEpoch(epoch), base_sequence, records - 1),
         };
-        let place =
-            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let place = JournalPlacement {
+            ordinal: 1,
+            sequence: 0,
+            level: Durability::Memory,
+            leader_epoch: LeaderEpoch(0),
+            last_write: LastWrite::Unknown,
+        };
         p.append(&new, place, &[&[0; SIZE as usize]], 0, &mut ChunkPool::default());
     }
 

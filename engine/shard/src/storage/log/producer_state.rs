@@ -5,7 +5,7 @@
 
 use crate::storage::log::aborted::AbortedTransaction;
 use crate::storage::{AppendError, Marker};
-use crate::types::{Offset, ProducerEpoch};
+use crate::types::{Instant, Micros, Offset, ProducerEpoch};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use corelog_wire::record_batch::{ControlRecord, ControlType, NO_SEQUENCE, RecordBatch};
 
@@ -100,6 +100,22 @@ fn sequence_distance(from: i32, to: i32) -> i32 {
     to.wrapping_sub(from) & i32::MAX
 }
 
+/// Returns whether sequence `a` is less than half of the sequence space before `b`.
+pub fn precedes(a: i32, b: i32) -> bool {
+    (1..=i32::MAX / 2).contains(&sequence_distance(a, b))
+}
+
+/// The time of a producer's last write by the broker's clock. Unlike record timestamps, clients cannot set it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastWrite {
+    /// The state was restored from disk.
+    Unknown,
+    /// No later than this time, at which the state was restored or copied.
+    Before(Instant),
+    /// This replica saw the write happen.
+    At(Instant),
+}
+
 /// A batch that was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendedBatch {
@@ -126,8 +142,8 @@ pub struct Producer {
     pub earlier_sequences: i32,
     /// When it last wrote, in milliseconds: the largest timestamp of its last batch.
     pub last_timestamp_ms: i64,
-    /// Journal commit sequence of its last batch, or 0 for a recovered one.
-    pub last_commit: u64,
+    /// The start of its retry window. Not persisted.
+    pub last_write: LastWrite,
     /// Coordinator epoch of its last marker, or [`NO_COORDINATOR_EPOCH`].
     pub coordinator_epoch: i32,
     /// First offset of its open transaction.
@@ -135,10 +151,12 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// Returns the eviction key: the last commit sequence, then the client-supplied timestamp as a tie-breaker. `None` if
-    /// the producer has an open transaction.
-    pub fn last_activity(&self) -> Option<(u64, i64)> {
-        self.transaction_first_offset.is_none().then_some((self.last_commit, self.last_timestamp_ms))
+    /// Returns the time of the last write, if that was at least `duration` ago.
+    pub fn idle_since(&self, now: Instant, duration: Micros) -> Option<Instant> {
+        match self.last_write {
+            LastWrite::Unknown => None,
+            LastWrite::Before(at) | LastWrite::At(at) => (at.saturating_add(duration) <= now).then_some(at),
+        }
     }
 
     fn forget_oldest_batch(&mut self) {
@@ -173,6 +191,8 @@ pub struct EndedTransaction {
 pub enum SequenceCheck {
     /// The batch continues the producer's sequence.
     New,
+    /// The partition has no state for the producer.
+    UnknownProducer,
     /// The batch is a retry of this one.
     Duplicate(AppendedBatch),
 }
@@ -195,7 +215,7 @@ impl ProducerState {
     /// # Errors
     /// The epoch is stale, the sequence is out of order, or the batch is outside the producer's open transaction.
     pub fn check(&self, batch: ProducerBatch) -> Result<SequenceCheck, AppendError> {
-        let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(SequenceCheck::New) };
+        let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(SequenceCheck::UnknownProducer) };
         if batch.producer_epoch < producer.epoch {
             return Err(AppendError::StaleEpoch(batch, producer.epoch));
         }
@@ -262,7 +282,7 @@ impl ProducerState {
         base_offset: Offset,
         last_offset: Offset,
         timestamp_ms: i64,
-        sequence: u64,
+        last_write: LastWrite,
     ) -> Option<EndedTransaction> {
         let producer_id = batch.producer_id;
         let producer = self.producers.entry(producer_id).or_insert_with(|| Producer {
@@ -270,7 +290,7 @@ impl ProducerState {
             batches: VecDeque::new(),
             earlier_sequences: 0,
             last_timestamp_ms: timestamp_ms,
-            last_commit: sequence,
+            last_write,
             coordinator_epoch: NO_COORDINATOR_EPOCH,
             transaction_first_offset: None,
         });
@@ -282,7 +302,8 @@ impl ProducerState {
             producer.batches.clear();
             producer.earlier_sequences = 0;
         }
-        (producer.last_timestamp_ms, producer.last_commit) = (timestamp_ms, sequence);
+        producer.last_timestamp_ms = timestamp_ms;
+        producer.last_write = last_write;
         let ProducerBatch { base_sequence, last_sequence, .. } = batch;
         if base_sequence != NO_SEQUENCE {
             if producer.batches.len() == BATCHES_KEPT {
@@ -340,9 +361,23 @@ impl ProducerState {
         self.producers.retain(|id, p| p.transaction_first_offset.is_some() || at_end.producers.contains_key(id));
     }
 
-    /// Evicts the producers with no activity after `last_activity`.
-    pub fn evict_until(&mut self, last_activity: (u64, i64)) {
-        self.producers.retain(|_, producer| producer.last_activity().is_none_or(|at| at > last_activity));
+    /// Removes the producers that match `is_removed`, except those with an open transaction.
+    pub fn remove(&mut self, is_removed: impl Fn(&Producer) -> bool) {
+        self.producers.retain(|_, producer| producer.transaction_first_offset.is_some() || !is_removed(producer));
+    }
+
+    /// Starts the retry windows of the producers that were restored from disk.
+    pub fn start_windows(&mut self, now: Instant) {
+        for producer in self.producers.values_mut() {
+            if producer.last_write == LastWrite::Unknown {
+                producer.last_write = LastWrite::Before(now);
+            }
+        }
+    }
+
+    /// Returns the largest timestamp of any producer's last batch, in Unix milliseconds, or -1.
+    pub fn newest_timestamp_ms(&self) -> i64 {
+        self.producers.values().map(|producer| producer.last_timestamp_ms).max().unwrap_or(-1)
     }
 
     /// Returns whether this is its producer's last batch, whose header compaction must retain.
@@ -361,12 +396,6 @@ impl ProducerState {
             self.open.remove(&(replaced, producer_id));
         }
         self.open.extend(first_offset.map(|first_offset| (first_offset, producer_id)));
-    }
-
-    /// Expires the producers whose last record timestamp is at or before `deadline_ms`. As in Kafka, this includes
-    /// active producers that write old timestamps.
-    pub fn expire(&mut self, deadline_ms: i64) {
-        self.producers.retain(|_, p| p.last_timestamp_ms > deadline_ms || p.transaction_first_offset.is_some());
     }
 
     /// All producers in the order of their ids.
@@ -404,9 +433,9 @@ mod tests {
     }
 
     fn append(state: &mut ProducerState, b: ProducerBatch, offset: i64) {
-        assert_eq!(state.check(b), Ok(SequenceCheck::New));
+        assert!(matches!(state.check(b), Ok(SequenceCheck::New | SequenceCheck::UnknownProducer)));
         let count = i64::from(b.last_sequence.wrapping_sub(b.base_sequence));
-        state.append(b, Offset(offset), Offset(offset + count.max(0)), 0, 0);
+        state.append(b, Offset(offset), Offset(offset + count.max(0)), 0, LastWrite::Unknown);
     }
 
     #[test]
@@ -463,19 +492,7 @@ mod tests {
         append(&mut state, batch(0, 0, 5), 0);
         append(&mut state, batch(0, 5, 5), 5);
         let before = state.clone();
-        state.append(batch(0, 0, 5), Offset(0), Offset(4), 0, 0);
+        state.append(batch(0, 0, 5), Offset(0), Offset(4), 0, LastWrite::Unknown);
         assert_eq!(state, before);
-    }
-
-    #[test]
-    fn idle_producers_expire() {
-        let mut state = ProducerState::default();
-        state.append(batch(0, 0, 1), Offset(0), Offset(0), 1_000, 0);
-        state.expire(999);
-        assert_eq!(state.len(), 1);
-        state.expire(1_000);
-        assert!(state.is_empty());
-        // An expired producer can continue its sequence.
-        assert_eq!(state.check(batch(0, 1, 1)), Ok(SequenceCheck::New));
     }
 }

@@ -8,7 +8,7 @@ use crate::storage::log::aborted::AbortedSummary;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex};
 use crate::storage::log::partition_log::{NewBatch, PartitionLog};
 use crate::storage::log::producer_snapshot;
-use crate::storage::log::producer_state::{Producer, ProducerState};
+use crate::storage::log::producer_state::{BatchKind, LastWrite, Producer, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::submit::Io;
 use crate::storage::{TruncateError, paths};
@@ -64,7 +64,7 @@ impl Prefix {
                 break;
             }
             if let Some(producer) = batch.producer {
-                prefix.producers.append(producer, base_offset, last_offset, max_timestamp_ms, 0);
+                prefix.producers.append(producer, base_offset, last_offset, max_timestamp_ms, LastWrite::Unknown);
             }
             if batch.segment == base {
                 let (size, offset_of_max_timestamp) = (batch.size.into(), batch.offset_of_max_timestamp);
@@ -136,8 +136,11 @@ impl Prefix {
                 break;
             }
             let new = NewBatch::of(&batch);
-            if let Some(producer) = new.producer {
-                self.producers.append(producer, base_offset, last_offset, new.max_timestamp_ms, 0);
+            // A long log has more producers than fit into memory. Those that expired matter only for their transactions.
+            if let Some(producer) = new.producer
+                && (producer.kind != BatchKind::Idempotent || log.producers.contains(producer.producer_id))
+            {
+                self.producers.append(producer, base_offset, last_offset, new.max_timestamp_ms, LastWrite::Unknown);
             }
             let appended = AppendedToSegment {
                 base_offset,
@@ -177,17 +180,40 @@ impl Prefix {
         segment.complete();
     }
 
+    /// Returns the state at the new end offset of a producer whose state at the log end is `current`.
+    fn retained(&self, log: &PartitionLog, id: i64, current: &Producer) -> Option<Producer> {
+        if !self.cuts(log, current) {
+            return Some(current.clone());
+        }
+
+        let mut batches = current.batches.clone();
+        batches.retain(|batch| batch.last_offset < self.end);
+        let Some(rebuilt) = self.producers.get(id) else {
+            // Its remaining batches precede the first segment.
+            let last_timestamp_ms = batches.back()?.timestamp_ms;
+            return Some(Producer { batches, last_timestamp_ms, transaction_first_offset: None, ..current.clone() });
+        };
+
+        // A snapshot has only the last batch of a producer, which may also retry the earlier ones.
+        if rebuilt.epoch == current.epoch && rebuilt.batches.len() < batches.len() {
+            return Some(Producer { batches, ..rebuilt.clone() });
+        }
+        Some(rebuilt.clone())
+    }
+
     /// Copies the retained state of `log` into `new`, an empty log at the new end offset.
     pub(super) fn copy(&self, log: &PartitionLog, new: &mut PartitionLog) {
         for (id, producer) in log.producers.iter() {
-            if let Some(producer) = if self.cuts(log, producer) { self.producers.get(id) } else { Some(producer) } {
-                new.flushed_producers.restore(id, producer.clone());
+            if let Some(retained) = self.retained(log, id, producer) {
+                new.flushed_producers.restore(id, retained);
             }
         }
         if self.end < log.producers.transactional_end {
             // Removing a marker reopens its transaction, even if the producer has since expired.
             for (id, producer) in self.producers.iter().filter(|(_, p)| p.transaction_first_offset.is_some()) {
-                new.flushed_producers.restore(id, producer.clone());
+                if new.flushed_producers.get(id).is_none_or(|kept| kept.transaction_first_offset.is_none()) {
+                    new.flushed_producers.restore(id, producer.clone());
+                }
             }
         }
         new.flushed_producers.transactional_end = log.producers.transactional_end.min(self.end);

@@ -186,6 +186,7 @@ fn append_batch(cx: &mut Context<'_>, id: PartitionId, batch: &RecordBatch<'_>) 
             FollowerAppendError::Offset | FollowerAppendError::LeaderEpoch => ErrorCode::INVALID_RECORD,
             FollowerAppendError::TooLarge => ErrorCode::MESSAGE_TOO_LARGE,
             FollowerAppendError::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
+            FollowerAppendError::TooManyProducers => ErrorCode::NOT_ENOUGH_REPLICAS,
         };
         rejected(code, &error.to_string())
     })

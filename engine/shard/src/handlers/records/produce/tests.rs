@@ -463,11 +463,45 @@ fn disk_full_preserves_sequence_order() {
     );
     assert_eq!([send(&mut host, &first), send(&mut host, &second)], [rejected; 2], "the second would fit");
     host.logs().set_available_disk_bytes(1 << 30);
-    assert_eq!(send(&mut host, &second), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1), "the first batch is missing");
+    assert_eq!(send(&mut host, &second), rejected, "the first batch is missing");
     assert_eq!(send(&mut host, &first), (ErrorCode::NONE, 0));
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50));
     host.logs().set_available_disk_bytes(0);
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50), "duplicates need no disk space");
+}
+
+/// Produces a batch of [`idempotent_batch`] and returns the error code.
+fn produce_sequence(host: &mut TestBroker, id: ConnectionId, sequence: i32, records: usize) -> ErrorCode {
+    let records = idempotent_batch(Compression::None, sequence, records);
+    produce(host, id, &Request { records: Some(&records), ..Default::default() }).error
+}
+
+#[test]
+fn successors_of_a_refused_batch_get_no_sequence_error() {
+    let mut host = TestBroker::new();
+    host.create_topic("t", 1, &[]);
+    let id = host.open(1);
+    assert_eq!(produce_sequence(&mut host, id, 0, 1), ErrorCode::NONE);
+    host.logs().set_available_disk_bytes(0);
+    assert_eq!(produce_sequence(&mut host, id, 1, 1), ErrorCode::KAFKA_STORAGE_ERROR);
+    assert_eq!(produce_sequence(&mut host, id, 2, 1), ErrorCode::KAFKA_STORAGE_ERROR);
+    host.logs().set_available_disk_bytes(1 << 30);
+    assert_eq!(produce_sequence(&mut host, id, 3, 1), ErrorCode::KAFKA_STORAGE_ERROR);
+    for sequence in 1..4 {
+        assert_eq!(produce_sequence(&mut host, id, sequence, 1), ErrorCode::NONE);
+    }
+    assert_eq!(produce_sequence(&mut host, id, 5, 1), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "a real gap");
+}
+
+#[test]
+fn batch_for_an_unknown_topic_is_not_overtaken() {
+    let mut host = TestBroker::new();
+    let id = host.open(1);
+    assert_eq!(produce_sequence(&mut host, id, 0, 1), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    host.create_topic("t", 1, &[]);
+    assert_eq!(produce_sequence(&mut host, id, 1, 1), ErrorCode::NOT_ENOUGH_REPLICAS);
+    assert_eq!(produce_sequence(&mut host, id, 0, 1), ErrorCode::NONE);
+    assert_eq!(produce_sequence(&mut host, id, 1, 1), ErrorCode::NONE);
 }
 
 /// Fetches the batches of partition 0.

@@ -353,6 +353,7 @@ fn open_transactions_are_limited_instead_of_evicted() {
     it.run("w1 w2 w3 w4 w1");
     assert_eq!(it.try_write(5, 1), Err(AppendError::TooManyTransactions));
     for producer_id in 10..30 {
+        it.fetcher.host.advance_ms(600_000);
         it.try_append(BatchBuilder::new().producer(producer_id, 0, 0), 1).unwrap();
         it.sync();
     }
