@@ -7,6 +7,7 @@ mod cluster;
 mod consumer_groups;
 mod fault_free;
 mod minority;
+mod producers;
 mod queues;
 mod scenarios;
 mod steady;
@@ -27,7 +28,7 @@ use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, StepKind};
 use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
-use super::workload::{Operation, ProducerPlan, TopicSpec, TransactionPlan};
+use super::workload::{EpochProducerPlan, Operation, ProducerPlan, TopicSpec, TransactionPlan};
 pub use minority::{MinorityFault, MinorityPlan};
 pub use scenarios::Scenario;
 pub use transactions::TARGET_TRANSACTIONAL_ID;
@@ -65,6 +66,8 @@ pub enum ClientPlan {
     Admin(Duration, Option<(String, i32)>),
     /// Sends duplicates and sequence gaps to a topic.
     DuplicateProducer(String),
+    /// Pipelines idempotent batches, and raises its epoch after sequence errors.
+    EpochProducer(EpochProducerPlan),
     /// Pipelines Produce requests: topic, partition, mean interval and maximum in flight.
     PipelinedProducer(String, i32, Duration, usize),
     /// Reads in a fetch session: topic and partition count.
@@ -320,7 +323,11 @@ pub struct Plan {
 impl Plan {
     /// Generates a random plan.
     pub fn generate(seed: u64) -> Self {
-        Self::without_transactions(seed).with_some_transactions().with_some_consumer_protocol().with_optional_acls()
+        Self::without_transactions(seed)
+            .with_some_transactions()
+            .with_some_consumer_protocol()
+            .with_optional_acls()
+            .with_some_epoch_producers()
     }
 
     fn without_transactions(seed: u64) -> Self {

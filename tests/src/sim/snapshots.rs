@@ -27,11 +27,17 @@ struct Dir {
 /// Checks each snapshot against the producer state rebuilt from the segments. For compacted partitions only the last
 /// snapshot is checked, because older ones may refer to removed batches.
 pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotCounts {
-    check_with(disk, is_compacted, false)
+    check_with(disk, is_compacted, false, false)
 }
 
 /// Like [`check`]. With `may_truncate`, snapshots may be missing: recovery repeats a truncation without writing one.
-pub(super) fn check_with(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool, may_truncate: bool) -> SnapshotCounts {
+/// With `may_evict`, producers may be missing too.
+pub(super) fn check_with(
+    disk: &FaultDisk,
+    is_compacted: impl Fn(&str) -> bool,
+    may_truncate: bool,
+    may_evict: bool,
+) -> SnapshotCounts {
     let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.contains("topics/")) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
@@ -48,7 +54,7 @@ pub(super) fn check_with(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool, 
     for (name, dir) in &dirs {
         match is_compacted(&format!("{name}/")) {
             true => check_compacted(name, dir),
-            false => check_dir(name, dir, may_truncate, &mut found),
+            false => check_dir(name, dir, may_truncate, may_evict, &mut found),
         }
     }
     found
@@ -68,13 +74,13 @@ fn check_compacted(name: &str, dir: &Dir) {
     }
 }
 
-fn check_dir(name: &str, dir: &Dir, may_truncate: bool, found: &mut SnapshotCounts) {
+fn check_dir(name: &str, dir: &Dir, may_truncate: bool, may_evict: bool, found: &mut SnapshotCounts) {
     let batches: Vec<RecordBatch<'_>> = dir.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
     let Some(first) = dir.logs.keys().next().copied() else { return };
     let end = batches.last().map_or(first, |batch| batch.next_offset());
     let first_producer = batches.iter().find(|batch| batch.producer_id() >= 0).map_or(i64::MAX, |b| b.base_offset());
     for &offset in dir.logs.keys().skip(1).chain([&end]).filter(|offset| **offset > first_producer) {
-        assert!(may_truncate || dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
+        assert!(may_truncate || may_evict || dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
     }
     let mut left = &batches[..];
     let mut expected = BTreeMap::new();
@@ -108,6 +114,15 @@ fn check_dir(name: &str, dir: &Dir, may_truncate: bool, found: &mut SnapshotCoun
             before.iter().all(|p| p.last_offset.0 < first),
             "{context} has unknown producers: {before:?}, {expected:?}"
         );
+        if may_evict {
+            // An evicted producer that returns starts without its coordinator epoch, or with only a marker.
+            for producer in present.iter().filter(|producer| producer.last_sequence >= 0) {
+                let logged = expected[&producer.producer_id];
+                let logged = ProducerEntry { coordinator_epoch: producer.coordinator_epoch, ..logged };
+                assert_eq!(**producer, logged, "{context} does not match the log");
+            }
+            continue;
+        }
         assert_eq!(present, expected.values().collect::<Vec<_>>(), "{context} does not match the log");
     }
 }

@@ -9,6 +9,7 @@ mod committed_offsets;
 mod compaction;
 mod configs;
 mod group_faults;
+mod idempotence;
 mod interop;
 mod many_connections;
 mod quotas;

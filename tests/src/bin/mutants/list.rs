@@ -7,6 +7,7 @@ mod consumer_groups;
 mod groups;
 mod journal;
 mod log;
+mod producers;
 mod queues;
 mod reads;
 mod recovery;
@@ -29,12 +30,13 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 12] = [
+const LISTS: [(&[Mutant], &[&str]); 13] = [
     (journal::MUTANTS, &[]),
     (log::MUTANTS, &[]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
     (requests::MUTANTS, &[]),
+    (producers::MUTANTS, &[]),
     (groups::MUTANTS, &[]),
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
     (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),

@@ -11,7 +11,9 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::Segments;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
-use corelog_wire::record_batch::{BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NewRecord};
+use corelog_wire::record_batch::{
+    BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NewRecord, Record, RecordBatch,
+};
 
 use super::super::history::History;
 use super::super::values;
@@ -81,6 +83,17 @@ impl Batch {
             records.push(number.into());
         }
         Self { bytes: builder.build().into(), records }
+    }
+
+    /// Returns the same records with other producer fields.
+    pub(super) fn with_producer(&self, (id, epoch, sequence): ProducerSequence) -> Self {
+        let (batch, _) = RecordBatch::split_from(&self.bytes).expect("the batch is complete");
+        let mut builder = BatchBuilder::new().producer(id, epoch, sequence);
+        for record in batch.records(batch.payload()) {
+            let Record { timestamp, key, value, .. } = record.expect("the batch is valid");
+            builder.append(&NewRecord { timestamp, key, value, headers: &[] });
+        }
+        Self { bytes: builder.build().into(), records: self.records.clone() }
     }
 
     /// Builds an `acks=all` request. With `twice`, an `acks=0` copy immediately precedes it.

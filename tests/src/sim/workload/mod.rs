@@ -7,6 +7,7 @@ mod acl_prober;
 mod admin;
 mod batch;
 mod duplicate_producer;
+mod epoch_producer;
 mod final_producer;
 mod importer;
 mod member;
@@ -34,6 +35,7 @@ use super::random::Random;
 pub use acl_prober::{AclProber, PROBER};
 pub use admin::Admin;
 pub use duplicate_producer::DuplicateProducer;
+pub use epoch_producer::{EpochProducer, EpochProducerPlan};
 pub use final_producer::FinalProducer;
 pub use importer::Importer;
 pub use member::Member;
@@ -79,6 +81,8 @@ pub enum Role {
     TopicSetup(TopicSetup),
     /// Sends duplicates and sequence gaps.
     DuplicateProducer(DuplicateProducer),
+    /// Raises its epoch after sequence errors.
+    EpochProducer(EpochProducer),
     /// Pipelines Produce requests.
     PipelinedProducer(PipelinedProducer),
     /// Reads in one fetch session.
@@ -121,6 +125,7 @@ impl Role {
             Self::Admin(role) => role.step(cx),
             Self::TopicSetup(role) => role.step(cx),
             Self::DuplicateProducer(role) => role.step(cx),
+            Self::EpochProducer(role) => role.step(cx),
             Self::PipelinedProducer(role) => role.step(cx),
             Self::SessionReader(role) => role.step(cx),
             Self::SingleMemberGroup(role) => role.step(cx),
@@ -156,6 +161,7 @@ impl Role {
             Self::TransactionalProducer(role) => role.next_at(),
             Self::TransactionObserver(role) => role.next_at(),
             Self::DuplicateProducer(role) => role.next_at(),
+            Self::EpochProducer(role) => role.next_at(),
             Self::PipelinedProducer(role) => role.next_at(),
             Self::SessionReader(role) => role.next_at(),
             Self::SingleMemberGroup(role) => role.next_at(),
@@ -173,6 +179,7 @@ impl Role {
             Self::Member(_) | Self::TopicSetup(_) | Self::TopicCreationRacer(_) | Self::QuotaAdmin(_) => {}
             Self::SessionReader(role) => role.finish(),
             Self::DuplicateProducer(role) => role.finish(),
+            Self::EpochProducer(role) => role.finish(),
             Self::PipelinedProducer(role) => role.finish(),
             Self::SingleMemberGroup(role) => role.finish(),
             Self::TimestampLookup(role) => role.finish(),
@@ -212,6 +219,7 @@ impl Role {
             Self::Admin(role) => role.pending_work(),
             Self::TopicSetup(role) => role.pending_work(),
             Self::DuplicateProducer(role) => role.pending_work(),
+            Self::EpochProducer(role) => role.pending_work(),
             Self::PipelinedProducer(role) => role.pending_work(),
             Self::QuotaAdmin(role) => role.pending_work(),
             Self::SessionReader(role) => role.pending_work(history),

@@ -19,7 +19,7 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    AclProber, Admin, DuplicateProducer, FinalProducer, Importer, Member, Observer, Operator, PROBER,
+    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, Member, Observer, Operator, PROBER,
     PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader,
     SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
     TransactionalProducer, WorkloadContext,
@@ -159,6 +159,7 @@ impl World {
             ClientPlan::DuplicateProducer(topic) => {
                 Role::DuplicateProducer(DuplicateProducer::new(topic, self.senders))
             }
+            ClientPlan::EpochProducer(plan) => Role::EpochProducer(EpochProducer::new(plan.clone(), self.senders)),
             ClientPlan::PipelinedProducer(topic, partition, interval, requests_max) => Role::PipelinedProducer(
                 PipelinedProducer::new(topic, *partition, *interval, *requests_max, self.senders),
             ),
@@ -195,12 +196,12 @@ impl World {
     /// Starts a producer that writes to every partition.
     pub(super) fn spawn_final_producer(&mut self) {
         self.senders += 1;
-        self.spawn_client(
-            None,
-            None,
-            self.client_config(),
-            Role::FinalProducer(FinalProducer::new(self.senders, &self.history)),
-        );
+        let mut config = self.client_config();
+        if self.plan.limits_producers() {
+            // A new producer may have to wait until the retry windows of others have ended.
+            config.producer.delivery_timeout = LONG_TIMEOUT;
+        }
+        self.spawn_client(None, None, config, Role::FinalProducer(FinalProducer::new(self.senders, &self.history)));
     }
 
     /// Starts a reader for each topic that must exist, and the audit of transactions.

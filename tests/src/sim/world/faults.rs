@@ -220,7 +220,7 @@ impl World {
             indexes::check_with(disk, is_torn);
             let is_cluster = self.plan.is_cluster();
             let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
-            snapshots::check_with(disk, is_compacted, is_cluster);
+            snapshots::check_with(disk, is_compacted, is_cluster, self.plan.limits_producers());
         }
     }
 
