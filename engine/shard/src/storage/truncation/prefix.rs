@@ -233,3 +233,34 @@ impl Prefix {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::TopicConfig;
+    use crate::storage::PartitionId;
+    use crate::storage::log::producer_state::ProducerBatch;
+    use crate::types::ProducerEpoch;
+    use corelog_wire::ids::TopicId;
+
+    /// Returns the state of a producer whose sequences equal their offsets.
+    fn state(sequences: core::ops::Range<i32>) -> ProducerState {
+        let mut state = ProducerState::default();
+        for sequence in sequences {
+            let batch = ProducerBatch::new(7, ProducerEpoch(0), sequence, 0).unwrap();
+            state.append(batch, Offset(sequence.into()), Offset(sequence.into()), 0, LastWrite::Unknown);
+        }
+        state
+    }
+
+    #[test]
+    fn producer_keeps_the_batches_that_a_snapshot_lacks() {
+        let mut log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
+        log.producers = state(0..5);
+        for rebuilt in [state(2..3), ProducerState::default()] {
+            let prefix = Prefix { end: Offset(3), segment: Segment::new(Offset(3), 0), producers: rebuilt, next: None };
+            let retained = prefix.retained(&log, 7, log.producers.get(7).unwrap());
+            assert_eq!(retained.as_ref(), state(0..3).get(7));
+        }
+    }
+}
