@@ -246,11 +246,6 @@ impl LogStore {
         self.disk.available = bytes;
     }
 
-    #[cfg(test)]
-    pub(crate) fn set_producer_limit(&mut self, producers: usize) {
-        self.producer_limit.limit = producers;
-    }
-
     /// Sets the leader epoch stamped on subsequent appends.
     pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
         let partition = self.partition_mut(id);

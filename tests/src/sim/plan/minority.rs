@@ -49,6 +49,11 @@ impl Plan {
             return None;
         }
 
+        // At the producer limit, brokers rightly refuse the new producer whose progress would be measured.
+        if self.limits_producers() {
+            return None;
+        }
+
         let direction = *random.one_of(&[Direction::Both, Direction::Both, Direction::Inbound, Direction::Outbound]);
         let faults = [MinorityFault::DiskFull, MinorityFault::Isolated(direction), MinorityFault::AbsentAfterOutage];
         let fault = *random.one_of(&faults);

@@ -336,7 +336,6 @@ fn check_append<'r>(
         )));
     };
     if cx.replicas.may_be_deposed(cx.now.monotonic, id) {
-        record_refusal(cx, topic, index, Some(records));
         let message = "This broker reaches neither the controller nor all in-sync replicas";
         return Err(Box::new(result.with_error_message(ErrorCode::NOT_LEADER_OR_FOLLOWER, message)));
     }

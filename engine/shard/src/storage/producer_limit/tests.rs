@@ -96,13 +96,14 @@ fn short_lived_producers_are_accepted_across_restarts() {
     let mut it = Fixture::new();
     for producer in 0..100 {
         assert_eq!(it.write(producer, 0, it.host.now.wall_ms), Ok(producer));
-        it.host.advance_ms(WINDOW_MS / 4);
         if producer % 30 == 29 {
             // The journal brings back the evicted producers.
+            let wall_ms = it.host.now.wall_ms;
             it.host.restart();
-            it.host.tick();
-            assert_eq!(it.write(producer, 0, it.host.now.wall_ms), Ok(producer));
+            it.host.now.wall_ms = wall_ms;
+            assert_eq!(it.write(producer, 0, wall_ms), Ok(producer));
         }
+        it.host.advance_ms(WINDOW_MS / 4);
     }
 }
 

@@ -348,12 +348,15 @@ fn full_disk_accepts_markers() {
 
 #[test]
 fn open_transactions_are_limited_instead_of_evicted() {
-    let mut it = Fixture::new();
-    it.log().0.set_producer_limit(8);
+    let host = TestBroker::with(|config| {
+        config.set("corelog.producer.states.max", "8").unwrap();
+        config.set("corelog.producer.id.expiration.min.ms", "1000").unwrap();
+    });
+    let mut it = Fixture::with_host(host, 0, 0);
     it.run("w1 w2 w3 w4 w1");
     assert_eq!(it.try_write(5, 1), Err(AppendError::TooManyTransactions));
     for producer_id in 10..30 {
-        it.fetcher.host.advance_ms(600_000);
+        it.fetcher.host.advance_ms(1_000);
         it.try_append(BatchBuilder::new().producer(producer_id, 0, 0), 1).unwrap();
         it.sync();
     }
