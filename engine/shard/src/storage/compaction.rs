@@ -4,6 +4,9 @@
 //! its latest offset ([`offset_map`]), copies the log without superseded records ([`filter`]), and swaps each new
 //! segment for its sources ([`replacement`]).
 //!
+//! A *round* begins at most once per `log.cleaner.backoff.ms`. It has write-back seal all closed segments of the
+//! partitions that are due and write them to both checkpoint slots, and then compacts those partitions.
+//!
 //! Invariants:
 //! - Source segments are below the last stable offset and sealed in both checkpoint slots.
 //! - Offsets never change, and every offset stays within the range of some segment.
@@ -41,6 +44,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use job::{Job, Stage, StepResult};
 use offset_map::OffsetMap;
+use selection::Priority;
 use source::Source;
 use transactions::Transactions;
 
@@ -53,9 +57,8 @@ const CHUNK_BYTES_MAX: u64 = 512 << 10;
 const PARTITIONS_PER_POLL: usize = 1_000;
 /// Delay before a blocked step is retried.
 const RETRY_DELAY: Micros = Micros::from_millis(100);
-/// Checkpoints requested per `log.cleaner.backoff.ms` to get dirty segments into both slots, and the wait after each.
+/// Checkpoints that a round may request: one for each slot.
 const CHECKPOINTS_MAX: u32 = 2;
-const CHECKPOINT_INTERVAL: Micros = Micros::from_secs(1);
 
 /// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
 const OPTIMISTIC_SPACE_DIVISOR: u64 = 8;
@@ -73,8 +76,12 @@ pub(super) struct Compactor {
     scan: Option<Scan>,
     job: Option<Box<Job>>,
     pacer: Pacer,
+    /// Earliest start of the next round.
+    next_round_at: Instant,
+    /// Checkpoints that the current round may still request.
     checkpoints_left: u32,
-    checkpoints_reset_at: Instant,
+    /// Generation of the requested checkpoint, after which the partitions are scanned again.
+    awaited_generation: Option<u64>,
 }
 
 /// Settings, rate limit, timers and counters, which outlive individual jobs.
@@ -107,12 +114,13 @@ pub(super) struct CompactionContext<'a> {
 #[derive(Debug, Default)]
 struct Scan {
     next: usize,
-    best: Option<(Ratio, PartitionId)>,
+    begins_round: bool,
+    best: Option<(Priority, PartitionId)>,
     dirtiest: Ratio,
     cleanable: u64,
     uncleanable: u64,
     uncleanable_bytes: u64,
-    /// Some dirty segment is not yet sealed in both checkpoint slots.
+    /// Some segment of this round is not yet sealed in both checkpoint slots.
     needs_checkpoint: bool,
 }
 
@@ -141,8 +149,9 @@ impl Compactor {
             scan: None,
             job: None,
             pacer: Pacer { config, throttle, retry_at: Instant::ZERO, wake_at: None, stats },
-            checkpoints_left: CHECKPOINTS_MAX,
-            checkpoints_reset_at: Instant::ZERO,
+            next_round_at: Instant::ZERO,
+            checkpoints_left: 0,
+            awaited_generation: None,
         }
     }
 
@@ -206,8 +215,14 @@ impl Compactor {
             }
             return;
         }
-        if self.scan.is_none() && now.monotonic >= self.due_at {
-            self.scan = Some(Scan::default());
+        if self.scan.is_none() {
+            if self.awaited_generation.take_if(|awaited| *awaited <= cx.write_back.generation()).is_some() {
+                self.scan = Some(Scan::default());
+            } else if now.monotonic >= self.due_at {
+                // A new round would move the end that the checkpoints must reach, which could starve a busy partition.
+                let begins_round = self.awaited_generation.is_none() && now.monotonic >= self.next_round_at;
+                self.scan = Some(Scan { begins_round, ..Scan::default() });
+            }
         }
         if let Some(scan) = self.scan.take() {
             self.scan_partitions(now, bound, scan, cx);
@@ -216,7 +231,7 @@ impl Compactor {
 
     fn scan_partitions(&mut self, now: Now, bound: Bound<'_>, mut scan: Scan, cx: &mut CompactionContext<'_>) {
         let available = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
-        let (page, next) = cx.partitions.page(scan.next, PARTITIONS_PER_POLL);
+        let (page, next) = cx.partitions.page_mut(scan.next, PARTITIONS_PER_POLL);
         for partition in page {
             if !partition.config.cleanup_policy.compact || partition.config.is_migrating {
                 continue;
@@ -227,21 +242,40 @@ impl Compactor {
                 scan.uncleanable_bytes += dirty.map_or(0, |it| it.dirty_bytes);
                 continue;
             }
-            let checkpointed = Some(partition.compaction.checkpointed_end());
+
+            // Appends roll a segment that exceeds `max.compaction.lag.ms`, but an idle partition has none.
+            if scan.begins_round && selection::is_active_overdue(partition, now.wall_ms) {
+                partition.roll(now.wall_ms);
+                cx.tails.dirty_bytes += partition.tail.segment_memory();
+                cx.tails.closed_chunks.push(partition.id, 1);
+                cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id);
+            }
+
             let Some(all) = selection::log_to_clean(partition, bound(partition), None, now.wall_ms) else { continue };
             scan.dirtiest = scan.dirtiest.max(all.ratio);
             if !all.is_due {
                 continue;
             }
             scan.cleanable += 1;
-            let ready = selection::log_to_clean(partition, bound(partition), checkpointed, now.wall_ms);
-            scan.needs_checkpoint |= ready.is_none_or(|ready| ready.bound < all.bound);
+
+            // Compacting only a part could leave the rest below `min.cleanable.dirty.ratio`, so wait for all of it.
+            if scan.begins_round {
+                partition.compaction.round_end = all.bound;
+            }
+            let checkpointed = partition.compaction.checkpointed_end();
+            if checkpointed < partition.compaction.round_end.min(all.bound) {
+                scan.needs_checkpoint = true;
+                continue;
+            }
+
+            let ready = selection::log_to_clean(partition, bound(partition), Some(checkpointed), now.wall_ms);
             let divisor = if partition.compaction.ran_out_of_space { 1 } else { OPTIMISTIC_SPACE_DIVISOR };
-            if let Some(ready) =
-                ready.filter(|ready| ready.is_due && selection::group_bytes_max(partition) / divisor <= available)
-                && scan.best.is_none_or(|(ratio, _)| ratio < ready.ratio)
+            if let Some(ready) = ready
+                && ready.is_due
+                && selection::group_bytes_max(partition) / divisor <= available
+                && scan.best.is_none_or(|(best, _)| best < ready.priority())
             {
-                scan.best = Some((ready.ratio, partition.id));
+                scan.best = Some((ready.priority(), partition.id));
             }
         }
         if let Some(next) = next {
@@ -254,17 +288,16 @@ impl Compactor {
         self.pacer.stats.uncleanable_bytes = scan.uncleanable_bytes;
         self.pacer.stats.max_dirty_ratio = scan.dirtiest.fraction();
         self.due_at = now.monotonic.saturating_add(self.pacer.backoff());
-        if now.monotonic >= self.checkpoints_reset_at {
+
+        if scan.begins_round {
             self.checkpoints_left = CHECKPOINTS_MAX;
-            self.checkpoints_reset_at = self.due_at;
+            self.next_round_at = self.due_at;
         }
-        if scan.needs_checkpoint && self.checkpoints_left > 0 {
+        if scan.needs_checkpoint && self.checkpoints_left > 0 && self.awaited_generation.is_none() {
             self.checkpoints_left -= 1;
-            self.due_at = self.due_at.min(now.monotonic + CHECKPOINT_INTERVAL);
-            cx.write_back.request_checkpoint();
-            // Poll again so that the checkpoint starts promptly.
-            self.pacer.wake_at(Instant::ZERO);
+            self.awaited_generation = Some(cx.write_back.request_checkpoint());
         }
+
         if let Some((_, id)) = scan.best {
             self.start_job(now, bound, id, cx);
         }

@@ -60,6 +60,18 @@ impl Partitions {
         let page = self.by_id.get(from..end).unwrap_or_default().iter().filter_map(Option::as_deref);
         (page, (end < self.by_id.len()).then_some(end))
     }
+
+    /// Like [`Self::page`], with mutable references.
+    pub(super) fn page_mut(
+        &mut self,
+        from: usize,
+        count: usize,
+    ) -> (impl Iterator<Item = &mut PartitionLog>, Option<usize>) {
+        let end = from.saturating_add(count).min(self.by_id.len());
+        let next = (end < self.by_id.len()).then_some(end);
+        let page = self.by_id.get_mut(from..end).unwrap_or_default().iter_mut().filter_map(Option::as_deref_mut);
+        (page, next)
+    }
 }
 
 impl Index<PartitionId> for Partitions {

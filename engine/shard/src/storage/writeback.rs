@@ -218,9 +218,15 @@ impl WriteBack {
         self.retry_at
     }
 
-    /// Requests a pass, which ends in a checkpoint.
-    pub(super) fn request_checkpoint(&mut self) {
+    /// Returns the generation of the newest durable checkpoint.
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Requests a pass after the running one, if any. Returns the generation of the checkpoint in which it ends.
+    pub(super) fn request_checkpoint(&mut self) -> u64 {
         self.checkpoint_wanted = true;
+        self.generation + if self.pass == Pass::Idle { 1 } else { 2 }
     }
 
     /// Requests a pass unless one is running.
@@ -371,6 +377,12 @@ impl WriteBack {
                 }
                 plan => plan,
             };
+            if cleaner_awaits_seal(p) {
+                // There is no plan that seals the segment, so some of its batches are not durable yet.
+                cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                skipped.push_back(id);
+                continue;
+            }
             let needed = p.is_needed_below(target, whole_batch_max);
             let tail = p.unflushed().filter(|b| b.ordinal < target);
             let size = |b: &Batch| u64::from(b.size) + ENTRY_HEADER_LEN as u64;
@@ -607,7 +619,8 @@ impl WriteBack {
         if let Pass::Flushing { target, .. } = self.pass {
             let old = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
             let stopping = self.stop != Shutdown::Running;
-            if old || stopping || p.is_truncating || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+            let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
+            if old || stopping || is_awaited || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
                 self.queue.push_back(id);
             }
         }
@@ -703,6 +716,11 @@ impl WriteBack {
             self.stop = Shutdown::Closing;
         }
     }
+}
+
+/// Returns whether the partition has a closed segment that is not sealed and that the cleaner's round covers.
+fn cleaner_awaits_seal(p: &PartitionLog) -> bool {
+    p.flushed.segment < p.compaction.round_end.min(p.active().base_offset)
 }
 
 /// Returns whether a failed operation may succeed later.

@@ -7,6 +7,7 @@ use corelog_client::admin::{self, NewTopic};
 use corelog_client::client::ClientConfig as CorelogConfig;
 use corelog_client::driver::Driver;
 use corelog_tests::harness::broker::{Broker, Options};
+use corelog_tests::harness::poll;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
@@ -18,12 +19,11 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 const TOPIC: &str = "compacted";
 const KEYS: usize = 200;
 
-fn create(broker: &Broker) {
+fn create(broker: &Broker, topic: &str, configs: &[(&str, &str)]) {
     let mut driver = Driver::new(CorelogConfig::new(vec![broker.bootstrap().parse().unwrap()]));
     driver.connect(WAIT_MAX).expect("connect");
-    let configs = [("cleanup.policy", "compact"), ("segment.bytes", "60000"), ("min.cleanable.dirty.ratio", "0.1")];
-    let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let new = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), configs, ..Default::default() };
+    let configs = configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let new = NewTopic { name: topic.to_owned(), partitions: Some(1), configs, ..Default::default() };
     let response = driver.call(admin::create_topics(vec![new], false)).expect("response");
     assert_eq!(admin::decode_create_topics(&response).expect("decode response")[0].result, Ok(()));
 }
@@ -55,8 +55,8 @@ fn write(broker: &Broker, view: &mut View, first: usize, count: usize, codec: &s
     producer.flush(WAIT_MAX).unwrap();
 }
 
-/// Consumes the whole topic. Returns the record count, the last offset and the resulting view.
-fn read(broker: &Broker) -> (usize, i64, View) {
+/// Consumes a whole topic. Returns the record count, the last offset and the resulting view.
+fn read(broker: &Broker, topic: &str) -> (usize, i64, View) {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
         .set("group.id", "not-a-group")
@@ -66,7 +66,7 @@ fn read(broker: &Broker) -> (usize, i64, View) {
         .create()
         .unwrap();
     let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(TOPIC, 0, Offset::Beginning).unwrap();
+    assignment.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&assignment).unwrap();
     let deadline = Instant::now() + WAIT_MAX;
     let (mut count, mut last, mut view) = (0, -1, View::new());
@@ -97,7 +97,8 @@ fn keeps_latest_value_per_key() {
         .set("corelog.segment.bytes.min", "4096")
         .set("corelog.segment.reads", "splice")
         .start();
-    create(&broker);
+    let configs = [("cleanup.policy", "compact"), ("segment.bytes", "60000"), ("min.cleanable.dirty.ratio", "0.1")];
+    create(&broker, TOPIC, &configs);
     let mut view = View::new();
     let mut written = 0;
     for (round, codec) in ["none", "gzip", "lz4", "zstd", "snappy"].into_iter().enumerate() {
@@ -108,13 +109,13 @@ fn keeps_latest_value_per_key() {
             broker.kill();
             broker.restart();
         }
-        let (_, last, read) = read(&broker);
+        let (_, last, read) = read(&broker, TOPIC);
         assert_eq!((last, read), (written as i64 - 1, view.clone()));
     }
     // Eventually only the newest segments and one record per key remain.
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let (count, last, read) = read(&broker);
+        let (count, last, read) = read(&broker, TOPIC);
         assert_eq!((last, read), (written as i64 - 1, view.clone()));
         if count < written / 3 {
             break;
@@ -123,5 +124,43 @@ fn keeps_latest_value_per_key() {
     }
     assert!(broker.stop().success());
     broker.restart();
-    assert_eq!(read(&broker).2, view);
+    assert_eq!(read(&broker, TOPIC).2, view);
+}
+
+#[test]
+fn idle_broker_compacts_and_deletes_all_segments() {
+    // At two segments per round, the 29 closed segments would take longer than `LIMIT`.
+    const LIMIT: Duration = Duration::from_secs(60);
+    let broker = Options::new()
+        .cores(1)
+        .set("corelog.memory.bytes", "1073741824")
+        .set("corelog.journal.file.bytes", "67108864")
+        .set("log.cleaner.backoff.ms", "7000")
+        .set("log.retention.check.interval.ms", "1000")
+        .start();
+    let (compact, small) = (("cleanup.policy", "compact"), ("segment.bytes", "1048576"));
+    create(&broker, "closed", &[compact, small, ("min.cleanable.dirty.ratio", "0.01")]);
+    create(&broker, "lagging", &[compact, ("max.compaction.lag.ms", "1000")]);
+    create(&broker, "expiring", &[("retention.ms", "1000"), small]);
+
+    let producer: BaseProducer = ClientConfig::new().set("bootstrap.servers", broker.bootstrap()).create().unwrap();
+    let large = "v".repeat(600_000);
+    for (topic, count, value) in [("closed", 30, large.as_str()), ("lagging", 30, "v"), ("expiring", 6, large.as_str())]
+    {
+        for _ in 0..count {
+            producer.send(BaseRecord::to(topic).key("key").payload(value)).map_err(|(error, _)| error).unwrap();
+        }
+        producer.flush(WAIT_MAX).unwrap();
+    }
+
+    // Only `max.compaction.lag.ms` reaches the active segment.
+    for (topic, expected) in [("closed", (2, 29)), ("lagging", (1, 29)), ("expiring", (0, -1))] {
+        let mut seen = (0, 0);
+        let reached = poll(LIMIT, || {
+            let (count, last, _) = read(&broker, topic);
+            seen = (count, last);
+            (seen == expected).then_some(())
+        });
+        assert!(reached.is_some(), "{topic} has (records, last offset) {seen:?}, expected {expected:?}");
+    }
 }

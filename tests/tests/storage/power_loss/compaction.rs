@@ -33,6 +33,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 use crate::power_loss::model::{BLOCK, NodeModel};
 use crate::power_loss::world::interrupted_recoveries;
 
+mod idle;
 mod interference;
 mod world;
 

@@ -20,6 +20,28 @@ pub(super) struct LogToClean {
     pub(super) ratio: Ratio,
     /// Whether `min.cleanable.dirty.ratio` or `max.compaction.lag.ms` is exceeded.
     pub(super) is_due: bool,
+    /// Whether `max.compaction.lag.ms` is exceeded.
+    is_overdue: bool,
+}
+
+/// The order of compaction, greatest first: partitions beyond `max.compaction.lag.ms`, then by dirty ratio.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Priority {
+    is_overdue: bool,
+    ratio: Ratio,
+}
+
+impl LogToClean {
+    pub(super) fn priority(&self) -> Priority {
+        Priority { is_overdue: self.is_overdue, ratio: self.ratio }
+    }
+}
+
+/// Returns whether the active segment must be rolled, because its first batch was appended more than
+/// `max.compaction.lag.ms` ago. Record timestamps are ignored, or loading old records would roll in every round.
+pub(super) fn is_active_overdue(p: &PartitionLog, now_ms: i64) -> bool {
+    let active = p.active();
+    !p.is_truncating && active.len > 0 && active.created_ms < now_ms.saturating_sub(p.config.max_compaction_lag_ms)
 }
 
 /// Returns the cleanable range below the last stable offset for the high watermark `end`, or `None` if it has no dirty
@@ -36,8 +58,7 @@ pub(super) fn log_to_clean(
     let min_lag_ms = config.min_compaction_lag_ms;
     let is_recent = |index| min_lag_ms > 0 && p.newest_ms(index) > now_ms.saturating_sub(min_lag_ms);
     let active = p.active().base_offset;
-    let mut log_to_clean =
-        LogToClean { first_dirty, bound: first_dirty, dirty_bytes: 0, ratio: Ratio::default(), is_due: false };
+    let mut bound = first_dirty;
     let (mut clean_bytes, mut dirty_bytes) = (0, 0);
     let mut oldest_ms = i64::MAX;
     for (index, segment) in p.segments.iter().enumerate() {
@@ -54,15 +75,22 @@ pub(super) fn log_to_clean(
             continue;
         }
         dirty_bytes += segment.len;
-        log_to_clean.bound = segment.next_offset;
-        if segment.first_timestamp_ms > 0 {
-            oldest_ms = oldest_ms.min(segment.first_timestamp_ms);
+        bound = segment.next_offset;
+        // Record timestamps may be missing or in the future, so the time of the first append counts too.
+        for ms in [segment.first_timestamp_ms, segment.created_ms] {
+            if ms > 0 && segment.len > 0 {
+                oldest_ms = oldest_ms.min(ms);
+            }
         }
     }
-    log_to_clean.ratio = Ratio::of(dirty_bytes, clean_bytes + dirty_bytes);
-    let exceeds_max_lag = oldest_ms < now_ms.saturating_sub(config.max_compaction_lag_ms);
-    log_to_clean.is_due = log_to_clean.ratio > config.min_cleanable_dirty_ratio || exceeds_max_lag && dirty_bytes > 0;
-    (dirty_bytes > 0).then_some(LogToClean { dirty_bytes, ..log_to_clean })
+    if dirty_bytes == 0 {
+        return None;
+    }
+
+    let ratio = Ratio::of(dirty_bytes, clean_bytes + dirty_bytes);
+    let is_overdue = oldest_ms < now_ms.saturating_sub(config.max_compaction_lag_ms);
+    let is_due = is_overdue || ratio > config.min_cleanable_dirty_ratio;
+    Some(LogToClean { first_dirty, bound, dirty_bytes, ratio, is_due, is_overdue })
 }
 
 /// Groups consecutive segments, up to the one containing `last`, so that each group fits one output segment. Returns
@@ -174,6 +202,7 @@ mod tests {
         assert_eq!(summary(&p), Some((0, 20, 100, true)), "falls back to the next segment's creation time");
         p.segments[2].created_ms = NOW - 99;
         assert_eq!(summary(&p), Some((0, 10, 100, true)));
+        p.segments[2].created_ms = NOW - 30;
         p.config.min_compaction_lag_ms = 0;
         p.compaction.first_dirty = Offset(20);
         assert_eq!(summary(&p), Some((20, 30, 33, false)));
@@ -181,6 +210,14 @@ mod tests {
         assert!(!summary(&p).is_some_and(|d| d.3));
         p.config.max_compaction_lag_ms = 34;
         assert!(summary(&p).is_some_and(|d| d.3), "its first record is 35 ms old");
+
+        let priority = |p: &PartitionLog| log_to_clean(p, p.durable_end, None, NOW).unwrap().priority();
+        assert!(priority(&p) > priority(&partition(&[(100, 50)])), "it precedes a dirtier partition");
+
+        p.segments[2].first_timestamp_ms = NOW + 1_000;
+        assert!(!summary(&p).is_some_and(|d| d.3));
+        p.config.max_compaction_lag_ms = 29;
+        assert!(summary(&p).is_some_and(|d| d.3), "it was appended 30 ms ago");
     }
 
     #[test]

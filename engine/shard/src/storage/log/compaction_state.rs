@@ -22,6 +22,8 @@ pub struct CompactionState {
     sealed_before: Offset,
     /// The same for the checkpoint being written.
     sealed_next: Offset,
+    /// End of the closed segments that the cleaner's current round covers. Write-back seals them in its next pass.
+    pub(in crate::storage) round_end: Offset,
     /// Compaction failed and is disabled until the next restart.
     pub(in crate::storage) is_uncleanable: bool,
     /// The last job ran out of disk space, so the next one requires space for its worst case.
