@@ -497,6 +497,8 @@ pub enum Mark {
     TransactionTimedOut,
     /// A `.txnindex` file was rebuilt from its segment.
     TransactionIndexRebuilt,
+    /// A journal returned the disk space of a file.
+    JournalFileRetired,
 }
 
 /// The severity of an [`Action::Log`].

@@ -207,6 +207,7 @@ impl Shard {
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
                 let coordinated = self.services.transactions.reserve_weight() + self.replicas.reserve_weight();
                 self.logs.reserve_for_transactions(coordinated);
+                self.logs.shrink_journal(now.monotonic, self.config.journal.shrink_delay, actions);
             }
             Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);

@@ -439,6 +439,7 @@ fn small_config(journal_file: u64, settings: &[(&str, &str)]) -> BrokerConfig {
         ("message.max.bytes", &(journal_file / 4).to_string()),
         ("corelog.journal.file.bytes", &journal_file.to_string()),
         ("corelog.journal.files.max", "4"),
+        ("corelog.journal.shrink.delay.ms", "1000"),
         ("corelog.metadata.journal.file.bytes", "16384"),
         ("log.retention.check.interval.ms", "1000"),
         ("log.index.interval.bytes", "1024"),

@@ -44,6 +44,7 @@ pub(super) fn mark_label(mark: Mark) -> &'static str {
         Mark::MetadataSnapshotLoaded => "replication: metadata snapshot loaded",
         Mark::TransactionTimedOut => "transaction: timed out",
         Mark::TransactionIndexRebuilt => "transaction: index rebuilt",
+        Mark::JournalFileRetired => "journal: file retired",
     }
 }
 

@@ -10,6 +10,7 @@ mod compaction;
 mod faults;
 mod groups;
 mod indexes;
+mod journal_shrinking;
 mod model;
 mod replicas;
 mod resharding;

@@ -147,7 +147,8 @@ fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
 /// Overrides the configured journal file sizes with those on disk, which are fixed when the directory is created.
 fn with_existing_file_sizes(config: &BrokerConfig, data_dir: &Path) -> BrokerConfig {
     let mut config = config.clone();
-    let len = |dir: &Path| Some(dir.join("journal-0000").metadata().ok()?.len()).filter(|len| *len > 0);
+    // Retired and partly prepared files are shorter.
+    let len = |dir: &Path| journal_file_sizes(dir).max().filter(|len| *len > 0);
     let shard = data_dir.read_dir().into_iter().flatten().flatten().find(is_shard);
     config.journal.file_bytes = shard.and_then(|shard| len(&shard.path())).unwrap_or(config.journal.file_bytes);
     config.journal.metadata_file_bytes = len(&data_dir.join("metadata")).unwrap_or(config.journal.metadata_file_bytes);
@@ -171,9 +172,13 @@ fn allocated_in(data_dir: &Path, shards: u32) -> u64 {
 
 /// Returns the total size of the journal files in a directory.
 fn allocated(dir: &Path) -> u64 {
-    let Ok(entries) = dir.read_dir() else { return 0 };
+    journal_file_sizes(dir).sum()
+}
+
+fn journal_file_sizes(dir: &Path) -> impl Iterator<Item = u64> {
+    let entries = dir.read_dir().into_iter().flatten().flatten();
     let journal = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("journal-");
-    entries.flatten().filter(journal).filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
+    entries.filter(journal).filter_map(|entry| Some(entry.metadata().ok()?.len()))
 }
 
 #[cfg(test)]

@@ -159,6 +159,6 @@ fn mark_in(part: &Part, incarnation: u64) -> u64 {
         Part::File(header) if header.incarnation > incarnation => header.previous_end.max(header.durable_sequence),
         Part::File(header) => header.durable_sequence,
         Part::Commit(_, commit) | Part::Unchained(_, commit) => commit.durable_sequence,
-        Part::Entry(..) | Part::Stale(_) | Part::Blank(_) | Part::Other(_) | Part::Corrupt(..) => 0,
+        Part::Retired(_) | Part::Entry(..) | Part::Stale(_) | Part::Blank(_) | Part::Other(_) | Part::Corrupt(..) => 0,
     }
 }

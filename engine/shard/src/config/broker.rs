@@ -36,7 +36,7 @@ use super::resource::GroupConfig;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
 use super::undocumented;
 use crate::limits;
-use crate::types::SHARDS_MAX;
+use crate::types::{Micros, SHARDS_MAX};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -106,6 +106,8 @@ pub struct JournalConfig {
     pub file_bytes: u64,
     /// Maximum number of files in a shard's journal.
     pub files_max: usize,
+    /// Least time for which a shard's journal keeps unneeded files above `files_max`.
+    pub shrink_delay: Micros,
     /// Size of a metadata log file.
     pub metadata_file_bytes: u64,
     /// Maximum number of metadata log files.
@@ -315,6 +317,7 @@ impl Default for BrokerConfig {
             journal: JournalConfig {
                 file_bytes: 1,
                 files_max: 0,
+                shrink_delay: Micros(0),
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,
             },

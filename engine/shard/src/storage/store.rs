@@ -33,7 +33,7 @@ use crate::storage::{
     LogLimits, Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget,
     TruncateError, Volume,
 };
-use crate::types::{Instant, LeaderEpoch, Now, Offset, ProducerEpoch};
+use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -239,6 +239,13 @@ impl LogStore {
     pub(crate) fn reserve_for_transactions(&mut self, coordinated: usize) {
         let open = coordinated + self.producer_limit.count_open(&self.partitions);
         self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * open);
+    }
+
+    /// See [`Journal::shrink`].
+    pub(crate) fn shrink_journal(&mut self, now: Instant, delay: Micros, actions: &mut Vec<Action>) {
+        if !self.slots.is_stopping {
+            self.journal.shrink(now, delay, &mut self.ids, actions);
+        }
     }
 
     #[cfg(test)]

@@ -6,6 +6,7 @@ use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::Client;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
+use corelog_tests::harness::wait_until;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaError;
@@ -131,4 +132,44 @@ fn a_second_producer_fences_the_first() {
     begin(&second, topic, "successor");
     second.commit_transaction(WAIT_MAX).unwrap();
     assert_committed(bootstrap, topic, &["successor"]);
+}
+
+#[test]
+fn journal_shrinks_after_transactions_end() {
+    const FILE_BYTES: u64 = 1 << 20;
+    const FILES_MAX: u64 = 4;
+    const WIDE: i32 = 100;
+    let mut broker = Options::new()
+        .cores(1)
+        .set("corelog.journal.file.bytes", &FILE_BYTES.to_string())
+        .set("corelog.journal.files.max", &FILES_MAX.to_string())
+        .set("corelog.journal.shrink.delay.ms", "1000")
+        .start();
+    assert!(Client::connect(broker.address()).unwrap().create_topic("wide", WIDE).unwrap().is_none());
+    let (bootstrap, dir) = (broker.bootstrap(), broker.data_dir().join("shard-0"));
+    let journal_files = || {
+        let entries = std::fs::read_dir(&dir).unwrap().map(Result::unwrap);
+        let journal = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("journal-"));
+        journal.map(|entry| entry.metadata().unwrap().len()).sum::<u64>() / FILE_BYTES
+    };
+
+    // Each open transaction reserves 16 KiB per partition, about 6 MiB in all.
+    let producers = ["a", "b", "c", "d"].map(|id| producer(&bootstrap, id));
+    for producer in &producers {
+        producer.begin_transaction().unwrap();
+        for partition in 0..WIDE {
+            producer.send(BaseRecord::<(), str>::to("wide").payload("v").partition(partition)).unwrap();
+        }
+        producer.flush(WAIT_MAX).unwrap();
+    }
+    wait_until("the journal has grown", || journal_files() > FILES_MAX + 2);
+
+    for producer in producers {
+        producer.commit_transaction(WAIT_MAX).unwrap();
+    }
+    wait_until("the journal has shrunk", || journal_files() <= FILES_MAX);
+
+    broker.kill();
+    broker.restart();
+    assert_committed(&broker.bootstrap(), "wide", &["v"; 4]);
 }

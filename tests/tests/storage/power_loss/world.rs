@@ -80,7 +80,8 @@ impl World {
         world
     }
 
-    fn connect(&mut self) {
+    /// Connects the clients. Call it after replacing the node.
+    pub(crate) fn connect(&mut self) {
         self.clients = (0..CLIENTS).map(|_| (self.node.connect(), VecDeque::new())).collect();
     }
 

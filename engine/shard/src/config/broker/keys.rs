@@ -8,6 +8,7 @@ use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use crate::config::topic::{DECOMPRESSED_RECORD_BYTES_MAX, Ratio};
 use crate::limits;
+use crate::types::Micros;
 use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::String;
@@ -706,6 +707,17 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
          sized to a quarter of the memory budget, up to 1 GiB.",
         |config, value| {
             config.journal_files_max = Some(value.size());
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.journal.shrink.delay.ms",
+        Kind::Int(0, i32::MAX as i64),
+        Some("60000"),
+        "Least time for which a journal keeps files above corelog.journal.files.max after it last needed them \
+         for open transactions, a large batch or a restart.",
+        |config, value| {
+            config.journal.shrink_delay = Micros::from_millis(value.unsigned());
             Ok(())
         },
     ),

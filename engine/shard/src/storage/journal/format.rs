@@ -10,6 +10,9 @@ use corelog_wire::record_batch::crc_of;
 
 /// Current format version.
 pub const VERSION: u16 = 2;
+/// The version in a [`RetiredHeader`]. It differs from [`VERSION`], so that releases that would take the short file for data
+/// loss refuse to start instead.
+pub const RETIRED_VERSION: u16 = 3;
 /// The length of a file header in bytes. It is alone in block 0.
 pub const FILE_HEADER_LEN: usize = 96;
 /// The length of a commit header in bytes.
@@ -254,6 +257,52 @@ impl FileHeader {
             slots: slots_at(bytes, 84)?,
             directory: u64_at(bytes, 88),
         })
+    }
+}
+
+/// The header of a retired file: a free file that was shortened to one block to return its disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetiredHeader {
+    /// The type of the journal.
+    pub kind: JournalKind,
+    /// The number in the file's name.
+    pub slot: u32,
+    /// Generation of the newest durable checkpoint. An older one may need the discarded commits.
+    pub checkpoint_generation: u32,
+    /// The owning shard.
+    pub shard: u32,
+    /// See [`super::Geometry::directory`].
+    pub directory: u64,
+}
+
+impl RetiredHeader {
+    /// Encodes the header.
+    pub fn encode(&self) -> [u8; FILE_HEADER_LEN] {
+        let mut bytes = [0; FILE_HEADER_LEN];
+        bytes[..4].copy_from_slice(&FILE_MAGIC);
+        put(&mut bytes, 8, RETIRED_VERSION.to_le_bytes());
+        put(&mut bytes, 10, self.kind.code().to_le_bytes());
+        put(&mut bytes, 12, self.slot.to_le_bytes());
+        put(&mut bytes, 16, self.checkpoint_generation.to_le_bytes());
+        put(&mut bytes, 80, self.shard.to_le_bytes());
+        put(&mut bytes, 88, self.directory.to_le_bytes());
+        seal(&mut bytes);
+        bytes
+    }
+
+    /// Reads a header from the first bytes of a file. Returns `None` if they hold anything else.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes = bytes.get(..FILE_HEADER_LEN)?;
+        let header = Self {
+            kind: JournalKind::from_code(u16_at(bytes, 10))?,
+            slot: u32_at(bytes, 12),
+            checkpoint_generation: u32_at(bytes, 16),
+            shard: u32_at(bytes, 80),
+            directory: u64_at(bytes, 88),
+        };
+
+        // This checks the magic number, checksum, version and unused bytes.
+        (header.encode() == bytes).then_some(header)
     }
 }
 
@@ -586,6 +635,21 @@ mod tests {
             let mut bytes = commit;
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(CommitHeader::decode(&bytes).is_err(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn retired_header_is_no_file_header() {
+        let header =
+            RetiredHeader { kind: JournalKind::Shard, slot: 7, checkpoint_generation: 9, shard: 2, directory: 0x1234 };
+        let bytes = header.encode();
+        assert_eq!(RetiredHeader::decode(&bytes), Some(header));
+        assert_eq!(FileHeader::decode(&bytes), Err(FormatError::Version { found: 3 }), "0.2.0 refuses the file");
+        assert_eq!(RetiredHeader::decode(&file_header().encode()), None);
+        for at in 0..FILE_HEADER_LEN {
+            let mut flipped = bytes;
+            flipped[at] ^= 1;
+            assert_eq!(RetiredHeader::decode(&flipped), None, "byte {at}");
         }
     }
 

@@ -9,7 +9,9 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-use super::format::{COMMIT_HEADER_LEN, COMMIT_MAGIC, CommitHeader, EntryHeader, EntryKind, FileHeader, FormatError};
+use super::format::{
+    COMMIT_HEADER_LEN, COMMIT_MAGIC, CommitHeader, EntryHeader, EntryKind, FileHeader, FormatError, RetiredHeader,
+};
 use super::reader::{commit_len, parse_entries};
 
 /// A region of a journal file.
@@ -17,6 +19,8 @@ use super::reader::{commit_len, parse_entries};
 pub enum Part {
     /// The file header.
     File(FileHeader),
+    /// The header of a retired file, which has no other parts.
+    Retired(RetiredHeader),
     /// A commit that continues the chain, with its offset in bytes.
     Commit(u64, CommitHeader),
     /// An entry of the preceding commit, with its offset in bytes.
@@ -52,6 +56,11 @@ impl fmt::Display for Part {
                 header.first_needed,
                 header.file_len,
                 header.block
+            ),
+            Self::Retired(header) => write!(
+                f,
+                "retired file: {:?} journal, shard {}, slot {}, released by checkpoint {}",
+                header.kind, header.shard, header.slot, header.checkpoint_generation
             ),
             Self::Commit(offset, header) => write!(f, "{offset}: {}", DisplayCommit(header)),
             Self::Unchained(offset, header) => write!(f, "{offset}: after chain break: {}", DisplayCommit(header)),
@@ -119,6 +128,10 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Lists the regions of a complete journal file. `block` is the block size to assume if the header is corrupt.
 pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
+    if let Some(header) = RetiredHeader::decode(file) {
+        return Vec::from([Part::Retired(header)]);
+    }
+
     let mut parts = Parts(Vec::new());
     let header = match FileHeader::decode(file) {
         Ok(header) => {

@@ -14,6 +14,7 @@
 //! fail.
 
 mod commit;
+mod demand;
 pub mod format;
 pub(crate) mod fragments;
 pub mod inspect;
@@ -65,7 +66,8 @@ pub struct Geometry {
     pub block: usize,
     /// The length of each file in bytes, a multiple of the block size.
     pub file_len: u64,
-    /// Maximum number of files, at least 3. Recovery may exceed it.
+    /// Number of files up to which the ring grows, at least 3. Recovery, large batches and the reserve may exceed it for
+    /// a time.
     pub files_max: usize,
     /// Maximum number of commits in flight, at least 1.
     pub depth: usize,

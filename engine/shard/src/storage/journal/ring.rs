@@ -2,6 +2,10 @@
 //!
 //! A file is used only after it is prepared: allocated, zero-filled and synced, along with its directory. It becomes
 //! free again once it is released *and* a commit in a later file is durable.
+//!
+//! A free file that the ring no longer needs is *retired*: shortened to its header block. It is not removed, because the
+//! file counts in the other headers and in the superblock would then report it as lost. Such a file is always either of
+//! full length or has a retired header, on disk as well as after a power loss.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -10,10 +14,12 @@ use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
+use super::demand::{Demand, PeakDemand};
+use super::format::RetiredHeader;
 use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY};
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step, is_transient};
-use crate::types::Instant;
+use crate::io::{Action, FileId, IoError, LogLevel, Mark, OpId, OpenMode, Step, is_transient};
+use crate::types::{Instant, Micros};
 
 /// Size of each write when zero-filling a file.
 const ZERO_FILL_BYTES: usize = 1 << 20;
@@ -27,9 +33,12 @@ pub(super) enum Slot {
     Missing,
     /// Open, but possibly not fully prepared.
     Unprepared(FileId),
+    /// Being prepared or retired.
     Preparing(FileId),
     /// Open and prepared; either free or in use.
     Ready(FileId),
+    /// Open, and durably shortened to a retired header.
+    Retired(FileId),
 }
 
 /// One use of a file, from its first commit to its recycling.
@@ -48,8 +57,16 @@ struct Preparing {
     file: FileId,
     /// Whether the file existed before this preparation.
     was_open: bool,
+    task: Task,
+}
+
+/// The purpose of the ring's operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Task {
+    Prepare,
     /// Preparation failed and the partial file is being removed.
-    removing: bool,
+    Remove,
+    Retire,
 }
 
 /// The files of one journal.
@@ -57,6 +74,8 @@ struct Preparing {
 pub(super) struct Ring {
     geometry: Geometry,
     slots: Vec<Slot>,
+    /// Lower bound of [`Self::slots`], which must not fall while a file is retired or prepared again.
+    counted: u32,
     free: VecDeque<u32>,
     in_use: VecDeque<FileUse>,
     released_below: u64,
@@ -67,9 +86,10 @@ pub(super) struct Ring {
     may_grow: bool,
     /// Number of free files, besides the reserve, that a fragmented batch waits for.
     requested: usize,
-    /// Files in addition to `files_max` that extend the reserve, and the number that is wanted. It never shrinks.
+    /// Files in addition to `files_max` that extend the reserve, and the number that is wanted.
     extra_reserve: usize,
     pub(super) extra_reserve_wanted: usize,
+    demand: PeakDemand,
 }
 
 impl Ring {
@@ -82,6 +102,7 @@ impl Ring {
         Self {
             geometry,
             slots,
+            counted: 0,
             free,
             in_use,
             released_below,
@@ -92,12 +113,14 @@ impl Ring {
             requested: 0,
             extra_reserve: 0,
             extra_reserve_wanted: 0,
+            demand: PeakDemand::default(),
         }
     }
 
     /// Returns the number of consecutive slots, from 0, whose files durably exist.
     pub(super) fn slots(&self) -> u32 {
-        self.slots.iter().take_while(|slot| matches!(slot, Slot::Ready(_))).count() as u32
+        let later = self.slots[self.counted as usize..].iter();
+        self.counted + later.take_while(|slot| matches!(slot, Slot::Ready(_) | Slot::Retired(_))).count() as u32
     }
 
     pub(super) fn free(&self) -> usize {
@@ -125,6 +148,7 @@ impl Ring {
             return false;
         }
         self.requested = self.requested.max(files);
+        self.demand.record(Demand { reserve: 0, batch: files });
         missing == 0 || !self.out_of_space && self.prepare_retry_at == Instant::ZERO
     }
 
@@ -201,8 +225,67 @@ impl Ring {
         let (slot, file, steps) = self.start_preparation(ids);
         let op = ids.op();
         let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
-        self.preparing = Some(Preparing { op, slot, file, was_open, removing: false });
+        self.preparing = Some(Preparing { op, slot, file, was_open, task: Task::Prepare });
         actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    /// Starts retiring one file if the ring has more than `files_max` and the demand of the last `delay` require.
+    pub(super) fn shrink(
+        &mut self,
+        now: Instant,
+        delay: Micros,
+        checkpoint_generation: u32,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) {
+        let demand = Demand { reserve: self.extra_reserve_wanted, batch: self.requested };
+        let Some(peak) = self.demand.advance(now, delay, demand) else { return };
+        self.extra_reserve = self.extra_reserve.min(peak.reserve);
+
+        let needed = self.geometry.files_max.max(peak.batch + 2) + peak.reserve;
+        if self.preparing.is_some() || self.allocated() <= needed {
+            return;
+        }
+        let Some((slot, file)) = self.unused_file() else { return };
+
+        self.counted = self.slots();
+        self.free.retain(|free| *free != slot);
+        self.slots[slot as usize] = Slot::Preparing(file);
+
+        let op = ids.op();
+        self.preparing = Some(Preparing { op, slot, file, was_open: true, task: Task::Retire });
+        let steps = retirement_steps(&self.geometry, slot, file, checkpoint_generation);
+        actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    /// Returns a file whose loss does not block producers: an unprepared one, or else a free one.
+    fn unused_file(&self) -> Option<(u32, FileId)> {
+        for (slot, state) in (0u32..).zip(&self.slots) {
+            // After an accepted loss, the chain may continue from a truncated file.
+            if let Slot::Unprepared(file) = state
+                && self.in_use.iter().all(|used| used.slot != slot)
+            {
+                return Some((slot, *file));
+            }
+        }
+
+        // Producers need the next file and the reserve.
+        if self.free.len() <= self.extra_reserve + 2 {
+            return None;
+        }
+        let slot = *self.free.iter().max()?;
+        Some((slot, self.file(slot)))
+    }
+
+    /// Returns the number of files that take disk space.
+    fn allocated(&self) -> usize {
+        self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing | Slot::Retired(_))).count()
+    }
+
+    /// Returns the slot to prepare next, unless it is a new one. Gaps in the file count are closed first.
+    fn next_unready(&self) -> Option<usize> {
+        let gap = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Unprepared(_)));
+        gap.or_else(|| self.slots.iter().position(|slot| matches!(slot, Slot::Retired(_))))
     }
 
     /// Returns whether another file is both wanted and allowed.
@@ -216,20 +299,19 @@ impl Ring {
         is_requested || self.ready() < self.geometry.files_max && self.may_prepare()
     }
 
-    /// Returns whether a preparation or its cleanup is in flight.
+    /// Returns whether a preparation, its cleanup or a retirement is in flight.
     pub(super) fn is_preparing(&self) -> bool {
         self.preparing.is_some()
     }
 
     /// Returns the disk space needed to grow to `files_max`.
     pub(super) fn growth_bytes(&self) -> u64 {
-        let existing = self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing)).count();
-        (self.geometry.files_max + self.extra_reserve).saturating_sub(existing) as u64 * self.geometry.file_len
+        (self.geometry.files_max + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
     fn may_prepare(&self) -> bool {
-        let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_)));
+        let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_) | Slot::Retired(_)));
         self.may_grow || !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
     }
 
@@ -259,14 +341,14 @@ impl Ring {
 
     /// Marks the next slot as being prepared and returns the I/O steps.
     pub(super) fn start_preparation(&mut self, ids: &mut Ids) -> (u32, FileId, Vec<Step>) {
-        let unready = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Unprepared(_)));
-        let index = unready.unwrap_or_else(|| {
+        self.counted = self.slots();
+        let index = self.next_unready().unwrap_or_else(|| {
             self.slots.push(Slot::Missing);
             self.slots.len() - 1
         });
         let slot = index as u32;
         let opened = match self.slots[index] {
-            Slot::Unprepared(file) => Some(file),
+            Slot::Unprepared(file) | Slot::Retired(file) => Some(file),
             _ => None,
         };
         let file = opened.unwrap_or_else(|| ids.file());
@@ -286,7 +368,7 @@ impl Ring {
         self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Unprepared);
     }
 
-    /// Handles a preparation's completion. Returns `None` for any other operation.
+    /// Handles the completion of a preparation or retirement. Returns `None` for any other operation.
     pub(super) fn completed(
         &mut self,
         op: OpId,
@@ -297,22 +379,37 @@ impl Ring {
         let preparing = self.preparing.filter(|preparing| preparing.op == op)?;
         self.preparing = None;
         let path = self.geometry.path(preparing.slot);
-        match result {
-            Ok(_) if preparing.removing => {}
-            Ok(_) => self.finish_preparation(preparing.slot),
-            Err(error) if preparing.removing => {
+        match (preparing.task, result) {
+            (Task::Prepare, Ok(_)) => self.finish_preparation(preparing.slot),
+            (Task::Remove, Ok(_)) => {}
+            (Task::Retire, Ok(_)) => {
+                self.slots[preparing.slot as usize] = Slot::Retired(preparing.file);
+                actions.push(Action::Mark(Mark::JournalFileRetired));
+                let message = alloc::format!("retired journal file {path}; {} files remain", self.allocated());
+                actions.push(Action::Log { level: LogLevel::Info, message });
+            }
+            (Task::Retire, Err(error)) => {
+                // The file holds nothing that is needed, and is rewritten before its next use.
+                self.slots[preparing.slot as usize] = Slot::Unprepared(preparing.file);
+                self.demand = PeakDemand::default();
+                let message = alloc::format!("cannot retire journal file {path}: {error}; retrying later");
+                actions.push(Action::Log { level: LogLevel::Warn, message });
+            }
+            (Task::Remove, Err(error)) => {
                 // Harmless: the next attempt rewrites the whole file.
                 let message = alloc::format!("cannot remove partial journal file {path}: {error}");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
-            Err(error) if error.step == 0 || is_transient(error) => {
+            (Task::Prepare, Err(error)) if error.step == 0 || is_transient(error) => {
                 let message =
                     alloc::format!("cannot add journal file {path}: {error}; continuing with {} files", self.ready());
                 actions.push(Action::Log { level: LogLevel::Warn, message });
                 self.out_of_space = true;
                 self.remove_unfinished(preparing, error.step, ids, actions);
             }
-            Err(error) => return Some(Err(JournalError { path, context: "preparing", error: error.clone() })),
+            (Task::Prepare, Err(error)) => {
+                return Some(Err(JournalError { path, context: "preparing", error: error.clone() }));
+            }
         }
         Some(Ok(()))
     }
@@ -331,7 +428,7 @@ impl Ring {
         steps.push(Step::RemoveFile { path: self.geometry.path(failed.slot) });
         steps.push(Step::SyncDir { path: self.geometry.dir.clone() });
         let op = ids.op();
-        self.preparing = Some(Preparing { op, removing: true, ..failed });
+        self.preparing = Some(Preparing { op, task: Task::Remove, ..failed });
         actions.push(Action::Io { op, steps: steps.into() });
     }
 }
@@ -348,6 +445,10 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
         steps.push(Step::Open { file, path: geometry.path(slot), mode: OpenMode::JOURNAL });
     }
     steps.push(Step::Allocate { file, len: geometry.file_len });
+    if is_open {
+        // The file may have a retired header, which must stay until the full length is durable.
+        steps.push(Step::Sync { file });
+    }
     for offset in (0..geometry.file_len).step_by(piece) {
         let len = (geometry.file_len - offset).min(piece as u64) as usize;
         steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
@@ -355,4 +456,20 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
     steps.push(Step::Sync { file });
     steps.push(Step::SyncDir { path: geometry.dir.clone() });
     steps
+}
+
+/// Returns the steps that shorten a file to a retired header. The header is durable before the file is short.
+fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, checkpoint_generation: u32) -> Vec<Step> {
+    let Geometry { kind, shard, directory, block, .. } = *geometry;
+    let mut header = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
+    header.extend_from_slice(&RetiredHeader { kind, slot, checkpoint_generation, shard, directory }.encode());
+    header.pad_with_zeros_to(block);
+
+    Vec::from([
+        Step::Write { file, offset: 0, data: smallvec![header.freeze()], durable: true },
+        Step::SetLen { file, len: block as u64 },
+        Step::Sync { file },
+        // The name of a file whose preparation failed may still be volatile.
+        Step::SyncDir { path: geometry.dir.clone() },
+    ])
 }

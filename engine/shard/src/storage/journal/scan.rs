@@ -16,9 +16,9 @@ use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError};
+use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError, RetiredHeader};
 use super::reader::{CommitError, FileReader, ParsedEntry, commit_len, parse_entries};
-use super::{Geometry, SLOTS_MAX};
+use super::{Geometry, JournalKind, SLOTS_MAX};
 use crate::ids::Ids;
 use crate::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
 
@@ -107,12 +107,25 @@ pub(super) struct UsedFile {
     pub(super) header: FileHeader,
 }
 
+/// The first blocks of all files.
+#[derive(Default)]
+struct Headers {
+    /// By slot; `None` for a missing or retired file.
+    readers: Vec<Option<FileReader>>,
+    /// By ordinal.
+    uses: BTreeMap<u64, UsedFile>,
+    /// By slot.
+    retired: BTreeMap<u32, RetiredHeader>,
+}
+
 /// Result of a scan, from which the writer starts.
 #[derive(Debug)]
 pub struct RecoveredJournal {
     pub(super) geometry: Geometry,
     pub(super) files: Vec<Option<OpenFile>>,
     pub(super) uses: BTreeMap<u64, UsedFile>,
+    /// The files with a retired header, by slot. They may have any length.
+    pub(super) retired: BTreeMap<u32, RetiredHeader>,
     /// Slot and commit bytes of each file with valid commits, by ordinal.
     pub(super) valid_files: BTreeMap<u64, (u32, u64)>,
     pub(super) first_needed: u64,
@@ -132,8 +145,8 @@ pub struct RecoveredJournal {
     pub end_incarnation: u64,
     /// The highest incarnation in any file.
     pub incarnation: u64,
-    /// Newest checkpoint or snapshot generation recorded in a file's first commit, or 0. Files needed only by older
-    /// generations may have been recycled.
+    /// Newest checkpoint or snapshot generation recorded in a file's first commit or a retired file, or 0. Files needed
+    /// only by older generations may have been recycled.
     pub checkpoint_generation: u32,
     /// Whether incomplete, unacknowledged commits follow the end.
     pub is_torn: bool,
@@ -189,26 +202,31 @@ impl Files {
 
     /// Rejects files newer than the superblock's `incarnation`. Call before modifying the data directory.
     pub fn check_incarnation(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
-        let newest = self.uses(disk)?.1.values().map(|used| used.header.incarnation).max();
+        let newest = self.headers(disk)?.uses.values().map(|used| used.header.incarnation).max();
         self.geometry.check_incarnation(newest.unwrap_or(0), incarnation + 1)
     }
 
-    /// Returns a reader per slot and the valid file headers by ordinal.
-    #[expect(clippy::type_complexity, reason = "callers destructure the tuple")]
-    fn uses(&self, disk: &mut dyn Disk) -> Result<(Vec<Option<FileReader>>, BTreeMap<u64, UsedFile>), OpenError> {
+    fn headers(&self, disk: &mut dyn Disk) -> Result<Headers, OpenError> {
         let context = OpenError::io("reading the journal");
-        let mut uses = BTreeMap::new();
-        let mut readers = Vec::new();
+        let mut headers = Headers::default();
+        headers.readers.resize_with(self.files.len(), || None);
         for (slot, open) in (0u32..).zip(&self.files) {
-            let reader = open.map(|open| FileReader::new(open.file, self.geometry.block, open.len));
-            readers.push(reader);
-            let Some(reader) = readers.last_mut().and_then(Option::as_mut) else { continue };
+            let Some(open) = open else { continue };
+            let mut reader = FileReader::new(open.file, self.geometry.block, open.len);
             let bytes = reader.read(disk, 0, self.geometry.block, false).map_err(&context)?;
-            if let Some(header) = self.geometry.file_header(slot, &bytes)? {
-                uses.insert(header.ordinal, UsedFile { slot, header });
+            if let Some(header) = RetiredHeader::decode(&bytes) {
+                self.geometry.check_owner(slot, header.directory, header.kind, header.shard)?;
+                // The header of another slot is a misdirected write, which may have hit a file in use.
+                if header.slot == slot {
+                    headers.retired.insert(slot, header);
+                    continue;
+                }
+            } else if let Some(header) = self.geometry.file_header(slot, &bytes)? {
+                headers.uses.insert(header.ordinal, UsedFile { slot, header });
             }
+            headers.readers[slot as usize] = Some(reader);
         }
-        Ok((readers, uses))
+        Ok(headers)
     }
 
     /// Closes and unlocks the files.
@@ -227,7 +245,8 @@ impl Files {
         deliver: &mut dyn FnMut(ScannedEntry<'_>),
     ) -> Result<RecoveredJournal, OpenError> {
         assert!(first_needed > 0, "ordinals begin at 1");
-        let (readers, uses) = self.uses(disk)?;
+        let Headers { readers, uses, retired } = self.headers(disk)?;
+        let checkpoint_generation = retired.values().map(|header| header.checkpoint_generation).max().unwrap_or(0);
         let scanner = Scanner {
             disk,
             deliver,
@@ -238,6 +257,7 @@ impl Files {
                 geometry: self.geometry,
                 files: self.files,
                 uses,
+                retired,
                 valid_files: BTreeMap::new(),
                 first_needed,
                 end_crc: 0,
@@ -248,7 +268,7 @@ impl Files {
                 end: 0,
                 metadata_offset: 0,
                 incarnation: 0,
-                checkpoint_generation: 0,
+                checkpoint_generation,
                 is_torn: false,
                 slots_known: self.expected_count,
                 slots_in_commits: 0,
@@ -279,6 +299,15 @@ impl Geometry {
         Err(OpenError::Foreign { path: self.dir.clone(), reason })
     }
 
+    /// Checks that a header in `slot` belongs to this journal.
+    fn check_owner(&self, slot: u32, directory: u64, kind: JournalKind, shard: u32) -> Result<(), OpenError> {
+        if directory == self.directory && kind == self.kind && shard == self.shard {
+            return Ok(());
+        }
+        let reason = String::from("file belongs to another data directory, shard or log; remove it");
+        Err(OpenError::Foreign { path: self.path(slot), reason })
+    }
+
     /// Decodes a file header. Returns `None` if it is corrupt or belongs to another slot.
     fn file_header(&self, slot: u32, bytes: &[u8]) -> Result<Option<FileHeader>, OpenError> {
         let foreign = |reason| OpenError::Foreign { path: self.path(slot), reason };
@@ -289,9 +318,7 @@ impl Geometry {
             }
             Err(_) => return Ok(None),
         };
-        if header.directory != self.directory || header.kind != self.kind || header.shard != self.shard {
-            return Err(foreign(String::from("file belongs to another data directory, shard or log; remove it")));
-        }
+        self.check_owner(slot, header.directory, header.kind, header.shard)?;
         if header.block as usize != self.block || header.file_len != self.file_len {
             return Err(foreign(format!(
                 "file has {} bytes in blocks of {}, but the superblock specifies {} in blocks of {}",
@@ -400,7 +427,7 @@ impl Scanner<'_> {
             let len = recovered.files.get(slot as usize).copied().flatten().map(|open| open.len);
             let whole = len.is_some_and(|len| len >= geometry.file_len);
             // A file that no header counts may come from an interrupted preparation.
-            if whole || free || !(needed || slot < slots) {
+            if whole || free || recovered.retired.contains_key(&slot) || !(needed || slot < slots) {
                 continue;
             }
             let reason = match len {

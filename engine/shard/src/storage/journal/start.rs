@@ -122,10 +122,12 @@ impl RecoveredJournal {
         below.or_else(|| self.uses.first_key_value()).map(|(&ordinal, _)| ordinal)
     }
 
-    /// Returns the number of consecutive full-length files from slot 0.
+    /// Returns the number of consecutive full-length or retired files from slot 0.
     fn complete_files(&self) -> u32 {
-        let whole = |open: &&Option<super::scan::OpenFile>| open.is_some_and(|o| o.len >= self.geometry.file_len);
-        self.files.iter().take_while(whole).count() as u32
+        let is_complete = |(slot, open): &(u32, &Option<super::scan::OpenFile>)| {
+            open.is_some_and(|open| open.len >= self.geometry.file_len) || self.retired.contains_key(slot)
+        };
+        (0u32..).zip(&self.files).take_while(is_complete).count() as u32
     }
 
     /// Zeroes a file header so that later scans ignore the file.
@@ -146,9 +148,12 @@ impl RecoveredJournal {
             let counted = self.valid_files.values().any(|&(counted, _)| counted == slot);
             counted || (long && self.uses.values().any(|used| used.slot == slot))
         };
+        // A longer file with a retired header still takes disk space, so it counts as unprepared.
+        let is_retired = |slot: u32, len: u64| self.retired.contains_key(&slot) && len <= self.geometry.block as u64;
         let files = (0u32..).zip(&self.files);
         let state = |(slot, open): (u32, &Option<_>)| match open {
             None => Slot::Missing,
+            Some(super::scan::OpenFile { file, len }) if is_retired(slot, *len) => Slot::Retired(*file),
             Some(super::scan::OpenFile { file, .. }) if prepared(slot) => Slot::Ready(*file),
             Some(super::scan::OpenFile { file, .. }) => Slot::Unprepared(*file),
         };

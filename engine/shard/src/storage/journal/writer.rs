@@ -7,7 +7,7 @@
 //! Invariants: `durable_sequence <= written_sequence < next_sequence`, and each advances only over a gapless prefix. A
 //! commit's location is fixed when it is opened, so `append` can return the entry's sequence and file.
 
-use crate::types::{Instant, LeaderEpoch, Offset};
+use crate::types::{Instant, LeaderEpoch, Micros, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -69,7 +69,7 @@ pub(super) struct StartState {
     pub(super) marked_durable: u64,
     /// The ordinal of the next file.
     pub(super) next_ordinal: u64,
-    /// Number of consecutive full-length files from slot 0.
+    /// Number of consecutive full-length or retired files from slot 0.
     pub(super) files: u32,
 }
 
@@ -142,7 +142,7 @@ pub struct Journal {
     last_submit: Instant,
     /// The generation of the newest checkpoint or snapshot that is durable.
     checkpoint_generation: u32,
-    /// Number of full-length files found by recovery.
+    /// Number of full-length or retired files found by recovery.
     files_found: u32,
     /// Set at the end of a clean shutdown to stop file preparation.
     closed: bool,
@@ -289,6 +289,14 @@ impl Journal {
     pub(crate) fn request_reserve(&mut self, commits: usize) {
         let per_file = self.geometry.file_len as usize / self.geometry.block - 2;
         self.ring.extra_reserve_wanted = commits.saturating_sub(per_file / 2).div_ceil(per_file);
+    }
+
+    /// Starts returning the disk space of one file above `files_max`, if it was not needed for at least `delay`. Call this
+    /// periodically.
+    pub fn shrink(&mut self, now: Instant, delay: Micros, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if !self.failed && !self.closed {
+            self.ring.shrink(now, delay, self.checkpoint_generation, ids, actions);
+        }
     }
 
     /// Allows or forbids creating files. Allowed by default.
