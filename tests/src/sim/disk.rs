@@ -421,6 +421,9 @@ impl FaultDisk {
             None => self.perform(step, began),
             Some(fault) => self.perform_with_fault(fault, step, began),
         };
+        if let Step::Write { .. } = step {
+            self.faults.record_write(&path(step, &self.open), outcome.is_err());
+        }
         outcome.map_err(|errno| IoError { step: 0, errno, what: self.describe(step) })
     }
 

@@ -164,8 +164,6 @@ pub struct History {
     pub has_retired: bool,
     /// The node and path of each injected corruption.
     pub corrupt_segments: Vec<(BrokerId, String)>,
-    /// The node and path of each segment whose index files a failed rebuild may have left incomplete.
-    pub torn_indexes: Vec<(usize, String)>,
     /// The disk corrupts data silently, so only integrity violations count.
     pub allows_data_loss: bool,
     has_been_lossy: bool,

@@ -9,29 +9,25 @@ use super::snapshots::batches_of;
 
 /// Checks all offset and time indexes, and returns the total number of entries.
 pub fn check(disk: &FaultDisk) -> usize {
-    check_with(disk, |_| false)
-}
-
-/// Like [`check`]. The index files of a segment for which `is_torn` holds may end with bytes that the broker ignores.
-pub fn check_with(disk: &FaultDisk, is_torn: impl Fn(&str) -> bool) -> usize {
     let logs = disk.paths().into_iter().filter(|path| path.contains("topics/") && path.ends_with(".log"));
-    logs.map(|path| check_segment(disk, &path, is_torn(&path))).sum()
+    logs.map(|path| check_segment(disk, &path)).sum()
 }
 
-/// Returns the segment's path if a log line reports that a write of its rebuilt index files failed (seed 838).
-pub(super) fn failed_rewrite(line: &str) -> Option<&str> {
-    Some(line.strip_prefix("cannot rebuild the corrupt index files of ")?.split_once(": Write of ")?.0)
-}
-
-fn check_segment(disk: &FaultDisk, path: &str, is_torn: bool) -> usize {
+fn check_segment(disk: &FaultDisk, path: &str) -> usize {
     let log = disk.bytes(path).expect("listed file exists");
     let read = |extension| disk.bytes(&path.replace(".log", extension)).unwrap_or_default();
     let (offsets, times) = (read(".index"), read(".timeindex"));
     let index = SegmentIndex::decode(&offsets, &times, log.len() as u64);
-    if !is_torn {
+
+    // A shutdown may come before a failed rebuild is retried (seed 838). Such a file may end with bytes that reads ignore.
+    let is_torn = |extension| disk.has_failed_write(&path.replace(".log", extension));
+    if !is_torn(".index") {
         assert_eq!(encode_offsets(index.offsets_from(0)), offsets, "{path}: invalid offset index");
+    }
+    if !is_torn(".timeindex") {
         assert_eq!(encode_times(index.times_from(0)), times, "{path}: invalid time index");
     }
+
     let base =
         path.rsplit('/').next().and_then(|name| name[..20].parse::<i64>().ok()).expect("file name is the base offset");
     let mut by_position = BTreeMap::new();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use corelog_tests::harness::broker::{Broker, Options, binary};
 use corelog_tests::harness::client::{Client, decode};
+use corelog_tests::harness::wait_until;
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
@@ -124,6 +125,14 @@ fn missing_indexes_are_rebuilt_on_read() {
         std::fs::remove_file(path).expect("a file");
     }
     broker.restart();
+
+    // A directory in the place of one index file fails its rebuild, which must be retried without a restart.
+    let blocked = segments[0].with_extension("index");
+    std::fs::create_dir(&blocked).expect("the file was removed");
+    read(&broker, begin_ms, &base_offsets, &segments);
+    wait_until("the rebuild has failed", || broker.stderr().contains("cannot rebuild"));
+    std::fs::remove_dir(&blocked).expect("an empty directory");
+
     let begin = Instant::now();
     while indexes(&broker).len() < originals.len() {
         assert!(begin.elapsed() < REBUILD_TIMEOUT, "{:?} remain of {}", indexes(&broker), originals.len());

@@ -1,8 +1,8 @@
 //! Background rebuild of missing or corrupt index files of sealed segments.
 //!
 //! The read path reports suspect indexes, and scans the segment until they are rebuilt. One segment is read at a time,
-//! in chunks, and every batch is verified. Each segment is attempted once per process. Indexes are derivable, so errors
-//! here are never fatal.
+//! in chunks, and every batch is verified. Indexes are derivable, so errors here are never fatal. A failed rebuild is
+//! retried, and the rebuilds of a segment back off exponentially, whatever their outcome.
 
 use crate::ids::Ids;
 use crate::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask};
@@ -15,7 +15,7 @@ use crate::storage::read::Reads;
 use crate::storage::removal::Removals;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::{LogEvents, PartitionId};
-use crate::types::Offset;
+use crate::types::{Instant, Micros, Offset};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -26,11 +26,15 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 /// Queue limit. Dropped segments are reported again by their next read.
 pub(super) const WAITING_MAX: usize = 1_024;
+/// Bounds on the time between two rebuilds of a segment, each of which may read all of it.
+const BACKOFF_MIN: Micros = Micros::from_secs(1);
+const BACKOFF_MAX: Micros = Micros::from_secs(3_600);
 
 /// The repair queue and the rebuild in progress.
 #[derive(Debug, Default)]
 pub(super) struct IndexRepair {
-    waiting: BTreeSet<(PartitionId, Offset)>,
+    /// Start time, partition and base offset of each queued segment.
+    waiting: BTreeSet<(Instant, PartitionId, Offset)>,
     job: Option<Job>,
     /// Index writes in flight: partition, segment base offset and opened files.
     writes: BTreeMap<OpId, (PartitionId, Offset, Vec<FileId>)>,
@@ -78,36 +82,95 @@ impl IndexRepair {
         self.job.as_ref().is_some_and(|job| matches!(job.stage, Stage::Reading { .. }))
     }
 
+    /// Returns the start time of the next rebuild. While one is running, a completion triggers the next poll.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        if self.job.is_some() {
+            return None;
+        }
+        self.waiting.first().map(|(start_at, ..)| *start_at)
+    }
+
     /// Queues newly reported segments, writes a finished index and starts the next rebuild.
     #[inline]
-    pub(super) fn poll(&mut self, cx: &mut RepairContext<'_>) {
-        for suspect in cx.reads.take_suspects() {
-            if self.waiting.len() < WAITING_MAX {
-                self.waiting.insert(suspect);
+    pub(super) fn poll(&mut self, now: Instant, cx: &mut RepairContext<'_>) {
+        for (id, base_offset) in cx.reads.take_suspects() {
+            if self.waiting.len() < WAITING_MAX && !self.is_rebuilding(id, base_offset) {
+                self.enqueue(id, base_offset, cx.partitions);
             }
         }
         if cx.slots.is_stopping {
+            self.waiting.clear();
             return;
         }
+
         if let Some(job) = self.job.take_if(|job| matches!(job.stage, Stage::Complete)) {
-            self.write(job, cx);
+            self.write(now, job, cx);
         }
-        while self.job.is_none() {
-            let Some((id, base_offset)) = self.waiting.pop_first() else { break };
+        while self.next_deadline().is_some_and(|start_at| start_at <= now) {
+            let (_, id, base_offset) = self.waiting.pop_first().expect("the deadline is that of a queued segment");
             let Some(p) = cx.partitions.get_mut(id).filter(|p| p.sealed(base_offset).is_some()) else { continue };
             let at = p.segment_of(base_offset);
-            if !core::mem::replace(&mut p.segments[at].index_repaired, true) {
-                self.read_for_repair(id, Segment::new(base_offset, 0), CHUNK_BYTES, cx);
-            }
+            p.segments[at].index_rebuilds = p.segments[at].index_rebuilds.saturating_add(1);
+            self.read_for_repair(id, Segment::new(base_offset, 0), CHUNK_BYTES, cx);
         }
     }
 
-    fn write(&mut self, job: Job, cx: &mut RepairContext<'_>) {
-        let Some(p) = cx.partitions.get_mut(job.id) else { return };
-        // The segment may have been deleted or compacted meanwhile.
-        if p.sealed(job.rebuilt.base_offset).is_none() || p.compaction.file_generation != job.file_generation {
+    fn is_rebuilding(&self, id: PartitionId, base_offset: Offset) -> bool {
+        self.job.as_ref().is_some_and(|job| job.id == id && job.rebuilt.base_offset == base_offset)
+            || self.writes.values().any(|(partition, segment, _)| *partition == id && *segment == base_offset)
+    }
+
+    /// Queues a segment if it is sealed. Repeated calls have no effect, since the start time is the segment's.
+    fn enqueue(&mut self, id: PartitionId, base_offset: Offset, partitions: &Partitions) {
+        if let Some(segment) = partitions.get(id).and_then(|p| p.sealed(base_offset)) {
+            self.waiting.insert((segment.index_rebuild_at, id, base_offset));
+        }
+    }
+
+    /// Starts the backoff after a rebuild has ended. Returns its length.
+    fn back_off(now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut Partitions) -> Micros {
+        let Some(p) = partitions.get_mut(id).filter(|p| p.sealed(base_offset).is_some()) else { return BACKOFF_MIN };
+        let at = p.segment_of(base_offset);
+        let segment = &mut p.segments[at];
+
+        let factor = 2_u64.saturating_pow(segment.index_rebuilds.saturating_sub(1).into());
+        let backoff = Micros(BACKOFF_MIN.0.saturating_mul(factor)).min(BACKOFF_MAX);
+        segment.index_rebuild_at = now.saturating_add(backoff);
+        backoff
+    }
+
+    /// Queues a segment again after its backoff, since reads may have cached its index and not report it again.
+    fn retry(&mut self, now: Instant, id: PartitionId, base_offset: Offset, partitions: &mut Partitions) -> Micros {
+        let backoff = Self::back_off(now, id, base_offset, partitions);
+        self.enqueue(id, base_offset, partitions);
+        backoff
+    }
+
+    fn fail(&mut self, now: Instant, id: PartitionId, base_offset: Offset, reason: &str, cx: &mut RepairContext<'_>) {
+        let seconds = self.retry(now, id, base_offset, cx.partitions).as_millis() / 1_000;
+        let path = cx.partitions[id].segment_path(base_offset);
+        let message = format!("cannot rebuild the corrupt index files of {path}: {reason}; retrying in {seconds} s");
+        cx.io.log(LogLevel::Warn, message);
+    }
+
+    /// Returns whether the segment's file is still the one that was read. Otherwise retries if the segment still exists,
+    /// because the generation also changes when another segment is compacted.
+    fn check_current(&mut self, now: Instant, job: &Job, partitions: &mut Partitions) -> bool {
+        let Some(p) = partitions.get(job.id).filter(|p| p.sealed(job.rebuilt.base_offset).is_some()) else {
+            return false;
+        };
+        let is_current = p.compaction.file_generation == job.file_generation;
+        if !is_current {
+            self.retry(now, job.id, job.rebuilt.base_offset, partitions);
+        }
+        is_current
+    }
+
+    fn write(&mut self, now: Instant, job: Job, cx: &mut RepairContext<'_>) {
+        if !self.check_current(now, &job, cx.partitions) {
             return;
         }
+        let p = &mut cx.partitions[job.id];
         if p.busy || cx.slots.is_full() {
             self.job = Some(job);
             return;
@@ -130,38 +193,39 @@ impl IndexRepair {
         });
     }
 
-    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
-        let Some((id, base_offset, opened)) = self.writes.remove(&op) else { return self.handle_read(result, cx) };
+    pub(super) fn handle_completion(&mut self, now: Instant, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
+        let Some((id, base_offset, opened)) = self.writes.remove(&op) else { return self.handle_read(now, result, cx) };
         if result.is_err() {
             cx.io.close(opened);
         }
         cx.slots.release(id, cx.partitions, cx.removals);
         let Some(path) = cx.partitions.get(id).map(|p| p.segment_path(base_offset)) else { return };
         match result {
-            Ok(_) => cx.io.log(LogLevel::Info, format!("rebuilt the missing or corrupt index files of {path}")),
-            Err(error) => {
-                cx.io.log(LogLevel::Warn, format!("cannot rebuild the corrupt index files of {path}: {error}"))
+            Ok(_) => {
+                // Reads may find the new index corrupt too, which must not cause a loop.
+                Self::back_off(now, id, base_offset, cx.partitions);
+                cx.io.log(LogLevel::Info, format!("rebuilt the missing or corrupt index files of {path}"));
             }
+            Err(error) => self.fail(now, id, base_offset, &format!("{error}"), cx),
         }
         cx.reads.index_written(id, base_offset);
     }
 
-    fn handle_read(&mut self, result: IoResult, cx: &mut RepairContext<'_>) {
-        let Some(Job { id, file_generation, mut rebuilt, stage: Stage::Reading { file, len, .. } }) = self.job.take()
-        else {
+    fn handle_read(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
+        let Some(job @ Job { stage: Stage::Reading { file, len }, .. }) = self.job.take() else {
             unreachable!("the only other operation is the job's read")
         };
-        let failed = result.is_err();
-        if failed {
+        if result.is_err() {
             cx.io.close([file]);
         }
-        let (block, stopping) = (cx.io.block as u64, cx.slots.is_stopping);
-        let p = cx.partitions.get(id);
-        // The segment or its topic may have been deleted.
-        let Some((p, target)) = p.and_then(|p| Some((p, p.sealed(rebuilt.base_offset)?))) else { return };
-        if stopping || p.compaction.file_generation != file_generation {
+        if cx.slots.is_stopping || !self.check_current(now, &job, cx.partitions) {
             return;
         }
+
+        let Job { id, file_generation, mut rebuilt, .. } = job;
+        let block = cx.io.block as u64;
+        let p = &cx.partitions[id];
+        let target = p.sealed(rebuilt.base_offset).expect("the job is current");
         let next = match result {
             Ok(read) => {
                 let data = read.into_iter().next().unwrap_or_default();
@@ -178,11 +242,7 @@ impl IndexRepair {
         match next {
             Next::Read(len) => self.read_for_repair(id, rebuilt, len, cx),
             Next::Complete => self.job = Some(Job { id, file_generation, rebuilt, stage: Stage::Complete }),
-            Next::Corrupt(reason) => {
-                let path = p.segment_path(rebuilt.base_offset);
-                let message = format!("cannot rebuild the corrupt index files of {path}: {reason}");
-                cx.io.log(LogLevel::Warn, message);
-            }
+            Next::Corrupt(reason) => self.fail(now, id, rebuilt.base_offset, &reason, cx),
         }
     }
 }

@@ -815,7 +815,9 @@ impl LogStore {
             StorageTask::IndexRepair if self.aborted_repair.owns(op) => {
                 self.aborted_repair.handle_completion(now.monotonic, result, context!(Repair, self, actions))
             }
-            StorageTask::IndexRepair => self.repair.handle_completion(op, result, context!(Repair, self, actions)),
+            StorageTask::IndexRepair => {
+                self.repair.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
+            }
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
             StorageTask::Read => self.read_completed(op, result, bound, actions),
             StorageTask::Truncation => {
@@ -882,7 +884,7 @@ impl LogStore {
         self.journal.close_if_idle(now.monotonic, self.metadata_offset, &mut self.ids, actions);
         self.advance_watermarks(now, actions);
         self.tails.evict(&mut self.partitions);
-        self.repair.poll(context!(Repair, self, actions));
+        self.repair.poll(now.monotonic, context!(Repair, self, actions));
         if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
             self.aborted_repair.poll(now.monotonic, context!(Repair, self, actions));
         }
@@ -960,6 +962,7 @@ impl LogStore {
         let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
         [
             self.scrubber.next_deadline(),
+            self.repair.next_deadline(),
             retention,
             journal,
             write_back,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a fault is counted only if it had an effect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use corelog_shard::io::{EIO, FileId, Step};
@@ -73,12 +73,20 @@ pub(super) struct FaultInjector {
     /// Independent of the stream that orders completions.
     random: Random,
     counts: BTreeMap<&'static str, u64>,
+    /// The index files whose latest write failed.
+    failed_writes: BTreeSet<String>,
 }
 
 impl FaultInjector {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed.rotate_left(32));
-        Self { injected: Vec::new(), rates: Vec::new(), random, counts: BTreeMap::new() }
+        Self {
+            injected: Vec::new(),
+            rates: Vec::new(),
+            random,
+            counts: BTreeMap::new(),
+            failed_writes: BTreeSet::new(),
+        }
     }
 
     /// Clears one-off faults and reseeds.
@@ -100,6 +108,15 @@ impl FaultInjector {
         self.count("write reordered before a power cut", cut.reordered);
         self.count("stale block after a power cut", cut.stale);
         self.count("name change lost by a power cut", cut.names);
+    }
+
+    /// Records the outcome of a write to the file at `path`.
+    pub(super) fn record_write(&mut self, path: &str, has_failed: bool) {
+        if !has_failed {
+            self.failed_writes.remove(path);
+        } else if path.ends_with("index") {
+            self.failed_writes.insert(path.to_owned());
+        }
     }
 
     /// Returns the fault, if any, for a step that is about to complete.
@@ -183,6 +200,11 @@ impl FaultDisk {
     /// Returns the fault counts, accumulated across restarts.
     pub fn counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.faults.counts
+    }
+
+    /// Returns whether an injected error or a full disk failed the latest write to an index file, also before a restart.
+    pub fn has_failed_write(&self, path: &str) -> bool {
+        self.faults.failed_writes.contains(path)
     }
 
     pub(super) fn perform_with_fault(&mut self, fault: FaultKind, step: &Step, began: u64) -> Result<Bytes, i32> {

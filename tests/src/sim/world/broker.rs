@@ -13,7 +13,6 @@ use corelog_wire::buffer::ALIGN;
 
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
-use super::super::indexes;
 use super::super::network::State;
 use super::super::plan::DiskPlan;
 use super::super::process::Process;
@@ -363,8 +362,6 @@ impl World {
                 Action::Authenticated(_) => {}
                 Action::Mark(mark) => self.report.increment(mark_label(mark)),
                 Action::Log { level, message } => {
-                    let unrepaired = indexes::failed_rewrite(&message).map(|segment| (node, segment.to_owned()));
-                    self.history.torn_indexes.extend(unrepaired);
                     let detail = if level == LogLevel::Debug { Level::Replicas } else { Level::Summary };
                     trace::record_at(detail, self.now_us, || format!("node {node}.{core}: {level:?}: {message}"))
                 }

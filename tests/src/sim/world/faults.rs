@@ -216,8 +216,7 @@ impl World {
             self.history.fail(format!("disk operations in flight after shutdown: {changing:?}"));
         }
         if self.plan.disk != DiskPlan::SilentCorruption {
-            let is_torn = |path: &str| self.history.torn_indexes.iter().any(|it| it.0 == node && it.1 == path);
-            indexes::check_with(disk, is_torn);
+            indexes::check(disk);
             let is_cluster = self.plan.is_cluster();
             let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
             snapshots::check_with(disk, is_compacted, is_cluster, self.plan.limits_producers());

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use corelog_shard::io::{EIO, ENOSPC};
 use corelog_shard::types::Durability;
-use corelog_tests::sim::disk::FaultDisk;
+use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::indexes::check;
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
@@ -159,14 +160,19 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
     let logged = node.messages.iter().filter(|(_, text)| text.contains("corrupt index files")).count();
     assert!(logged > 10 && node.messages.iter().all(|(_, text)| !text.contains("cannot")), "{:?}", node.messages);
 
-    // An index that is lost again is rebuilt after the next restart at the latest.
+    // An index that is lost again is rebuilt again, once the backoff has passed.
     let (path, _) = originals.first_key_value().unwrap();
     node.disk.erase(path);
-    fetch_backwards(&mut model, &mut node, target);
-    node.run_until_idle();
     let stopped = model.stop(node);
     let (mut node, _) = Node::start(stopped, &model.config, model.now, false).ok().unwrap();
-    fetch_backwards(&mut model, &mut node, target);
+    fetch_one(&mut model, &mut node, target, 5);
+    node.run_until_idle();
+    assert_eq!(index_files(&node.disk), originals);
+    node.disk.erase(path);
+    fetch_one(&mut model, &mut node, target, 4);
+    node.run_until_idle();
+    assert_eq!(node.disk.bytes(path), None);
+    node.advance_time_us(1_000_000);
     node.run_until_idle();
     assert_eq!(index_files(&node.disk), originals);
 
@@ -188,6 +194,40 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
         node.run_until_idle();
         assert!(node.has_stopped() && node.disk.in_flight() == 0, "{:?}", node.messages);
         model.clone().restart(node.disk.kill(seed), Shutdown::Clean);
+    }
+}
+
+#[test]
+fn failed_rebuild_is_retried_with_backoff() {
+    let (mut world, target) = world(7, 24_000);
+    append(&mut world, target, 40, 2_000);
+    let World { node, mut model, .. } = world;
+    let mut intact = model.stop(node);
+    let originals = index_files(&intact);
+    intact.erase("topics/indexed-0/00000000000000000000.index");
+
+    let faults =
+        [(StepKind::Write, ".index", ENOSPC), (StepKind::Sync, ".timeindex", EIO), (StepKind::Read, ".log", EIO)];
+    for (on, path, errno) in faults {
+        let (mut node, _) = Node::start(intact.clone(), &model.config, model.now, false).ok().unwrap();
+        let count = |node: &Node, text: &str| node.messages.iter().filter(|(_, line)| line.starts_with(text)).count();
+
+        // The first write fails, so that the reads of the fetch are not affected.
+        node.disk.inject(Fault { on: StepKind::Write, path: ".index".into(), skip: 0, times: 1, errno: ENOSPC });
+        fetch_one(&mut model, &mut node, target, 5);
+        node.run_until_idle();
+        assert_eq!(count(&node, "cannot rebuild"), 1, "{:?}", node.messages);
+        node.disk.inject(Fault { on, path: path.into(), skip: 0, times: 2, errno });
+
+        // No further read reports the index.
+        let mut attempts = Vec::new();
+        for _ in 0..10 {
+            node.advance_time_us(1_000_000);
+            node.run_until_idle();
+            attempts.push(count(&node, "cannot rebuild") + count(&node, "rebuilt the"));
+        }
+        assert_eq!(attempts, [2, 2, 3, 3, 3, 3, 4, 4, 4, 4], "{on:?}: {:?}", node.messages);
+        assert_eq!(index_files(&node.disk), originals, "{on:?}");
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::storage::log::aborted::AbortedSummary;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
-use crate::types::Offset;
+use crate::types::{Instant, Offset};
 
 /// Largest valid offset. Leaves enough headroom that journal replay cannot overflow.
 pub const OFFSET_MAX: Offset = Offset(i64::MAX >> 1);
@@ -50,8 +50,10 @@ pub struct Segment {
     pub index_written: (usize, usize),
     /// Whether `index_written` is valid. For a recovered segment the files must be read first.
     pub index_loaded: bool,
-    /// Whether this process has attempted to rebuild the index files.
-    pub index_repaired: bool,
+    /// Number of times that this process has begun to rebuild the index files.
+    pub index_rebuilds: u8,
+    /// Earliest time of the next rebuild.
+    pub index_rebuild_at: Instant,
     /// The entries of its transaction index for markers below the flushed offset.
     pub aborted: AbortedSummary,
     /// Number of further entries, which are only in the tail.
@@ -75,7 +77,8 @@ impl Segment {
             index: SegmentIndex::default(),
             index_written: (0, 0),
             index_loaded: true,
-            index_repaired: false,
+            index_rebuilds: 0,
+            index_rebuild_at: Instant::ZERO,
             aborted: AbortedSummary::EMPTY,
             aborted_unflushed: 0,
         }
