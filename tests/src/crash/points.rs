@@ -112,6 +112,9 @@ const RARE: &[&str] = &[
     "after remove transaction index",
     // Only a write above 1 MiB has a point between its pieces. A checkpoint grows that large late in a long run.
     "during write checkpoint",
+    // A journal shrinks only in a broker that has run for a minute.
+    "before truncate journal",
+    "after truncate journal",
 ];
 
 /// The names of all points.
