@@ -28,6 +28,8 @@ pub(super) struct Core {
     pub(super) stalled_until: u64,
     pub(super) has_stopped: bool,
     pub(super) connections: usize,
+    /// Memory of the log tails that recovery loaded, or 0 once the shard has been within its budget.
+    pub(super) recovered_tail_bytes: usize,
     idle_polls: u32,
     /// The shard's deadline as of the last iteration.
     deadline_us: Option<u64>,
@@ -46,7 +48,8 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(machines: Vec<Machine>, incarnation: u32) -> Self {
-        let core = |machine| Core {
+        let core = |machine: Machine| Core {
+            recovered_tail_bytes: machine.as_shard().map_or(0, |shard| shard.logs().tail_memory()),
             machine,
             inbox: VecDeque::new(),
             poll_timer: Timer::default(),

@@ -335,6 +335,7 @@ impl Appender {
         cx.tails.closed_chunks.push(id, closed);
         cx.tails.memory += partition.tail.memory() - memory;
         cx.tails.dirty_bytes += u64::from(new.size);
+        cx.tails.set_dirty(partition, true);
         cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
         if partition.tracked_ordinal != placed.ordinal {
             partition.tracked_ordinal = placed.ordinal;

@@ -139,6 +139,7 @@ impl Retention {
         let (dirty, memory) = (log.dirty_bytes(), log.tail.memory());
         let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
         cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
+        cx.tails.update_dirty(log);
         cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
         if !deleted.is_empty() && log.may_have_files() {
             let mut steps = removal_steps(log, &deleted);

@@ -135,7 +135,7 @@ impl LogStore {
             metadata_offset: 0,
             partitions: Partitions::default(),
             appender: Appender::new(reached),
-            tails: TailCache::new(limits.tail_bytes),
+            tails: TailCache::new(limits.tail_bytes, block),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
             refusals: Refusals::new(producer_limit.limit.max(limits::PRODUCER_STATE_LIMIT_MIN)),
@@ -397,7 +397,8 @@ impl LogStore {
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
     pub(crate) fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let admitted = bytes.min(self.tails.admitted_bytes_max);
-        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max();
+        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
+            && !self.tails.has_too_many_dirty_partitions();
         // Request a write-back pass, since nothing else may trigger one.
         if !fits {
             self.write_back.request_capacity(admitted);
@@ -778,6 +779,7 @@ impl LogStore {
         self.producer_limit.request_scan();
         self.tails.memory -= partition.tail.memory();
         self.tails.dirty_bytes -= partition.dirty_bytes();
+        self.tails.set_dirty(&mut partition, false);
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
         self.events.appended.retain(|appended| *appended != id);
@@ -999,6 +1001,7 @@ impl LogStore {
 
     /// Adds a replayed partition to the memory accounting and the write-back schedule.
     pub(crate) fn account_recovered(&mut self, id: PartitionId) {
+        self.tails.update_dirty(&mut self.partitions[id]);
         let partition = &self.partitions[id];
         self.tails.memory += partition.tail.memory();
         self.tails.dirty_bytes += partition.dirty_bytes();

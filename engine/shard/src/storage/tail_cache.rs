@@ -3,6 +3,7 @@
 mod closed_chunks;
 
 use crate::storage::PartitionId;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::partitions::Partitions;
 use alloc::vec::Vec;
@@ -25,19 +26,24 @@ pub(super) struct TailCache {
     pub(super) memory: usize,
     /// Bytes not yet written back to segments.
     pub(super) dirty_bytes: u64,
+    /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
+    dirty_partitions: usize,
+    dirty_partitions_max: usize,
     pub(super) pool: ChunkPool,
     pub(super) closed_chunks: ClosedChunks,
     shrink_cursor: usize,
 }
 
 impl TailCache {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(super) fn new(limit: usize, block: usize) -> Self {
         Self {
             limit,
             admitted_bytes_max: limit / 2,
             held_frames: Vec::new(),
             memory: 0,
             dirty_bytes: 0,
+            dirty_partitions: 0,
+            dirty_partitions_max: limit / 4 * 3 / block,
             pool: ChunkPool::default(),
             closed_chunks: ClosedChunks::new(),
             shrink_cursor: 0,
@@ -47,6 +53,28 @@ impl TailCache {
     /// Returns the dirty size at which producers are back-pressured.
     pub(super) fn dirty_bytes_max(&self) -> usize {
         self.limit / 4 * 3
+    }
+
+    /// Returns whether producers are back-pressured because one block per dirty partition exceeds the dirty limit.
+    pub(super) fn has_too_many_dirty_partitions(&self) -> bool {
+        self.dirty_partitions > self.dirty_partitions_max
+    }
+
+    /// Records whether a partition has unflushed batches.
+    #[inline]
+    pub(super) fn set_dirty(&mut self, log: &mut PartitionLog, is_dirty: bool) {
+        match (log.is_counted_dirty, is_dirty) {
+            (false, true) => self.dirty_partitions += 1,
+            (true, false) => self.dirty_partitions -= 1,
+            (false, false) | (true, true) => return,
+        }
+        log.is_counted_dirty = is_dirty;
+    }
+
+    /// Counts a partition anew after its flush point has changed.
+    pub(super) fn update_dirty(&mut self, log: &mut PartitionLog) {
+        let is_dirty = log.unflushed().next().is_some();
+        self.set_dirty(log, is_dirty);
     }
 
     /// Evicts flushed data while memory use exceeds the limit.

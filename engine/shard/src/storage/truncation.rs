@@ -306,6 +306,7 @@ impl Truncations {
         if let Some(state) = job.state {
             cx.tails.memory -= log.tail.memory();
             cx.tails.dirty_bytes -= log.dirty_bytes();
+            cx.tails.set_dirty(log, false);
             log.tail.drop_before(Offset::MAX, &mut cx.tails.pool);
             let (has_dir, file_generation) = (log.has_dir, log.compaction.file_generation);
             state.restore(log);

@@ -327,7 +327,8 @@ impl WriteBack {
         let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
         // The previous pass may already have freed enough.
         let wanted = core::mem::take(&mut self.blocked_bytes);
-        let is_blocked = wanted > 0 && cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
+        let exceeds_limit = cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
+        let is_blocked = wanted > 0 && (exceeds_limit || cx.tails.has_too_many_dirty_partitions());
         self.writes_all = is_blocked && is_mostly_clean;
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
         let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
@@ -615,6 +616,7 @@ impl WriteBack {
             cx.reads.index_written(id, plan.segment);
         }
         cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
+        cx.tails.update_dirty(p);
         cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
         if let Pass::Flushing { target, .. } = self.pass {
             let old = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());

@@ -9,7 +9,6 @@ use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
 use corelog_shard::storage::log::partition_log::PartitionLog;
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
-use corelog_wire::buffer::ALIGN;
 
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;
@@ -36,6 +35,9 @@ const DISK_FULL_GRACE_US: u64 = 3_000_000;
 
 /// Interval between free space checks.
 const FREE_SPACE_US: u64 = 1_000_000;
+
+/// Batches of the largest size by which a shard may exceed its memory budget.
+const OVERSHOOT_BATCHES: usize = 4;
 
 /// Returns the index of the core that runs `shard`.
 fn core_of(shard: ShardId) -> usize {
@@ -435,9 +437,8 @@ impl World {
     /// Checks the offsets that clients could observe now, and the memory bound of the log tails.
     pub(super) fn check_visible_state(&mut self, node: usize) {
         self.check_coordinated_groups(node);
+        self.check_memory(node);
         let Some(process) = &self.nodes[node].process else { return };
-        let config = self.nodes[node].config.clone().for_shard(process.shards().count() as u32);
-        let (journal, tail_budget) = (&config.journal, config.memory.tail);
         for shard in process.shards() {
             let used = queues(&shard.server_stats()).into_iter().filter(|(_, waiting)| *waiting > 0);
             used.for_each(|(label, _)| self.report.increment(label));
@@ -456,16 +457,6 @@ impl World {
             {
                 self.history.fail(format!("the scrubber of node {node} reported an intact file"));
             }
-            // Recovery loads the whole journal, including any files above its limit, and one iteration's batches and chunks
-            // may overshoot the budget.
-            let at_start = u64::from(logs.journal_files()).max(journal.files_max as u64) * journal.file_bytes;
-            let tail_bytes_max = (tail_budget.max(at_start) + 2 * journal.file_bytes) as usize;
-            // A chunk takes at least a page, which adds up if one iteration writes to many partitions (seed 828).
-            let pages = || logs.iter().filter(|partition| partition.dirty_bytes() > 0).count() * ALIGN;
-            if logs.tail_memory() > tail_bytes_max && logs.tail_memory() > tail_bytes_max + pages() {
-                let bytes = logs.tail_memory();
-                self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
-            }
             if self.history.is_cluster {
                 continue;
             }
@@ -477,6 +468,32 @@ impl World {
                 for offset in group.offsets() {
                     self.history.committed(group.group(), offset.topic, offset.partition, offset.offset.0);
                 }
+            }
+        }
+    }
+
+    /// Checks each shard's log tails against the memory budget in docs/operations.md, which depends only on the configuration.
+    fn check_memory(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        let Some(process) = &mut machine.process else { return };
+
+        // Buffers are rounded up to blocks, so the tails may borrow from the last quarter of the budget, but not from the
+        // shares of requests and reads. A few batches per core may exceed the budget.
+        let memory = machine.config.memory;
+        let share = (memory.total - memory.frames - memory.reads) as usize / process.shards().count();
+        let budget = share + OVERSHOOT_BATCHES * machine.config.topic_defaults.max_message_bytes;
+
+        for core in &mut process.cores {
+            let Some(shard) = core.machine.as_shard() else { continue };
+            let bytes = shard.logs().tail_memory();
+            if bytes <= budget {
+                core.recovered_tail_bytes = 0;
+            }
+
+            // Recovery loads all unflushed records, whatever the budget. Until they are written back, no more may be added.
+            let limit = budget.max(core.recovered_tail_bytes + budget - share);
+            if bytes > limit {
+                self.history.fail(format!("log tails use {bytes} bytes, limit is {limit}"));
             }
         }
     }

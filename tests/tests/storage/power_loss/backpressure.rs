@@ -7,7 +7,7 @@ use corelog_shard::types::Durability;
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::random::Random;
 
-use crate::power_loss::model::config;
+use crate::power_loss::model::{Shutdown, config};
 use crate::power_loss::world::World;
 
 const JOURNAL_FILE: u64 = 64 << 10;
@@ -58,4 +58,28 @@ fn blocked_producers_make_progress() {
             run_producers(memory, 20, seed);
         }
     }
+}
+
+#[test]
+fn small_writes_to_many_partitions_stay_within_the_tail_budget() {
+    const MEMORY: u64 = 1 << 20;
+    const PARTITIONS: usize = 300;
+    let mut world = World::new(config(256 << 10, MEMORY), 1, 4_000);
+    world.create("wide", PARTITIONS as i32, Durability::Fsync, 1 << 20, None);
+    world.run_until_idle(&mut |_, _| {});
+    let (topic, _) = world.random_partition().unwrap();
+
+    // The records take a small part of the tail cache, but a block for each takes more than twice its size.
+    let connection = world.node.connect();
+    for index in 0..PARTITIONS {
+        let batch = world.model.batch(50, None);
+        let pending = world.model.produce(&mut world.node, connection, (topic, index), batch, None);
+        world.node.run_until_idle();
+        let reply = world.node.reply(connection).expect("produce response");
+        world.model.handle_response(pending, &reply);
+
+        let bytes = world.node.shard().logs().tail_memory() as u64;
+        assert!(bytes <= MEMORY / 2 + (16 << 10), "{bytes} bytes after {index} partitions");
+    }
+    world.model.restart(world.node.disk.restart(1), Shutdown::PowerCut);
 }

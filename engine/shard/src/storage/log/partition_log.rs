@@ -87,6 +87,8 @@ pub struct PartitionLog {
     pub high_watermark_hint: Offset,
     /// The newest journal file ordinal under which write-back tracks this partition.
     pub tracked_ordinal: u64,
+    /// Whether the tail cache counts it among the partitions with unflushed batches.
+    pub(in crate::storage) is_counted_dirty: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
     pub unflushed_records: u64,
     /// Compaction progress.
@@ -185,6 +187,7 @@ impl PartitionLog {
             is_replicated: false,
             high_watermark_hint: Offset(0),
             tracked_ordinal: 0,
+            is_counted_dirty: false,
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
