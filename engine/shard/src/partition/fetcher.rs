@@ -12,16 +12,17 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 
 use bytes::{Buf, Bytes};
-use corelog_replication::ids::{BrokerEpoch, BrokerId};
+use corelog_replication::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_wire::record_batch::RecordBatch;
 
 use super::protocol::{
     Ack, CREDIT_MAX, ENTRIES_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update,
     UpdateKind,
 };
-use super::replica::{Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
+use super::replica::{self, Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
 use super::transactions::{TRANSACTION_STATE_TOPIC, ends_transactions};
 use crate::io::{Action, ConnectId, LogLevel, Mark};
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::{FollowerAppendError, PartitionId, TruncateError};
 use crate::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
 
@@ -350,6 +351,7 @@ impl Session {
             shared.last_number += 1;
             let stream = StreamId { follower_partition: id.0, leader_partition: u32::MAX, number: shared.last_number };
             let log = cx.logs.partition(id);
+            assert!(!log.is_truncating, "a follower reports its position only between truncations");
             (following.stream, following.acknowledged) = (Some(stream), (log.durable_end, log.log_start));
             let last_epoch = log.epochs.latest().map(|epoch| epoch.0);
             request.subscriptions.push(Subscription {
@@ -392,6 +394,8 @@ impl Session {
             self.to_acknowledge.push(id);
         }
         let log = cx.logs.partition(id);
+        assert!(!log.is_truncating, "a replica stops following before its log is truncated");
+        let committed = high_watermark(log);
         let started = match kind {
             UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, following, records) {
                 Ok(false) => return false,
@@ -399,6 +403,8 @@ impl Session {
                     (following.leader_log_start, following.failures) = (log_start, 0);
                     let known = cx.logs.partition(id).replicated_end;
                     cx.logs.set_replicated_end(id, known.max(high_watermark));
+                    let current = replica::high_watermark(cx.logs.partition(id));
+                    assert!(current >= committed, "only a truncation lowers a follower's high watermark");
                     advance_log_start(cx, id, following);
                     return true;
                 }
@@ -424,7 +430,8 @@ impl Session {
                 cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
                 cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
                 // An epoch whose records were all deleted can be removed only by starting over.
-                let can_truncate = end < cx.logs.log_end_offset(id);
+                let can_truncate =
+                    end < cx.logs.log_end_offset(id) && !invalidates_compaction(cx, cx.logs.partition(id), end);
                 match if can_truncate {
                     cx.logs.truncate(id, end, cx.actions)
                 } else {
@@ -452,6 +459,21 @@ impl Session {
         }
         true
     }
+}
+
+/// Returns whether truncating a compacted log at `end` would remove committed records, after an unclean election.
+///
+/// Compaction may have dropped earlier records in favor of those. The leader still has them, so the log is fetched again.
+fn invalidates_compaction(cx: &ReplicaContext<'_>, log: &PartitionLog, end: Offset) -> bool {
+    let compacted_end = log.compaction.compacted_end;
+    if compacted_end <= log.log_start || end >= compacted_end.max(high_watermark(log)) {
+        return false;
+    }
+
+    // The compacted end is only an upper bound. A replica that can be elected diverges above the committed records.
+    let node = BrokerId(cx.config.node_id);
+    let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+    !assignment.is_some_and(|it| it.isr.contains(&node) || it.elr.contains(&node))
 }
 
 /// Removes as many entries as fit into a message.

@@ -15,7 +15,7 @@ use corelog_replication::ids::{BrokerEpoch, BrokerId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::leader::{Follower, Stream, SyncState, check_prefix};
+use super::leader::{Follower, Stream, SyncState};
 use super::protocol::{
     Ack, CREDIT_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update, UpdateKind,
     next_offset,
@@ -279,18 +279,12 @@ impl Session {
             cx.logs.find(TopicId(subscription.topic_id), subscription.partition).ok_or(UpdateKind::Retry)?;
         let log = cx.logs.partition(partition);
         let leader = table.leader_mut(partition).filter(|_| log.leader_epoch.0 == subscription.leader_epoch);
-        let follower = leader.and_then(|leader| leader.follower(self.follower)).ok_or(UpdateKind::Retry)?;
+        let leader = leader.ok_or(UpdateKind::Retry)?;
+        let follower = leader.follower(self.follower).ok_or(UpdateKind::Retry)?;
+        follower.handle_subscription(cx.now.monotonic, log, cx.image, broker_epoch, subscription)?;
+        assert!(subscription.fetch_offset <= log.log_end, "an accepted follower is not ahead of its leader");
+
         let id = StreamId { leader_partition: partition.0, ..subscription.position.stream };
-        // A request may be delayed on a connection that the follower has since replaced.
-        if follower
-            .stream
-            .as_ref()
-            .is_some_and(|newer| (newer.broker_epoch, newer.id.number) > (broker_epoch, id.number))
-        {
-            return Err(UpdateKind::Retry);
-        }
-        follower.end_stream();
-        check_prefix(log, subscription)?;
         self.schedule(follower.stream.insert(Stream {
             id,
             session: self.connection,
@@ -301,6 +295,7 @@ impl Session {
             is_deferred: false,
             has_sent: false,
         }));
+        cx.logs.set_retained_from(partition, leader.retained_from());
         Ok(id)
     }
 
@@ -311,7 +306,7 @@ impl Session {
         ack: &Ack,
     ) -> Result<(), ProtocolError> {
         let Some(follower) = self.find(table, ack.stream) else { return Ok(()) };
-        if follower.stream.as_ref().is_some_and(|stream| ack.durable_end > stream.next) {
+        if follower.stream.as_ref().is_some_and(|stream| !(Offset(0)..=stream.next).contains(&ack.durable_end)) {
             return Err(ProtocolError::AckOutOfRange);
         }
         let id = PartitionId(ack.stream.leader_partition);

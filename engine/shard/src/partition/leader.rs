@@ -5,6 +5,8 @@
 //!   proposed removals (KIP-497). It stands still while the ISR is below `min.insync.replicas` (KIP-966).
 //! - A proposal stays pending until the partition epoch changes, because it may be applied at any time before that.
 //! - Progress counts only within the leader epoch in which it was reported.
+//! - A follower never misses a tombstone or marker for a record that it has. Either compaction has retained them since
+//!   the follower's log was last known to be complete, or the follower starts over.
 
 use alloc::vec::Vec;
 
@@ -65,6 +67,20 @@ pub(super) struct Follower {
     /// Whether it reached the previous target within [`JOIN_LAG`].
     is_close: bool,
     pub(super) stream: Option<Stream>,
+    /// The broker epoch and stream number of its newest subscription.
+    last_subscription: (BrokerEpoch, u64),
+    hold: Option<CompactionHold>,
+}
+
+/// Keeps compaction from removing the tombstones and markers that a follower has yet to copy.
+///
+/// It outlives the stream for a while, so that a new connection continues the copy instead of restarting it.
+#[derive(Clone, Copy, Debug)]
+struct CompactionHold {
+    /// The follower needs nothing below this offset.
+    offset: Offset,
+    /// When the follower was last seen with a stream.
+    renewed_at: Instant,
 }
 
 /// An accepted subscription.
@@ -116,10 +132,25 @@ impl Leader {
             return 0;
         }
         let before = (self.partition_epoch.0 >= 0).then(|| self.in_sync().count());
-        if self.epoch != assignment.leader_epoch {
-            self.followers.clear();
+        if before.is_some() {
+            assert!(assignment.leader_epoch >= self.epoch, "leader epochs never decrease");
+            assert!(assignment.partition_epoch >= self.partition_epoch, "partition epochs never decrease");
         }
-        (self.epoch, self.partition_epoch, self.proposal) = (assignment.leader_epoch, assignment.partition_epoch, None);
+
+        if self.epoch != assignment.leader_epoch {
+            // If an epoch was skipped, the followers may have copied from another leader meanwhile.
+            let is_next_epoch = self.epoch.0.checked_add(1) == Some(assignment.leader_epoch.0);
+            for follower in &mut self.followers {
+                let hold = if is_next_epoch { follower.hold } else { None };
+                *follower = Follower { hold, ..Follower::new(follower.broker, log.log_end, now) };
+            }
+        }
+        self.epoch = assignment.leader_epoch;
+        self.partition_epoch = assignment.partition_epoch;
+
+        // The controller ignores a proposal that is based on an earlier partition epoch.
+        self.proposal = None;
+
         self.followers.retain(|follower| assignment.replicas.contains(&follower.broker));
         for &broker in assignment.replicas.iter().filter(|broker| Some(**broker) != assignment.leader) {
             if self.follower(broker).is_none() {
@@ -135,6 +166,8 @@ impl Leader {
                 SyncState::OutOfSync | SyncState::InSync => SyncState::OutOfSync,
             };
         }
+        self.assert_isr();
+
         before.map_or(0, |before| self.in_sync().count() as isize - before as isize)
     }
 
@@ -164,6 +197,49 @@ impl Leader {
     pub(super) fn replicated_end(&self, log: &PartitionLog) -> Offset {
         let slowest = self.awaited().map(|follower| follower.durable_end).min().unwrap_or(Offset::MAX);
         if self.has_min_isr { slowest.max(high_watermark(log)) } else { high_watermark(log) }
+    }
+
+    /// Asserts that the high watermark of `log` may follow `previous`.
+    pub(super) fn assert_high_watermark(&self, log: &PartitionLog, previous: Offset) {
+        let current = high_watermark(log);
+        if current == previous {
+            return;
+        }
+
+        assert!(current > previous, "a leader's high watermark never decreases");
+        assert!(self.has_min_isr, "the high watermark stands still below min.insync.replicas");
+        for follower in &self.followers {
+            let may_be_in_isr = matches!(follower.state, SyncState::Proposed | SyncState::InSync);
+            assert!(!may_be_in_isr || follower.durable_end >= current, "the ISR has every committed record");
+        }
+    }
+
+    /// Asserts that the states of the followers agree with the pending proposal.
+    fn assert_isr(&self) {
+        for follower in &self.followers {
+            let proposal = self.proposal.as_ref();
+            let is_added = proposal.is_some_and(|it| it.add.iter().any(|(broker, _)| *broker == follower.broker));
+            let is_removed = proposal.is_some_and(|it| it.remove.contains(&follower.broker));
+            assert_eq!(is_added, follower.state == SyncState::Proposed, "a follower is awaited while it may be added");
+            assert!(!is_removed || follower.state == SyncState::InSync, "a follower is awaited until it is removed");
+        }
+    }
+
+    /// Returns the lowest offset from which a follower needs the expired tombstones and markers.
+    pub(super) fn retained_from(&self) -> Option<Offset> {
+        self.followers.iter().filter_map(|follower| follower.hold).map(|hold| hold.offset).min()
+    }
+
+    /// Ends the compaction holds of the followers that have had no stream for more than `absence_max`.
+    pub(super) fn expire_holds(&mut self, now: Instant, absence_max: Micros) {
+        for follower in &mut self.followers {
+            let Some(hold) = &mut follower.hold else { continue };
+            if follower.stream.is_some() {
+                hold.renewed_at = now;
+            } else if now.saturating_duration_since(hold.renewed_at) > absence_max {
+                follower.hold = None;
+            }
+        }
     }
 
     /// Lets followers that have caught up start joining the ISR, and stops waiting for those that cannot join.
@@ -225,8 +301,12 @@ impl Leader {
         if add.is_empty() && remove.is_empty() {
             return false;
         }
-        let (topic_id, partition, partition_epoch) = (log.topic_id, PartitionIndex(log.index), self.partition_epoch);
-        self.proposal = Some(IsrChange { topic_id, partition, partition_epoch, add, remove });
+        assert!(self.proposal.is_none(), "one proposal is pending at a time");
+
+        let partition = PartitionIndex(log.index);
+        let partition_epoch = self.partition_epoch;
+        self.proposal = Some(IsrChange { topic_id: log.topic_id, partition, partition_epoch, add, remove });
+        self.assert_isr();
         true
     }
 }
@@ -244,12 +324,79 @@ impl Follower {
             target_since: now,
             is_close: false,
             stream: None,
+            last_subscription: (BrokerEpoch(0), 0),
+            hold: None,
         }
+    }
+
+    /// Ends the current stream, and decides whether a new one may start. If so, the caller must apply
+    /// [`Leader::retained_from`] to the log before it reads.
+    ///
+    /// # Errors
+    /// The update that tells the follower to repair its log or to try again.
+    pub(super) fn handle_subscription(
+        &mut self,
+        now: Instant,
+        log: &PartitionLog,
+        image: &MetadataImage,
+        broker_epoch: BrokerEpoch,
+        subscription: &Subscription,
+    ) -> Result<(), UpdateKind> {
+        // A request may be delayed on a connection that the follower has since replaced.
+        let sequence = (broker_epoch, subscription.position.stream.number);
+        if sequence < self.last_subscription {
+            return Err(UpdateKind::Retry);
+        }
+        self.last_subscription = sequence;
+        self.end_stream();
+
+        self.check_compaction(log, image, broker_epoch, subscription)?;
+        check_prefix(log, subscription)?;
+        self.hold = Some(CompactionHold { offset: subscription.fetch_offset, renewed_at: now });
+        Ok(())
+    }
+
+    /// Checks that compaction has removed nothing that is needed to continue the follower's log.
+    ///
+    /// Below the compacted end, the follower may miss tombstones and markers. Nor can [`check_prefix`] be trusted there:
+    /// a log that was copied after compaction starts each leader epoch at its first remaining batch, which may be too late.
+    fn check_compaction(
+        &self,
+        log: &PartitionLog,
+        image: &MetadataImage,
+        broker_epoch: BrokerEpoch,
+        subscription: &Subscription,
+    ) -> Result<(), UpdateKind> {
+        let offset = subscription.fetch_offset;
+        let is_held = self.hold.is_some_and(|hold| hold.offset <= offset);
+        if subscription.last_epoch.is_none() {
+            // An empty log misses nothing, unless it copies a segment whose tombstones are about to disappear.
+            return if log.compaction.is_expiring { Err(UpdateKind::Retry) } else { Ok(()) };
+        }
+        if is_held || offset >= log.compaction.compacted_end {
+            return Ok(());
+        }
+
+        // The compacted end is an upper bound, and may exceed the high watermark. But only committed records are
+        // compacted, and a replica that can be elected has them all. It must never discard them.
+        let may_be_elected = self.is_eligible || matches!(self.state, SyncState::Proposed | SyncState::InSync);
+        if !may_be_elected || offset < high_watermark(log) {
+            return Err(UpdateKind::Reset(log.log_start));
+        }
+
+        // A registration that this broker has not applied yet may report lost records.
+        let is_registered = image.brokers().get(&self.broker).is_some_and(|broker| broker.epoch == broker_epoch);
+        if is_registered { Ok(()) } else { Err(UpdateKind::Retry) }
     }
 
     /// Records the follower's progress.
     pub(super) fn handle_ack(&mut self, now: Instant, ack: &Ack, log_end: Offset) {
-        (self.durable_end, self.log_start) = (ack.durable_end, ack.log_start);
+        self.durable_end = ack.durable_end;
+        self.log_start = ack.log_start;
+        if let Some(hold) = &mut self.hold {
+            hold.offset = hold.offset.max(ack.durable_end);
+        }
+
         if self.durable_end >= self.target {
             self.is_close = self.durable_end >= log_end || now.saturating_duration_since(self.target_since) <= JOIN_LAG;
             (self.target, self.target_since) = (log_end, now);
@@ -282,15 +429,13 @@ impl Follower {
 ///
 /// # Errors
 /// The update that tells the follower how to repair its log.
-pub(super) fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), UpdateKind> {
+fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), UpdateKind> {
     let (offset, reset) = (subscription.fetch_offset, Err(UpdateKind::Reset(log.log_start)));
     let Some(last_epoch) = subscription.last_epoch.map(LeaderEpoch) else {
         return if (log.log_start..=log.log_end).contains(&offset) { Ok(()) } else { reset };
     };
-    // Below the first dirty offset, compaction may have removed tombstones for keys that the follower still has.
-    let may_miss_tombstones = offset < log.compaction.first_dirty;
     let is_comparable = log.epochs.starts().first().is_some_and(|first| first.epoch <= last_epoch);
-    if offset < log.log_start || may_miss_tombstones || !is_comparable {
+    if offset < log.log_start || !is_comparable {
         return reset;
     }
     let starts = log.epochs.starts();
@@ -300,32 +445,4 @@ pub(super) fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> R
 }
 
 #[cfg(test)]
-mod tests {
-    use alloc::vec;
-
-    use corelog_wire::ids::TopicId;
-
-    use super::*;
-    use crate::config::TopicConfig;
-    use crate::storage::PartitionId;
-
-    #[test]
-    fn proposal_is_rejected_if_the_next_epoch_lacks_it() {
-        let log = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".into(), 0, 4_096, TopicConfig::default());
-        let brokers = [1, 2].map(BrokerId);
-        let assignment = |epoch, in_sync: usize| PartitionAssignment {
-            partition_epoch: PartitionEpoch(epoch),
-            isr: brokers[..in_sync].into(),
-            ..PartitionAssignment::new(PartitionIndex(0), &brokers)
-        };
-        let mut leader = Leader::new(&log);
-        leader.update(Instant::ZERO, &log, &assignment(0, 2), 1);
-        let rejected =
-            |leader: &Leader| [(0, 2), (1, 1), (1, 2)].map(|it| leader.is_proposal_rejected(&assignment(it.0, it.1)));
-        assert_eq!(rejected(&leader), [false; 3]);
-        leader.propose(&log, vec![], vec![brokers[1]]);
-        assert_eq!(rejected(&leader), [false, false, true]);
-        leader.propose(&log, vec![(brokers[1], BrokerEpoch(1))], vec![]);
-        assert_eq!(rejected(&leader), [false, true, false]);
-    }
-}
+mod tests;

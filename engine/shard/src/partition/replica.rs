@@ -89,6 +89,26 @@ pub(super) enum Role {
     Follower(Following),
 }
 
+impl Role {
+    /// Asserts that a replica with this role and `log` may take the role `next`.
+    fn assert_transition(&self, next: &Self, log: &PartitionLog) {
+        match next {
+            Self::Offline => return,
+            Self::Leaderless => {}
+            Self::Leader(leader) => {
+                // A second leader state would forget the pending proposal, which the controller may still apply.
+                assert!(!matches!(self, Self::Leader(_)), "a leader keeps its state until it loses the leadership");
+                assert_eq!(leader.since, log.leader_epoch, "a leadership starts in the current epoch");
+                assert_eq!(leader.start_offset, log.log_end, "a leadership starts at the log end");
+            }
+            Self::Follower(following) => {
+                assert!(following.stream.is_none(), "a follower subscribes anew to each leader");
+            }
+        }
+        assert!(!log.is_truncating, "a replica is offline while its log is truncated");
+    }
+}
+
 /// The shard that serves a partition in one registration of its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeaderShard {
@@ -213,13 +233,17 @@ impl ReplicaTable {
     /// Changes a replica's role. Its high watermark stays where it is until the new role advances it.
     pub(super) fn set_role(&mut self, logs: &mut LogStore, id: PartitionId, role: Role) {
         let replica = self.get_mut(id).expect("the replica exists");
+        replica.role.assert_transition(&role, logs.partition(id));
+
         let previous = core::mem::replace(&mut replica.role, role);
         let is_leadership_change = matches!(previous, Role::Leader(_)) || matches!(replica.role, Role::Leader(_));
         if is_leadership_change || !matches!(previous, Role::Offline) {
             self.role_changes.push((id, is_leadership_change));
         }
+
         let log = logs.partition(id);
         logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+        logs.set_retained_from(id, None);
     }
 
     pub(super) fn take_offline(&mut self, logs: &mut LogStore, id: PartitionId) {
@@ -231,9 +255,18 @@ impl ReplicaTable {
         let Some(Some(Replica { role: Role::Leader(leader), .. })) = self.replicas.get_mut(id.0 as usize) else {
             return;
         };
-        leader.update_joining(cx.logs.partition(id), cx.image, &self.low_disk_brokers);
-        cx.logs.set_replicated_end(id, leader.replicated_end(cx.logs.partition(id)));
-        if leader.propose_expansion(cx.logs.partition(id), cx.image) {
+        let log = cx.logs.partition(id);
+        let previous = high_watermark(log);
+        leader.update_joining(log, cx.image, &self.low_disk_brokers);
+        cx.logs.set_replicated_end(id, leader.replicated_end(log));
+
+        let log = cx.logs.partition(id);
+        leader.assert_high_watermark(log, previous);
+        let has_proposal = leader.propose_expansion(log, cx.image);
+        if log.config.cleanup_policy.compact {
+            cx.logs.set_retained_from(id, leader.retained_from());
+        }
+        if has_proposal {
             self.unsent_proposals.insert(id);
         }
     }

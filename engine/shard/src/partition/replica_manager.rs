@@ -465,6 +465,7 @@ impl Replicas {
         topic: &TopicImage,
         partition: &PartitionAssignment,
     ) {
+        assert!(cx.broker_epoch.is_some(), "only a registered broker leads");
         if !self.is_leader(id) {
             let leader = Leader::new(cx.logs.partition(id));
             self.table.set_role(cx.logs, id, Role::Leader(leader));
@@ -482,6 +483,9 @@ impl Replicas {
     }
 
     fn follow(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, leader: LeaderShard) {
+        assert!(cx.broker_epoch.is_some(), "only a registered broker follows");
+        assert_ne!(leader.broker, BrokerId(cx.config.node_id), "a replica does not follow itself");
+
         let acknowledged = (Offset::NONE, Offset::NONE);
         let following = Following {
             leader,
@@ -529,6 +533,7 @@ impl Replicas {
             }
             let log = cx.logs.partition(id);
             if let Some(leader) = self.table.leader_mut(id) {
+                leader.expire_holds(now, lag_max);
                 if leader.propose_shrink(now, log, lag_max) {
                     let lagging = leader.proposal.iter().flat_map(|change| &change.remove).map(|broker| broker.0);
                     let (lagging, topic) = (lagging.collect::<Vec<_>>(), &log.topic);

@@ -33,7 +33,7 @@ struct StampedBatch<'a> {
     pieces: [&'a [u8]; 2],
     leader_epoch: LeaderEpoch,
     records: u64,
-    /// The base offset, if it is above the log end.
+    /// The base offset, if compaction has removed records from the batch or directly before it.
     after_gap: Option<Offset>,
     /// Whether its producer wrote it at an unknown earlier time.
     is_historic: bool,
@@ -238,8 +238,9 @@ impl Appender {
         }
         // A batch that is committed without this replica, or imported, may be of any age.
         let is_historic = base < log.replicated_end || log.config.is_migrating;
-        let after_gap = (base > log.log_end).then_some(base);
-        if after_gap.is_some() && !can_span(log.active().base_offset, next) {
+        let is_sparse = base > log.log_end || i64::from(batch.record_count()) < next - base;
+        let after_gap = is_sparse.then_some(base);
+        if base > log.log_end && !can_span(log.active().base_offset, next) {
             log.roll_at(base, now.wall_ms);
             cx.tails.closed_chunks.push(id, 1);
             cx.tails.dirty_bytes += log.tail.segment_memory();

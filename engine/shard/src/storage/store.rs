@@ -681,6 +681,11 @@ impl LogStore {
         }
     }
 
+    /// Keeps compaction from removing the expired tombstones and markers from `offset` on, or lifts that restriction.
+    pub(crate) fn set_retained_from(&mut self, id: PartitionId, offset: Option<Offset>) {
+        self.partitions[id].compaction.retained_from = offset;
+    }
+
     /// Reports a partition in [`LogEvents::advanced`].
     pub(crate) fn notify_advanced(&mut self, id: PartitionId) {
         self.events.advanced.push(id);

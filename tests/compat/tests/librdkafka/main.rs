@@ -6,6 +6,7 @@ mod admin;
 mod clients;
 mod cluster_faults;
 mod committed_offsets;
+mod compacted_replicas;
 mod compaction;
 mod configs;
 mod group_faults;

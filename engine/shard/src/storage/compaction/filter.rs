@@ -21,6 +21,8 @@ pub(super) struct FilterContext {
     pub(super) is_discardable: bool,
     /// Retain the header even without records: this is the last batch of its producer or of the cleaned range.
     pub(super) keep_header: bool,
+    /// No follower needs the batch's tombstones or marker beyond their delete horizon.
+    pub(super) may_expire: bool,
 }
 
 /// The result of filtering a batch.
@@ -55,7 +57,7 @@ pub(super) fn filter(
 ) -> Result<Outcome, RecordsError> {
     let is_control = batch.attributes().is_control();
     let horizon_ms = batch.attributes().has_delete_horizon().then(|| batch.base_timestamp());
-    let is_expired = horizon_ms.is_some_and(|at_ms| at_ms <= context.now_ms);
+    let is_expired = context.may_expire && horizon_ms.is_some_and(|at_ms| at_ms <= context.now_ms);
     // One byte per record, since a batch may hold a million.
     let mut kept: Vec<bool> = Vec::new();
     let mut has_tombstones = false;
@@ -113,8 +115,13 @@ mod tests {
 
     const NOW: i64 = 1_000_000;
 
-    const PLAIN: FilterContext =
-        FilterContext { now_ms: NOW, delete_retention_ms: 500, is_discardable: false, keep_header: false };
+    const PLAIN: FilterContext = FilterContext {
+        now_ms: NOW,
+        delete_retention_ms: 500,
+        is_discardable: false,
+        keep_header: false,
+        may_expire: true,
+    };
 
     /// A batch at offset 10 with these keys; those that are `true` have a value.
     fn batch(records: &[(Option<&str>, bool)]) -> Vec<u8> {
@@ -191,6 +198,8 @@ mod tests {
         let at = |now_ms| run(&marked, &map, FilterContext { now_ms, ..PLAIN });
         assert!(matches!(at(NOW + 499), Outcome::Unchanged(_)), "the horizon is set once");
         assert_eq!(offsets(&at(NOW + 500)), [11]);
+        let needed = FilterContext { now_ms: NOW + 500, may_expire: false, ..PLAIN };
+        assert!(matches!(run(&marked, &map, needed), Outcome::Unchanged(_)), "a follower has not copied it");
         let Outcome::Changed(rest, _) = at(NOW + 500) else { unreachable!() };
         let (view, _) = RecordBatch::split_from(&rest).unwrap();
         assert_eq!((view.attributes().has_delete_horizon(), view.base_timestamp()), (true, NOW + 500));

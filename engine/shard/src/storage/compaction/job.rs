@@ -320,6 +320,11 @@ impl Job {
             self.groups.pop_front();
             return self.begin_group(cx);
         }
+        if output.expired_end.is_some_and(|end| !p.compaction.may_expire(end)) {
+            // A follower that needs what the output lacks has subscribed since it was filtered.
+            return StepResult::Aborted;
+        }
+        let is_expiring = output.expired_end.is_some();
         let is_last = self.groups.len() == 1;
         let first_dirty = if is_last { self.offset_map.latest() + 1 } else { p.compaction.first_dirty };
         let replacement = Replacement::new(output.number, &output.segment, first_dirty);
@@ -343,6 +348,12 @@ impl Job {
         let sources = group.clone();
         let placed = cx.journal.append(entry, &[&payload]);
         cx.write_back.track(placed.ordinal, self.id);
+
+        // The replacement can no longer be aborted, so subscriptions must take it into account.
+        let compaction = &mut cx.partitions[self.id].compaction;
+        compaction.raise_compacted_end(replacement.segment.next_offset.max(self.offset_map.latest() + 1));
+        compaction.is_expiring = is_expiring;
+
         cx.slots.acquire(&mut cx.partitions[self.id]);
         self.stage = Stage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
         StepResult::Wait
@@ -386,6 +397,7 @@ impl Job {
         // Cached batches have the byte positions of the old segments.
         p.tail.drop_before(replacement.segment.next_offset, &mut cx.tails.pool);
         p.compaction.is_swapping = false;
+        p.compaction.is_expiring = false;
         p.compaction.file_generation += 1;
         cx.tails.memory -= memory - p.tail.memory();
         cx.reads.segments_replaced(
@@ -521,11 +533,17 @@ fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Resul
         delete_retention_ms: job.delete_retention_ms,
         is_discardable: job.transactions.advance_past(batch, &payload),
         keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
+        may_expire: p.compaction.may_expire(Offset(batch.next_offset())),
     };
     let outcome = filter::filter(batch, &payload, &job.offset_map, context)?;
     let processed = payload.len().max(batch.size());
     let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
-    output.is_changed |= !matches!(outcome, Outcome::Unchanged(_));
+    if !matches!(outcome, Outcome::Unchanged(_)) {
+        output.is_changed = true;
+        if context.may_expire && batch.attributes().has_delete_horizon() {
+            output.expired_end = Some(Offset(batch.next_offset()));
+        }
+    }
     match outcome {
         Outcome::Dropped => {}
         Outcome::Unchanged(newest) => output.append(batch.as_bytes(), newest),

@@ -22,6 +22,8 @@ pub(super) struct Output {
     pub(super) segment: Segment,
     /// Whether any batch was modified or dropped.
     pub(super) is_changed: bool,
+    /// The end of the last batch that may have lost a tombstone or marker to its delete horizon.
+    pub(super) expired_end: Option<Offset>,
     /// Buffered bytes, starting at file position `written`.
     pending: AlignedBuf,
     written: u64,
@@ -43,6 +45,7 @@ impl Output {
             number,
             segment: Segment::new(base_offset, created_ms),
             is_changed: false,
+            expired_end: None,
             pending: aligned_buffer(0, block),
             written: 0,
             block,

@@ -200,6 +200,7 @@ impl PartitionLog {
         self.segments.insert(first, Segment { aborted: replacement.aborted, ..new.restore() });
         self.compaction.cleanings = replacement.number;
         self.compaction.first_dirty = self.compaction.first_dirty.max(replacement.first_dirty);
+        self.compaction.raise_compacted_end(new.next_offset.max(replacement.first_dirty));
         Ok(sources)
     }
 }

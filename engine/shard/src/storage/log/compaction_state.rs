@@ -10,6 +10,13 @@ pub struct CompactionState {
     pub cleanings: u64,
     /// First offset that has not been compacted (Kafka's `cleaner-offset-checkpoint`).
     pub first_dirty: Offset,
+    /// From this offset on, the log is as its leaders wrote it. Below it, compaction here or on the replica that it was
+    /// copied from may have removed tombstones, markers and the first batches of leader epochs.
+    pub compacted_end: Offset,
+    /// Set by the replica layer: a follower still needs the tombstones and markers from this offset on, even expired ones.
+    pub retained_from: Option<Offset>,
+    /// A replacement that removes expired tombstones or markers is journaled, but reads still see its sources.
+    pub is_expiring: bool,
     /// The last number allocated by this process, committed or not.
     last_number: u64,
     /// A swap is in progress, so segment files must not be opened.
@@ -33,13 +40,29 @@ pub struct CompactionState {
 impl CompactionState {
     /// Restores the state from a checkpoint, assuming that nothing is sealed in the other slot.
     pub(in crate::storage) fn restore(saved: &PartitionCheckpoint) -> Self {
+        // The checkpoint tells only which segments are affected, so this may be too high by part of a segment.
+        let compacted = saved.sealed.iter().rfind(|segment| segment.cleaned > 0 || segment.has_gaps);
+        let sealed_end = compacted.map_or(Offset(0), |segment| segment.next_offset);
+        let segments_end = if saved.has_gaps { saved.flushed_offset } else { sealed_end };
+
         Self {
             cleanings: saved.cleanings,
             first_dirty: saved.first_dirty,
+            compacted_end: segments_end.max(saved.first_dirty),
             sealed: saved.flushed_segment,
             sealed_next: saved.flushed_segment,
             ..Self::default()
         }
+    }
+
+    /// Records that batches below `end` may have been removed or rewritten.
+    pub(in crate::storage) fn raise_compacted_end(&mut self, end: Offset) {
+        self.compacted_end = self.compacted_end.max(end);
+    }
+
+    /// Returns whether expired tombstones and markers below `end` may be removed.
+    pub(in crate::storage) fn may_expire(&self, end: Offset) -> bool {
+        self.retained_from.is_none_or(|retained_from| end <= retained_from)
     }
 
     /// Allocates a number for temporary files. Numbers are not reused, since old files may still await removal.

@@ -318,9 +318,12 @@ impl PartitionLog {
         self.segments.push_back(Segment::new(offset, now_ms));
     }
 
-    /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction.
+    /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction. The gap is empty if
+    /// only the batch at `offset` has lost records.
     pub(crate) fn skip_to(&mut self, offset: Offset) {
         self.log_end = offset;
+        // Only the batch after the gap shows which leader epoch is current there.
+        self.compaction.raise_compacted_end(offset + 1);
         let active = self.segments.back_mut().expect("a partition has a segment");
         (active.next_offset, active.has_gaps) = (offset, true);
     }
