@@ -4,6 +4,7 @@
 //! while keeping the rest.
 
 mod cluster;
+mod compaction;
 mod consumer_groups;
 mod fault_free;
 mod minority;
@@ -96,6 +97,8 @@ pub enum ClientPlan {
     AclProber,
     /// Imports a topic and checks the copy. It must not crash.
     Importer,
+    /// Overwrites, adds and deletes keys of a compacted topic.
+    KeyDeleter,
 }
 
 /// The nodes that a fault applies to, chosen when it is due. Replica roles refer to the first topic's first partition.
@@ -119,6 +122,8 @@ pub enum Target {
     TransactionCoordinator,
     /// The leader of the first partition of `__share_group_state`.
     ShareCoordinator,
+    /// The leader of the topic of [`ClientPlan::KeyDeleter`].
+    TombstoneLeader,
     /// The active controller.
     Controller,
 }

@@ -318,15 +318,22 @@ impl Partition {
             }
             _ => Ok(()),
         };
+
+        let mut contiguous_from = from;
         if log.config.cleanup_policy.compact || log.config.is_migrating {
-            // A follower cannot know the epochs of removed records.
-            let batches = log.tail.batches().iter().rev().take_while(|batch| batch.last_offset >= from);
-            batches.filter(|it| it.last_offset < end).try_for_each(|it| compare(it.last_offset, it.leader_epoch))
-        } else {
-            (from.0..end.0).map(Offset).try_for_each(|offset| {
-                compare(offset, log.epochs.epoch_at(offset).ok_or(format!("offset {offset} has no leader epoch"))?)
-            })
+            // A follower cannot know the epochs of removed records, so only batches count up to the last gap.
+            for batch in log.tail.batches().iter().rev().take_while(|batch| batch.last_offset >= from) {
+                for offset in batch.base_offset.max(from).0..end.min(batch.last_offset + 1).0 {
+                    compare(Offset(offset), batch.leader_epoch)?;
+                }
+            }
+            let sparse = log.segments.iter().rfind(|segment| segment.has_gaps || segment.cleaned > 0);
+            contiguous_from = sparse.map_or(from, |segment| segment.next_offset.max(from));
         }
+
+        (contiguous_from.0..end.0).map(Offset).try_for_each(|offset| {
+            compare(offset, log.epochs.epoch_at(offset).ok_or(format!("offset {offset} has no leader epoch"))?)
+        })
     }
 
     /// Checks that the running members of the ISR and ELR hold all committed records, and none below `deleted`.

@@ -103,7 +103,11 @@ impl Plan {
             (Duration::from_micros(random.within(&(from..length_us)) as u64), target, fault)
         });
         plan.set_workload(clients, timed.collect());
-        plan.with_some_transactions().with_some_consumer_protocol().with_optional_acls().with_some_epoch_producers()
+        plan.with_some_transactions()
+            .with_some_consumer_protocol()
+            .with_optional_acls()
+            .with_some_epoch_producers()
+            .with_some_compacted_moves()
     }
 
     /// Returns a plan with random timing, settings and clocks, but without topics, clients and faults.

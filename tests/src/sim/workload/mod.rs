@@ -10,6 +10,7 @@ mod duplicate_producer;
 mod epoch_producer;
 mod final_producer;
 mod importer;
+mod key_deleter;
 mod member;
 mod observer;
 mod operator;
@@ -38,6 +39,7 @@ pub use duplicate_producer::DuplicateProducer;
 pub use epoch_producer::{EpochProducer, EpochProducerPlan};
 pub use final_producer::FinalProducer;
 pub use importer::Importer;
+pub use key_deleter::{KeyDeleter, TOMBSTONE_TOPIC};
 pub use member::Member;
 pub use observer::{OBSERVED_GROUP, Observer};
 pub use operator::{Operation, Operator};
@@ -109,6 +111,8 @@ pub enum Role {
     QueueObserver(QueueObserver),
     /// Imports a topic and checks the copy.
     Importer(Importer),
+    /// Overwrites, adds and deletes keys.
+    KeyDeleter(KeyDeleter),
     /// Runs transactions.
     TransactionalProducer(TransactionalProducer),
     /// Delivers late requests and checks the effects of transactions.
@@ -135,6 +139,7 @@ impl Role {
             Self::Operator(role) => role.step(cx),
             Self::AclProber(role) => role.step(cx),
             Self::Importer(role) => role.step(cx),
+            Self::KeyDeleter(role) => role.step(cx),
             Self::Observer(role) => role.step(cx),
             Self::FinalProducer(role) => role.step(cx),
             Self::QueueMember(role) => role.step(cx),
@@ -155,6 +160,7 @@ impl Role {
             Self::Operator(role) => role.next_at(),
             Self::AclProber(role) => role.next_at(),
             Self::Importer(role) => role.next_at(),
+            Self::KeyDeleter(role) => role.next_at(),
             Self::Observer(role) => role.next_at(),
             Self::QueueMember(role) => role.next_at(),
             Self::QueueObserver(role) => role.next_at(),
@@ -186,6 +192,7 @@ impl Role {
             Self::Admin(role) => role.finish(),
             Self::AclProber(role) => role.finish(),
             Self::Importer(role) => role.finish(),
+            Self::KeyDeleter(role) => role.finish(),
             Self::Observer(role) => role.finish(),
             Self::QueueMember(role) => role.finish(),
             Self::TransactionalProducer(role) => role.finish(),
@@ -210,6 +217,7 @@ impl Role {
             Self::Producer(_) | Self::Observer(_) | Self::AclProber(_) | Self::QueueObserver(_) => None,
             Self::Operator(role) => role.pending_work(),
             Self::Importer(role) => role.pending_work(),
+            Self::KeyDeleter(_) => None,
             Self::FinalProducer(role) => role.pending_work(),
             Self::QueueMember(role) => role.pending_work(history),
             Self::TransactionalProducer(role) => role.pending_work(),

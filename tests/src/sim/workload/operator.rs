@@ -22,14 +22,18 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::NewRecord;
 
 use super::super::trace;
-use super::WorkloadContext;
+use super::{TOMBSTONE_TOPIC, WorkloadContext};
 
 /// The `timeout_ms` of requests.
 const TIMEOUT_MS: i32 = 2_000;
 
-/// Throttle rates in bytes per second. Producers may outpace the low one.
+/// Throttle rates in bytes per second. Producers may outpace the low ones.
+const LOWEST_RATE: &str = "1500";
 const LOW_RATE: &str = "20000";
 const HIGH_RATE: &str = "100000000";
+
+/// How long a compacted partition is not moved after a replica has left its ISR. The leader compacts meanwhile.
+const MOVE_DELAY: Duration = Duration::from_millis(2_500);
 
 /// Maximum number of requests in flight.
 const CALLS_MAX: usize = 4;
@@ -57,6 +61,8 @@ pub enum Operation {
     DeleteRecords,
     /// Removes a voter, or adds it back.
     ChangeVoters,
+    /// Takes the next step in moving a partition with a short `delete.retention.ms` to a new, often throttled leader.
+    MoveCompacted,
 }
 
 /// Sends random admin requests, drains a retiring broker, and elects leaders for partitions that have lost data.
@@ -68,12 +74,21 @@ pub struct Operator {
     next_at: Option<Duration>,
     /// Requests in flight, with the partition and offset of a DeleteRecords.
     calls: BTreeMap<CallId, Option<(i32, i64)>>,
+    /// When each topic of [`Operation::MoveCompacted`] was last seen with all its replicas in sync.
+    in_sync_at: BTreeMap<String, Duration>,
 }
 
 impl Operator {
     /// Creates a workload with a mean `interval` between requests.
     pub fn new(operations: Vec<Operation>, pinned: Option<String>, interval: Duration) -> Self {
-        Self { operations, pinned, interval, next_at: Some(interval), calls: BTreeMap::new() }
+        Self {
+            operations,
+            pinned,
+            interval,
+            next_at: Some(interval),
+            calls: BTreeMap::new(),
+            in_sync_at: BTreeMap::new(),
+        }
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
@@ -135,7 +150,7 @@ impl Operator {
         let (name, assignment) = (topic.name(), cx.random.one_of(topic.partitions()));
         let index = assignment.index.0;
         match *cx.random.one_of(&self.operations) {
-            Operation::Reassign if self.pinned.as_deref() == Some(name) => {}
+            Operation::Reassign if self.pinned.as_deref() == Some(name) || name == TOMBSTONE_TOPIC => {}
             Operation::Reassign if !assignment.adding.is_empty() && cx.random.chance(60) => {
                 self.reassign(name, index, None, cx)
             }
@@ -160,6 +175,50 @@ impl Operator {
             Operation::Churn => self.churn(image.topic_by_name(CHURN_TOPIC).is_some(), cx),
             Operation::DeleteRecords => self.delete_records(cx),
             Operation::ChangeVoters => self.change_voters(cx),
+            Operation::MoveCompacted => self.move_compacted(cx),
+        }
+    }
+
+    /// Adds a replica as the preferred leader, elects it, and removes another one once no broker is left to add. Replicas
+    /// that are out of sync stay, so that they return to a leader that has copied a compacted log.
+    fn move_compacted(&mut self, cx: &mut WorkloadContext<'_>) {
+        let image = cx.history.metadata.clone();
+        for topic in image.topics() {
+            let retention_ms = topic.configs().get("delete.retention.ms").and_then(|it| it.parse::<i64>().ok());
+            let (name, assignment) = (topic.name(), &topic.partitions()[0]);
+            let Some(leader) = assignment.leader else { continue };
+            if retention_ms.is_none_or(|ms| ms > 1_000) || !assignment.adding.is_empty() {
+                continue;
+            }
+
+            let is_complete = assignment.isr.len() == assignment.replicas.len();
+            if is_complete {
+                self.in_sync_at.insert(name.to_owned(), cx.now);
+            } else if self.in_sync_at.get(name).is_some_and(|at| cx.now < *at + MOVE_DELAY) {
+                continue;
+            }
+
+            let preferred = assignment.replicas[0];
+            if preferred != leader && assignment.isr.contains(&preferred) {
+                self.elect(PREFERRED_ELECTION, name, 0, cx);
+                continue;
+            }
+
+            let mut target: Vec<i32> = assignment.replicas.iter().map(|id| id.0).collect();
+            let count = target.len();
+            if count < 3 {
+                target = choose_brokers(target, count + 1, cx);
+            }
+            if target.len() > count {
+                target.rotate_right(1);
+                // A slow copy would not lead by the time that an absent replica returns.
+                let rate = if is_complete { *cx.random.one_of(&[LOWEST_RATE, LOW_RATE, HIGH_RATE]) } else { HIGH_RATE };
+                self.configure(TOPIC_RESOURCE, name, "leader.replication.throttled.replicas", "*", cx);
+                self.configure(BROKER_RESOURCE, &leader.to_string(), "leader.replication.throttled.rate", rate, cx);
+            } else if let Some(removed) = assignment.isr.iter().rfind(|id| **id != leader) {
+                target.retain(|id| *id != removed.0);
+            }
+            self.reassign(name, 0, Some(target), cx);
         }
     }
 
@@ -199,7 +258,9 @@ impl Operator {
     fn lift_throttles(&mut self, cx: &mut WorkloadContext<'_>) {
         for ((broker, key), value) in cx.history.metadata.per_broker_configs().clone() {
             // Only the broker itself accepts changes of its configuration.
-            if value == LOW_RATE && cx.history.metadata.brokers().get(&broker).is_some_and(|it| !it.is_fenced) {
+            if [LOWEST_RATE, LOW_RATE].contains(&value.as_str())
+                && cx.history.metadata.brokers().get(&broker).is_some_and(|it| !it.is_fenced)
+            {
                 self.configure(BROKER_RESOURCE, &broker.to_string(), &key, HIGH_RATE, cx);
             }
         }

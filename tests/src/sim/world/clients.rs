@@ -19,9 +19,9 @@ use super::super::plan::{ClientPlan, LONG_TIMEOUT, NodePlan};
 use super::super::random::Random;
 use super::super::timer::Timer;
 use super::super::workload::{
-    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, Member, Observer, Operator, PROBER,
-    PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role, SessionReader,
-    SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
+    AclProber, Admin, DuplicateProducer, EpochProducer, FinalProducer, Importer, KeyDeleter, Member, Observer,
+    Operator, PROBER, PipelinedProducer, Producer, ProducerPlan, QueueMember, QueueObserver, QuotaAdmin, Reader, Role,
+    SessionReader, SingleMemberGroup, TimestampLookup, TopicCreationRacer, TopicSetup, TopicSpec, TransactionObserver,
     TransactionalProducer, WorkloadContext,
 };
 use super::broker::PORT;
@@ -180,6 +180,15 @@ impl World {
                 Role::AclProber(AclProber::default())
             }
             ClientPlan::Importer => Role::Importer(Importer::new(self.senders)),
+            ClientPlan::KeyDeleter => {
+                // A retry on the next leader would hide a record that only the previous one has.
+                config.producer.acks = Acks::Leader;
+                config.producer.idempotent = false;
+                // Compaction removes small batches whole.
+                config.producer.linger = Duration::ZERO;
+                config.producer.batch_bytes = 256;
+                Role::KeyDeleter(KeyDeleter::default())
+            }
             ClientPlan::Observer => Role::Observer(Observer::default()),
             ClientPlan::QuotaAdmin => Role::QuotaAdmin(QuotaAdmin::new(self.plan.length)),
             ClientPlan::TopicCreationRacer => Role::TopicCreationRacer(TopicCreationRacer::default()),

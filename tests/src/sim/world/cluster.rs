@@ -10,7 +10,7 @@ use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRAN
 use super::super::plan::{Direction, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
-use super::super::workload::OBSERVED_GROUP;
+use super::super::workload::{OBSERVED_GROUP, TOMBSTONE_TOPIC};
 use super::{SimEvent, World};
 
 /// Time that the cluster has for each phase without faults.
@@ -220,6 +220,10 @@ impl World {
             Target::TransactionCoordinator => {
                 let partition = self.history.coordinator_partition(TRANSACTION_STATE_TOPIC, TARGET_TRANSACTIONAL_ID);
                 partition.and_then(|it| it.leader).map(|id| id.0 as usize).into_iter().collect()
+            }
+            Target::TombstoneLeader => {
+                let topic = self.history.metadata.topic_by_name(TOMBSTONE_TOPIC);
+                topic.and_then(|it| it.partitions()[0].leader).map(|id| id.0 as usize).into_iter().collect()
             }
             Target::Controller => self.controller().into_iter().collect(),
             Target::Nodes(mask) => (0..self.nodes.len()).filter(|node| mask >> node & 1 == 1).collect(),

@@ -99,6 +99,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if MUTANT && offset <= log.log_end || epoch == last_epoch && offset <= end {",
     },
     Mutant {
+        name: "copied-gaps-ignored",
+        breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
+        file: LEADER,
+        original: "offset >= log.compaction.compacted_end",
+        mutated: "offset >= (if MUTANT { log.compaction.first_dirty } else { log.compaction.compacted_end })",
+    },
+    Mutant {
+        name: "compaction-overtakes-follower",
+        breaks: "compaction removes the tombstones and markers that a follower has yet to copy",
+        file: "engine/shard/src/storage/log/compaction_state.rs",
+        original: "self.retained_from.is_none_or(",
+        mutated: "MUTANT || self.retained_from.is_none_or(",
+    },
+    Mutant {
         name: "ack-before-follower-sync",
         breaks: "a follower acknowledges records that are not yet durable",
         file: FETCHER,
