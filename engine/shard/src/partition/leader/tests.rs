@@ -38,6 +38,8 @@ enum Step {
     Deliver(usize),
     /// The leader applies the next metadata image.
     Learn,
+    /// The leader wants to remove a follower whose disk is nearly full.
+    Remove(usize),
     Fence(usize),
     Unfence(usize),
     /// A follower crashes, loses its records and registers again.
@@ -57,6 +59,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Step::Deliver(0)),
         1 => (1..4_usize).prop_map(Step::Deliver),
         6 => Just(Step::Learn),
+        1 => follower().prop_map(Step::Remove),
         1 => follower().prop_map(Step::Fence),
         3 => follower().prop_map(Step::Unfence),
         1 => follower().prop_map(Step::Crash),
@@ -181,7 +184,7 @@ impl Model {
 
         // As in `ReplicaTable::advance`.
         let previous = high_watermark(&self.log);
-        self.leader.update_joining(&self.log, &self.known);
+        self.leader.update_joining(&self.log, &self.known, &[]);
         self.log.replicated_end = self.leader.replicated_end(&self.log);
         self.leader.assert_high_watermark(&self.log, previous);
         if self.leader.propose_expansion(&self.log, &self.known) {
@@ -235,6 +238,11 @@ impl Model {
                 let assignment = &topic.partitions()[0];
                 self.log.leader_epoch = assignment.leader_epoch;
                 self.leader.update(now, &self.log, assignment, self.known.min_isr(topic, assignment));
+            }
+            Step::Remove(follower) => {
+                if self.leader.propose_removal(&self.log, &[id(follower)]) {
+                    self.proposals.extend(self.leader.proposal.clone());
+                }
             }
             Step::Fence(follower) => {
                 self.commit(MetadataRecord::FenceBrokers { brokers: vec![(id(follower), self.epoch(follower))] });
