@@ -16,7 +16,7 @@ use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 
 use super::affinity::Affinity;
-use crate::handlers::ApiSpec;
+use crate::handlers::{ApiSpec, Routing};
 use crate::io::{Piece, Pieces};
 use crate::limits;
 use crate::metrics::Received;
@@ -140,6 +140,11 @@ impl Connection {
     /// Whether no request is in flight or in the backlog.
     pub(crate) fn is_idle(&self) -> bool {
         self.slots.is_empty() && self.backlog.is_empty()
+    }
+
+    /// Whether an admin request for the metadata shard is in flight.
+    pub(super) fn has_admin_request(&self) -> bool {
+        !self.slots.is_empty() && ApiSpec::of_frame(&self.api).is_some_and(|api| api.routing == Routing::MetadataShard)
     }
 
     /// Whether the connection is throttled and has no request in flight.

@@ -42,7 +42,10 @@ impl Isolation {
         }
         self.check_at = now + Micros::from_millis(CHECK_INTERVAL_MS.into());
 
-        let drained = core::mem::take(&mut self.draining);
+        // An admin request times out by itself, with an error that names the cause. No further request starts meanwhile.
+        let mut drained = core::mem::take(&mut self.draining);
+        drained.retain(|id| connections.get_open(*id).is_some_and(|connection| !connection.has_admin_request()));
+
         for id in connections.ids() {
             if connections.get_open(id).is_some_and(|connection| now >= connection.last_progress + GRACE_PERIOD) {
                 // The throttle outlasts the next check, even if that is late.
