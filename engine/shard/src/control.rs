@@ -33,7 +33,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{MetadataChange, MetadataImage, encoding};
+use corelog_replication::metadata::{MetadataChange, MetadataImage, MetadataRecord, encoding};
 use corelog_replication::quorum::{self, Membership, MessageError, Role, Transmit};
 
 use crate::config::{BrokerConfig, ClusterConfig, Endpoint};
@@ -71,6 +71,8 @@ const LEADER_SILENCE_MAX: Micros = Micros::from_secs(1);
 const HANDOVER_TIMEOUT: Micros = Micros::from_secs(1);
 /// Maximum passes over the components per iteration. Remaining work is left for the next tick.
 const ROUNDS_MAX: usize = 4;
+/// Maximum submissions in [`Node::isr_shrinks`]. The shards repeat further ones.
+const ISR_SHRINKS_MAX: usize = 64;
 
 /// The state that the control plane's components borrow while processing an event.
 struct Context<'a> {
@@ -163,6 +165,9 @@ struct Node {
     log_progress: Progress,
     last_leader_contact: Option<Instant>,
     connectivity: Connectivity,
+    /// Submissions that remove followers from an ISR, until the next Raft message arrives. To a leader that can send but not
+    /// receive, all followers seem to lag. It would make itself the only eligible replica, and then be fenced.
+    isr_shrinks: Vec<Vec<MetadataRecord>>,
     /// The active controller according to another node.
     leader_hint: Option<(BrokerId, Endpoint)>,
     /// The last controller and term that were logged.
@@ -199,6 +204,7 @@ impl ControlPlane {
             log_progress: Progress::default(),
             last_leader_contact: None,
             connectivity: Connectivity::default(),
+            isr_shrinks: Vec::new(),
             leader_hint: None,
             announced: None,
             has_changed: true,
@@ -299,6 +305,12 @@ impl ControlPlane {
     }
 }
 
+fn shrinks_isr(records: &[MetadataRecord]) -> bool {
+    records.iter().any(|record| {
+        matches!(record, MetadataRecord::AlterIsr { changes, .. } if changes.iter().any(|it| !it.remove.is_empty()))
+    })
+}
+
 fn next_tick(log: &MetadataLog) -> Instant {
     Instant(log.quorum.next_timeout().as_micros() as u64)
 }
@@ -363,9 +375,10 @@ impl Node {
             Body::MetadataApplied(offset) => self.shards.handle_applied(from, offset),
             Body::Progress(sequence) => self.shards.handle_progress(cx.now, from, sequence),
             Body::Operation(id, operation) => self.requests.push(cx.now, id, operation),
+            Body::Submit(records) if !shrinks_isr(&records) => self.submit(cx, &records),
             Body::Submit(records) => {
-                if let (Some(leader), Ok(batch)) = (self.leader_route(cx), encoding::encode(&records)) {
-                    cx.send(leader, PeerMessage::Request { id: NO_RESPONSE, operation: Operation::Propose(batch) });
+                if self.isr_shrinks.len() < ISR_SHRINKS_MAX && !self.isr_shrinks.contains(&records) {
+                    self.isr_shrinks.push(records);
                 }
             }
             Body::WrittenBack => {
@@ -374,6 +387,13 @@ impl Node {
                 (self.phase, self.controller) = (Phase::ClosingLog, None);
             }
             other => panic!("the control plane received {other:?}"),
+        }
+    }
+
+    /// Sends records of a shard to the controller, if there is one. The shard repeats them until they are applied.
+    fn submit(&self, cx: &mut Context<'_>, records: &[MetadataRecord]) {
+        if let (Some(leader), Ok(batch)) = (self.leader_route(cx), encoding::encode(records)) {
+            cx.send(leader, PeerMessage::Request { id: NO_RESPONSE, operation: Operation::Propose(batch) });
         }
     }
 
@@ -444,6 +464,9 @@ impl Node {
         }
         if cx.log.quorum.leader() == Some(peer.node) {
             self.last_leader_contact = Some(cx.now);
+        }
+        for records in core::mem::take(&mut self.isr_shrinks) {
+            self.submit(cx, &records);
         }
     }
 
