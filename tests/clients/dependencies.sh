@@ -12,12 +12,15 @@ go_toolchain=go1.26.8
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
 
-# download_jars POM DIRECTORY: downloads the jars unless the pom is unchanged.
-download_jars() {
+# download_jars POM DIRECTORY: downloads the jars unless the pom is unchanged. Tests call this concurrently, and Maven's
+# local repository is not safe for that either, so one lock covers all directories.
+download_jars() { (flock 9 && download_jars_locked "$@") 9>"$cache/maven.lock"; }
+
+download_jars_locked() {
     cmp -s "$1" "$2/pom.xml" && return
     rm -rf "$2"
     mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
-        -DincludeScope=runtime "-DoutputDirectory=$2"
+        -DincludeScope=runtime "-DoutputDirectory=$2" || return
     cp "$1" "$2/pom.xml"
 }
 
