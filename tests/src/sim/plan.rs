@@ -46,9 +46,12 @@ pub const LONG_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Partition count of the wide topic, whose log tails together exceed a journal file.
 const WIDE_PARTITIONS: Range<usize> = 50..250;
 
+/// The path fragment that matches segments and their indexes.
+pub const SEGMENT_PATH: &str = "topics/";
+
 /// Choices of path fragment and disk latency multiplier.
 const SLOWDOWNS: [(&str, u64); 6] =
-    [("", 1), ("", 1), ("", 50), ("/journal-", 200), ("/checkpoint-", 5_000), ("topics/", 200)];
+    [("", 1), ("", 1), ("", 50), ("/journal-", 200), ("/checkpoint-", 5_000), (SEGMENT_PATH, 200)];
 
 /// A client's workload and parameters.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use corelog_replication::quorum::Role;
 use corelog_shard::storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
-use super::super::plan::{Direction, TARGET_TRANSACTIONAL_ID, Target};
+use super::super::plan::{Direction, SEGMENT_PATH, TARGET_TRANSACTIONAL_ID, Target};
 use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::{OBSERVED_GROUP, TOMBSTONE_TOPIC};
@@ -35,6 +35,7 @@ impl World {
         self.run_phase("forming the cluster", |world| world.pending_membership().or_else(|| world.pending_voters()));
         self.create_topics();
         self.run_faults();
+        self.end_slow_segment_io();
         self.run_phase("healing", |world| world.pending_membership().or_else(|| world.pending_replication(false)));
         self.finish_clients();
         self.run_phase("finishing the clients", |world| world.pending_work());
@@ -71,6 +72,19 @@ impl World {
             }
         }
         self.stop_and_compare();
+    }
+
+    /// Gives slow segment I/O its normal speed. Each small segment costs several syncs, so the clients can write faster than
+    /// such a disk creates segments. Its follower is then rightly out of sync for as long as they run.
+    fn end_slow_segment_io(&mut self) {
+        for (plan, node) in self.plan.nodes.iter_mut().zip(&mut self.nodes) {
+            if plan.disk_slowdown.0 == SEGMENT_PATH {
+                plan.disk_slowdown.1 = 1;
+                if let Some(disk) = &mut node.disk {
+                    disk.set_slowdown(SEGMENT_PATH, 1);
+                }
+            }
+        }
     }
 
     /// Runs until `pending` reports no work. A timeout is a liveness violation.
