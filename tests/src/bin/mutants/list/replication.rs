@@ -32,6 +32,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "MUTANT || cx.now >= since +",
     },
     Mutant {
+        name: "deaf-leader-shrinks-isr",
+        breaks: "a leader that can send but not receive removes its followers from the ISR before it is fenced",
+        file: "engine/shard/src/control.rs",
+        original: "Body::Submit(records) if !shrinks_isr(&records) =>",
+        mutated: "Body::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
+    },
+    Mutant {
         name: "isolated-node-keeps-clients",
         breaks: "a node that is cut off from the cluster keeps its client connections",
         file: "engine/shard/src/server/isolation.rs",
