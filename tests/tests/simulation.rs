@@ -69,6 +69,14 @@ fn cluster_invariants_hold() {
     check_seeds(&["--cluster"], 1, seeds);
 }
 
+/// Seeds that once failed. Each tests its case for as long as the plans are drawn in the same way.
+#[test]
+#[ignore = "full tier"]
+fn cluster_invariants_hold_for_regression_seeds() {
+    // Leaders on two shards admit more idempotent producers than the one shard of their follower can hold.
+    check_seeds(&["--cluster"], 500_132, 1);
+}
+
 #[test]
 #[ignore = "full tier"]
 fn invariants_hold_for_commit_seeds() {

@@ -94,6 +94,8 @@ struct Session {
     throttle: Option<u64>,
     /// The state of the disk that the leader knows.
     is_disk_low: bool,
+    /// The state of the producer limit that the leader knows.
+    is_at_producer_limit: bool,
     ping_at: Instant,
     /// In the future while an oversized frame is due.
     received_at: Instant,
@@ -149,6 +151,7 @@ impl Fetchers {
             unused: 0,
             throttle: None,
             is_disk_low: false,
+            is_at_producer_limit: false,
             ping_at: cx.now.monotonic + PING_INTERVAL,
             received_at: cx.now.monotonic,
         });
@@ -332,14 +335,25 @@ impl Session {
         let has_entries =
             !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
         let is_disk_low = cx.logs.is_disk_low();
-        let is_known = self.throttle == template.throttle && self.is_disk_low == is_disk_low;
+        let is_at_producer_limit = cx.logs.is_at_producer_limit();
+        let is_known = self.throttle == template.throttle
+            && self.is_disk_low == is_disk_low
+            && self.is_at_producer_limit == is_at_producer_limit;
         if !has_entries && !is_ping && credit < window / 4 && is_known {
             return None;
         }
         let (broker_epoch, throttle) = (template.broker_epoch, template.throttle);
         self.is_disk_low = is_disk_low;
-        let mut request =
-            Request { broker_epoch, credit: credit as u32, throttle, is_ping, is_disk_low, ..Request::default() };
+        self.is_at_producer_limit = is_at_producer_limit;
+        let mut request = Request {
+            broker_epoch,
+            credit: credit as u32,
+            throttle,
+            is_ping,
+            is_disk_low,
+            is_at_producer_limit,
+            ..Request::default()
+        };
         (self.outstanding, self.unused, self.throttle) = (self.outstanding + credit, self.unused + credit, throttle);
         if is_ping {
             self.ping_at = cx.now.monotonic + PING_INTERVAL;

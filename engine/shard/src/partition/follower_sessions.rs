@@ -135,6 +135,7 @@ impl FollowerSessions {
     pub(super) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, id: ConnectionId) {
         let Some(session) = self.sessions.remove(&id) else { return };
         self.update_low_disk_brokers(table);
+        table.set_at_producer_limit(cx.logs, id, false);
         for partition in table.ids() {
             if let Some(follower) = table.leader_mut(partition).and_then(|leader| leader.follower(session.follower))
                 && follower.stream.as_ref().is_some_and(|stream| stream.session == id)
@@ -255,6 +256,8 @@ impl Session {
         if self.is_disk_low && !table.low_disk_brokers.contains(&self.follower) {
             table.low_disk_brokers.push(self.follower);
         }
+        table.set_at_producer_limit(cx.logs, self.connection, request.is_at_producer_limit);
+
         for id in &request.cancellations {
             self.end_stream(cx, table, *id);
         }
@@ -285,6 +288,7 @@ impl Session {
         assert!(subscription.fetch_offset <= log.log_end, "an accepted follower is not ahead of its leader");
 
         let id = StreamId { leader_partition: partition.0, ..subscription.position.stream };
+        follower.session = Some(self.connection);
         self.schedule(follower.stream.insert(Stream {
             id,
             session: self.connection,

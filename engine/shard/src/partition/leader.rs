@@ -67,6 +67,8 @@ pub(super) struct Follower {
     /// Whether it reached the previous target within [`JOIN_LAG`].
     is_close: bool,
     pub(super) stream: Option<Stream>,
+    /// The session of its newest stream, even if that stream has ended.
+    pub(super) session: Option<ConnectionId>,
     /// The broker epoch and stream number of its newest subscription.
     last_subscription: (BrokerEpoch, u64),
     hold: Option<CompactionHold>,
@@ -324,6 +326,7 @@ impl Follower {
             target_since: now,
             is_close: false,
             stream: None,
+            session: None,
             last_subscription: (BrokerEpoch(0), 0),
             hold: None,
         }

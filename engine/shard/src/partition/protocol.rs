@@ -55,6 +55,8 @@ pub(super) struct Request {
     pub(super) is_ping: bool,
     /// The follower's disk is nearly full.
     pub(super) is_disk_low: bool,
+    /// The follower's shard has no room for new idempotent producers. In 0.2.0 this byte is padding, which is zero.
+    pub(super) is_at_producer_limit: bool,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) acks: Vec<Ack>,
     pub(super) cancellations: Vec<StreamId>,
@@ -317,6 +319,17 @@ mod tests {
             ("oversized", update(UpdateKind::Oversized(4))),
         ];
         corelog_harness::formats::assert_encodings_unchanged("replication-1", frames);
+    }
+
+    #[test]
+    fn producer_limit_occupies_only_a_padding_byte_of_the_released_request() {
+        let released = frame(sample_request().encode());
+        let at_limit = Request { is_at_producer_limit: true, ..sample_request() };
+        let extended = frame(at_limit.encode());
+
+        assert_eq!(released.len(), extended.len());
+        assert_eq!(released.iter().zip(&extended).filter(|(old, new)| old != new).count(), 1);
+        assert_eq!(Request::decode(&extended), Ok(at_limit));
     }
 
     #[test]

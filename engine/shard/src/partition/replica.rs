@@ -18,7 +18,7 @@ use crate::io::{Action, LogLevel, PeerAddress, PeerTarget};
 use crate::metadata::Metadata;
 use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::{LogStore, Lookup, PartitionId, TimestampTarget};
-use crate::types::{LeaderEpoch, Now, Offset, ShardId, ShardTopology};
+use crate::types::{ConnectionId, LeaderEpoch, Now, Offset, ShardId, ShardTopology};
 
 /// The shard state that replication borrows for the duration of one event.
 pub(crate) struct ReplicaContext<'a> {
@@ -177,6 +177,8 @@ pub(super) struct ReplicaTable {
     pub(super) unsent_proposals: BTreeSet<PartitionId>,
     /// The brokers that follow this shard and report that their disk is nearly full.
     pub(super) low_disk_brokers: BrokerList,
+    /// The sessions whose follower has no room for new idempotent producers.
+    sessions_at_producer_limit: Vec<ConnectionId>,
 }
 
 impl ReplicaTable {
@@ -244,6 +246,33 @@ impl ReplicaTable {
         let log = logs.partition(id);
         logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
         logs.set_retained_from(id, None);
+        logs.set_refuses_new_producers(id, false);
+    }
+
+    /// Records whether the follower on a session has room for new idempotent producers.
+    pub(super) fn set_at_producer_limit(&mut self, logs: &mut LogStore, session: ConnectionId, is_at_limit: bool) {
+        if self.sessions_at_producer_limit.contains(&session) == is_at_limit {
+            return;
+        }
+        if is_at_limit {
+            self.sessions_at_producer_limit.push(session);
+        } else {
+            self.sessions_at_producer_limit.retain(|it| *it != session);
+        }
+
+        for id in self.ids() {
+            self.update_producer_admission(logs, id);
+        }
+    }
+
+    /// Makes a leader refuse new producers while one of its followers has no room for them.
+    ///
+    /// A shard follows several leaders, which together could admit more producers than it can hold. It would then stay out
+    /// of the ISR for as long as new producers keep coming.
+    fn update_producer_admission(&self, logs: &mut LogStore, id: PartitionId) {
+        let Some(leader) = self.leader(id) else { return };
+        let mut sessions = leader.followers.iter().filter_map(|follower| follower.session);
+        logs.set_refuses_new_producers(id, sessions.any(|session| self.sessions_at_producer_limit.contains(&session)));
     }
 
     pub(super) fn take_offline(&mut self, logs: &mut LogStore, id: PartitionId) {
@@ -268,6 +297,9 @@ impl ReplicaTable {
         }
         if has_proposal {
             self.unsent_proposals.insert(id);
+        }
+        if !self.sessions_at_producer_limit.is_empty() {
+            self.update_producer_admission(cx.logs, id);
         }
     }
 }

@@ -94,7 +94,7 @@ impl Appender {
                 Ok(SequenceCheck::UnknownProducer) if producer.base_sequence < 0 => {}
                 Ok(SequenceCheck::UnknownProducer) => {
                     cx.refusals.check(now.monotonic, partition, producer)?;
-                    if cx.producer_limit.is_full() {
+                    if cx.producer_limit.is_full() || partition.refuses_new_producers {
                         return Err(AppendError::TooManyProducers);
                     }
                 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | above 1/2 of the limit | the producers that have been idle for the retry window are evicted, oldest first |
 //! | above 7/8 | so are recovered and copied producers that are that old by their timestamps |
-//! | the limit | leaders refuse new producers |
+//! | the limit | the partitions that the shard leads or follows refuse new producers |
 //! | 3/2 | followers stop copying a partition at a new producer, and states without a batch are evicted |
 //!
 //! Eviction starts early because a restart renews every window, and must leave room for new producers. Producers with an
@@ -77,7 +77,7 @@ impl ProducerLimit {
         self.count >= self.limit
     }
 
-    /// Returns whether followers must wait too. Their margin keeps them in sync with leaders that have fewer producers.
+    /// Returns whether followers must wait too. Their margin covers the time until their leaders learn of the limit.
     #[inline]
     pub(super) fn is_full_for_followers(&self) -> bool {
         self.count >= self.follower_limit()

@@ -686,6 +686,17 @@ impl LogStore {
         self.partitions[id].compaction.retained_from = offset;
     }
 
+    /// Makes appends refuse new idempotent producers, whatever room this shard has for them, or lifts that restriction.
+    pub(crate) fn set_refuses_new_producers(&mut self, id: PartitionId, refuses: bool) {
+        self.partitions[id].refuses_new_producers = refuses;
+    }
+
+    /// Returns whether this shard has no room for new idempotent producers.
+    #[inline]
+    pub(crate) fn is_at_producer_limit(&self) -> bool {
+        self.producer_limit.is_full()
+    }
+
     /// Reports a partition in [`LogEvents::advanced`].
     pub(crate) fn notify_advanced(&mut self, id: PartitionId) {
         self.events.advanced.push(id);

@@ -89,6 +89,8 @@ pub struct PartitionLog {
     pub tracked_ordinal: u64,
     /// Whether the tail cache counts it among the partitions with unflushed batches.
     pub(in crate::storage) is_counted_dirty: bool,
+    /// Whether a follower has no room for new idempotent producers.
+    pub(in crate::storage) refuses_new_producers: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
     pub unflushed_records: u64,
     /// Compaction progress.
@@ -188,6 +190,7 @@ impl PartitionLog {
             high_watermark_hint: Offset(0),
             tracked_ordinal: 0,
             is_counted_dirty: false,
+            refuses_new_producers: false,
             unflushed_records: 0,
             compaction: CompactionState::default(),
             log_start_pending: None,
