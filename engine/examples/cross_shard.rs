@@ -6,13 +6,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_base::io::{Action, Event};
+use corelog_base::types::{Now, ShardTopology};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, ShardSpec};
 use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::io::{Action, Event};
-use corelog_shard::types::{Now, ShardTopology};
 use nix::sys::resource::{UsageWho, getrusage};
 
 #[global_allocator]

@@ -4,34 +4,30 @@
 //! locked before anything is written to it.
 
 use std::fs::{File, TryLockError};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use corelog_replication::ids::{BrokerId, ClusterId};
-use corelog_shard::config::{
+use corelog_base::config::{
     BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads, TlsRole,
 };
-use corelog_shard::io::Action;
-use corelog_shard::limits::BATCH_BYTES_MAX;
-use corelog_shard::metrics::MetricsSnapshot;
+use corelog_base::io::Action;
+use corelog_base::limits::BATCH_BYTES_MAX;
+use corelog_base::metrics::MetricsSnapshot;
+use corelog_base::types::{Now, SHARDS_MAX};
+use corelog_metadata::ids::{BrokerId, ClusterId};
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{self, RecoveryEvent, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, StartError, StartErrorKind};
-use corelog_shard::storage::paths::TOPICS;
-use corelog_shard::types::{Now, SHARDS_MAX};
-
+use corelog_storage::paths::TOPICS;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer, console};
 use crate::config::host_name;
 use crate::log::log;
-use crate::log_dirs;
-use crate::membership;
 use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
@@ -46,8 +42,8 @@ use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
 use crate::sasl::{Sasl, SaslError};
-use crate::systemd;
 use crate::tls::{TlsError, TlsService};
+use crate::{log_dirs, membership, systemd};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -524,7 +520,7 @@ impl StateMachine for Machine {
         Machine::unsent_bytes(self)
     }
 
-    fn commit_phase(&self) -> corelog_shard::io::CommitPhase {
+    fn commit_phase(&self) -> corelog_base::io::CommitPhase {
         Machine::commit_phase(self)
     }
 
@@ -533,7 +529,7 @@ impl StateMachine for Machine {
     }
 
     fn record_elapsed(&mut self, now: Now, elapsed_us: u64) {
-        Machine::record_elapsed(self, now, corelog_shard::types::Micros(elapsed_us));
+        Machine::record_elapsed(self, now, corelog_base::types::Micros(elapsed_us));
     }
 
     fn prepare_snapshot(&mut self, now: Now) {

@@ -2,13 +2,17 @@
 //! memory size.
 //!
 //! Overrides take precedence over the environment, and the environment over the file. The keys are defined in
-//! [`corelog_shard::config`]. Values never appear in warnings, because an unknown key may hold a secret.
+//! [`corelog_base::config`]. Values never appear in warnings, because an unknown key may hold a secret.
 
 mod environment;
 mod properties;
 mod providers;
 
-use corelog_shard::config::{
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use corelog_base::config::{
     BrokerConfig, ConfigError, ConfigErrorKind, Hint, JAAS_FILE_KEY, MEMORY_BYTES_MIN, tolerates_unknown,
 };
 pub use environment::{Environment, process_environment};
@@ -16,9 +20,6 @@ use procfs::{Current, Meminfo};
 pub use properties::PropertyError;
 use properties::{Property, properties};
 use providers::Providers;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::path::{Path, PathBuf};
 
 /// The key that `--memory` sets.
 pub const MEMORY_KEY: &str = "corelog.memory.bytes";
@@ -275,8 +276,9 @@ pub fn machine_memory() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::io::Write;
+
+    use super::*;
 
     fn file(text: &str) -> tempfile::NamedTempFile {
         let mut file = tempfile::NamedTempFile::new().unwrap();

@@ -1,7 +1,7 @@
 //! Writes the log lines of the state machines, with a rate limit for level info.
 
-use corelog_shard::io::LogLevel;
-use corelog_shard::types::ShardTopology;
+use corelog_base::io::LogLevel;
+use corelog_base::types::ShardTopology;
 
 /// The target that the logger `corelog.shard` controls.
 const TARGET: &str = "corelog_engine::reactor";

@@ -5,9 +5,9 @@
 use std::io;
 use std::path::Path;
 
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::storage::log_dirs::{LogDirMarker, MARKER};
-use corelog_shard::storage::{paths, superblock};
+use corelog_base::config::BrokerConfig;
+use corelog_storage::log_dirs::{LogDirMarker, MARKER};
+use corelog_storage::{paths, superblock};
 
 use crate::broker::BrokerError;
 

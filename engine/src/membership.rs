@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::config::{ClusterConfig, TlsRole};
-use corelog_shard::ids::Ids;
+use corelog_base::config::{ClusterConfig, TlsRole};
+use corelog_base::ids::Ids;
+use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::shard::{StartError, StartErrorKind};
-use corelog_shard::storage::superblock::Superblock;
+use corelog_storage::superblock::Superblock;
 
 use crate::broker::BrokerError;
 use crate::net::listener::Listener;

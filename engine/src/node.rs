@@ -6,7 +6,7 @@
 //! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
 //! - A single standalone shard runs directly on the calling thread.
 //! - In a cluster, the control plane has a further reactor, and clients are accepted only after it reports
-//!   [`Action::Ready`](corelog_shard::io::Action::Ready).
+//!   [`Action::Ready`](corelog_base::io::Action::Ready).
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
-use corelog_shard::types::{ShardId, ShardTopology};
+use corelog_base::types::{ShardId, ShardTopology};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};

@@ -16,13 +16,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::config::{ClusterConfig, Endpoint, Secret, TlsRole};
-use corelog_shard::io::{
+use corelog_base::config::{ClusterConfig, Endpoint, Secret, TlsRole};
+use corelog_base::io::{
     ConnectError, ConnectId, PEER_VERSION_MAX, PEER_VERSION_MIN, PeerAddress, PeerIdentity, PeerTarget,
 };
-use corelog_shard::types::ShardId;
+use corelog_base::types::ShardId;
+use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_tls::{Session, SessionError};
+pub use discovery::DiscoveryError;
+use handshake::{HandshakeError, Hello, Role};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -33,8 +35,6 @@ use crate::net::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::random;
 use crate::tls::TlsListener;
 use crate::tls::channel::{TlsChannel, linger};
-pub use discovery::DiscoveryError;
-use handshake::{HandshakeError, Hello, Role};
 
 /// Time limit of a name lookup. A resolver tries each of up to three servers twice, for 5 s each.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);

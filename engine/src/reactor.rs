@@ -17,8 +17,8 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use corelog_shard::io::{Action, Event};
-use corelog_shard::types::{ConnectionId, ListenerId, Now, ShardId, ShardTopology};
+use corelog_base::io::{Action, Event};
+use corelog_base::types::{ConnectionId, ListenerId, Now, ShardId, ShardTopology};
 
 use self::batching::Batching;
 pub use self::config::ReactorConfig;

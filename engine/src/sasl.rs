@@ -5,19 +5,17 @@
 mod jwks;
 mod jwt;
 
-use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
-use std::thread;
+use std::{io, thread};
 
-use corelog_shard::config::{BrokerConfig, ConfigError};
-use corelog_shard::io::{Verification, Verified};
-use corelog_shard::types::ConnectionId;
-use nix::sys::eventfd::{EfdFlags, EventFd};
-
+use corelog_base::config::{BrokerConfig, ConfigError};
+use corelog_base::io::{Verification, Verified};
+use corelog_base::types::ConnectionId;
 pub use jwt::{KeySet, verify};
+use nix::sys::eventfd::{EfdFlags, EventFd};
 
 /// Verifications that may wait, for all shards together.
 const QUEUED_MAX: usize = 4096;
@@ -155,7 +153,7 @@ impl Verifier {
 
 #[cfg(test)]
 mod tests {
-    use corelog_shard::types::ListenerId;
+    use corelog_base::types::ListenerId;
     use corelog_wire::sasl::SecretBytes;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Counters kept by each reactor, reported in metrics and at shutdown.
 
-use corelog_shard::metrics::Window;
+use corelog_base::metrics::Window;
 
 /// Event loop counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
-use corelog_shard::config::{TlsRole, TlsSettings};
+use corelog_base::config::{TlsRole, TlsSettings};
 use corelog_tls::{ClientTls, ServerTls, Settings, SettingsError};
 
 /// Interval between checks for changed store files.

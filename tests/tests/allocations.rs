@@ -7,10 +7,10 @@
 
 use std::cell::Cell;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::types::{ConnectionId, Instant, Now};
+use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::types::{ConnectionId, Instant, Now};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};

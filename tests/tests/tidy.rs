@@ -17,29 +17,125 @@ const CRATES: &[(&str, &[&str])] = &[
     ("wire", &["wire/testing"]),
     ("wire/testing", &["wire"]),
     ("tests/harness", &[]),
-    ("replication", &["wire", "tests/harness"]),
     ("wire/tls", &[]),
-    ("tools/client", &["wire", "wire/tls"]),
-    ("engine/shard", &["wire", "replication", "tests/harness"]),
-    ("engine/console", &["wire", "wire/tls", "tools/client"]),
-    ("engine", &["wire", "wire/tls", "replication", "engine/shard", "engine/console", "tests/harness"]),
-    ("perf", &["tools/client", "engine"]),
-    ("perf/regression", &["wire", "replication", "engine/shard"]),
-    ("tools", &["wire", "replication", "tools/client", "engine/shard", "engine", "perf", "tests/harness"]),
-    ("tests", &["wire", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests/harness"]),
-    ("tests/compat", &["wire", "wire/testing", "tools/client", "tests"]),
+    ("wire/client", &["wire", "wire/tls"]),
+    ("replication/metadata", &["wire", "tests/harness"]),
+    ("engine/base", &["wire", "replication/metadata", "tests/harness"]),
+    ("engine/storage", &["wire", "replication/metadata", "engine/base", "tests/harness"]),
+    ("replication/control", &["wire", "replication/metadata", "engine/base", "engine/storage", "tests/harness"]),
+    (
+        "replication/partition",
+        &["wire", "replication/metadata", "engine/base", "engine/storage", "replication/control", "tests/harness"],
+    ),
+    (
+        "engine/coordinator",
+        &[
+            "wire",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "replication/partition",
+            "tests/harness",
+        ],
+    ),
+    (
+        "engine/shard",
+        &[
+            "wire",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "replication/partition",
+            "engine/coordinator",
+            "tests/harness",
+        ],
+    ),
+    ("engine/console", &["wire", "wire/tls", "wire/client"]),
+    (
+        "engine",
+        &[
+            "wire",
+            "wire/tls",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "engine/shard",
+            "engine/console",
+            "tests/harness",
+        ],
+    ),
+    ("perf", &["wire/client", "engine"]),
+    (
+        "perf/regression",
+        &["wire", "replication/metadata", "engine/base", "engine/storage", "replication/control", "engine/shard"],
+    ),
+    (
+        "tools",
+        &[
+            "wire",
+            "wire/client",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "engine/shard",
+            "engine",
+            "perf",
+            "tests/harness",
+        ],
+    ),
+    (
+        "tests",
+        &[
+            "wire",
+            "wire/testing",
+            "wire/client",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "engine/shard",
+            "engine",
+            "tests/harness",
+        ],
+    ),
+    ("tests/compat", &["wire", "wire/testing", "wire/client", "tests"]),
     (
         "tests/fuzz",
-        &["wire", "wire/tls", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests"],
+        &[
+            "wire",
+            "wire/tls",
+            "wire/testing",
+            "wire/client",
+            "replication/metadata",
+            "engine/base",
+            "engine/storage",
+            "replication/control",
+            "engine/shard",
+            "engine",
+            "tests",
+        ],
     ),
 ];
 
 /// The top-level modules of the shard, lowest first. Each may import only those before it.
-const SHARD_LAYERS: &str = "types limits pattern config io ids metrics storage metadata partition quota security \
-                            telemetry context coordinator share handlers server shard control node recovery";
+const SHARD_LAYERS: &str =
+    "purgatory fetch_session quota security telemetry context handlers server shard node recovery";
 
 /// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
-const SANS_IO: &[&str] = &["wire", "replication", "engine/shard"];
+const SANS_IO: &[&str] = &[
+    "wire",
+    "replication/metadata",
+    "engine/base",
+    "engine/storage",
+    "replication/control",
+    "replication/partition",
+    "engine/coordinator",
+    "engine/shard",
+];
 const IO_CRATES: &[&str] = &["axum", "clap", "core_affinity", "libc", "mimalloc", "nix", "rand", "tokio", "tracing"];
 
 /// Identifiers that may appear only under the given path prefixes. Tokio stays off the data path.
@@ -110,7 +206,7 @@ fn check_source(path: &str, text: &str) -> Vec<String> {
     }
     let module: Vec<_> =
         file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib"].contains(part)).collect();
-    if dir == "engine/shard" && module.first().is_some_and(|top| layer(top).is_none() && *top != "testing") {
+    if dir == "engine/shard" && module.first().is_some_and(|top| layer(top).is_none() && *top != "tests") {
         scan.violations.push(format!("{path}: add this module to SHARD_LAYERS"));
     }
     let in_test = module.iter().any(|part| matches!(*part, "tests" | "testing") || part.ends_with("_tests"));
@@ -290,28 +386,32 @@ fn third_party_packages() {
 fn detects_upward_imports() {
     for (source, count) in [
         ("use crate::server::KafkaServer;", 1),
-        ("use crate::{io::{Action, shard}, handlers::Table, shard};", 2),
-        ("fn f() { assert!(crate::partition::g()); }", 1),
+        ("use crate::{purgatory::{Action, shard}, handlers::Table, shard};", 2),
+        ("fn f() { assert!(crate::handlers::g()); }", 1),
         ("use super::super::server;", 1),
         ("mod inner { use super::super::super::server; }", 1),
         ("use crate::*;", 1),
         ("#[cfg(test)] mod tests {} use crate::server;", 1),
         ("struct S { #[cfg(test)] a: crate::server::A, b: crate::server::B }", 1),
-        ("use crate::{io, storage}; use super::recovery; // crate::server", 0),
+        ("use crate::{purgatory, quota}; use super::recovery; // crate::server", 0),
         ("mod inner { use super::super::recovery; }", 0),
         ("#[cfg(test)] mod tests { use crate::server; }", 0),
     ] {
-        assert_eq!(check_source("engine/shard/src/storage/log.rs", source).len(), count, "{source}");
+        assert_eq!(check_source("engine/shard/src/quota/rate.rs", source).len(), count, "{source}");
     }
-    let path = "engine/shard/src/storage/mod.rs";
-    assert_eq!(check_source(path, "\nuse super::server;"), [format!("{path}:2: upward import: storage -> server")]);
+    let path = "engine/shard/src/quota/mod.rs";
+    assert_eq!(check_source(path, "\nuse super::server;"), [format!("{path}:2: upward import: quota -> server")]);
 }
 
 #[test]
 fn detects_source_violations() {
     for (path, source, count) in [
-        ("replication/src/a.rs", "extern crate std; fn f() -> ::std::io::Error {}", 2),
-        ("replication/src/a.rs", "const S: &str = \"std::io\"; /* std::fs */ #[cfg(test)] extern crate std;", 0),
+        ("replication/metadata/src/a.rs", "extern crate std; fn f() -> ::std::io::Error {}", 2),
+        (
+            "replication/metadata/src/a.rs",
+            "const S: &str = \"std::io\"; /* std::fs */ #[cfg(test)] extern crate std;",
+            0,
+        ),
         ("wire/src/compression/gzip.rs", "use std::io::Read;", 0),
         ("engine/src/net.rs", "use glommio::Task; use {io_uring::opcode}; use tokio; unsafe fn f() {}", 4),
         ("engine/src/runtime/ring.rs", "use io_uring::IoUring; unsafe fn f() {}", 0),

@@ -13,12 +13,12 @@ mod segment;
 mod superblock;
 mod text;
 
-pub(crate) use report::Report;
-
-use corelog_shard::storage::paths::parse_cleaned_name;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+
+use corelog_storage::paths::parse_cleaned_name;
+pub(crate) use report::Report;
 
 /// Output verbosity.
 #[derive(Clone, Copy, Debug)]

@@ -1,14 +1,14 @@
 //! Logging to stderr, as text or as one JSON object per line.
 
-use crate::exit::Failure;
-use corelog_engine::runtime::stop::without_signals;
-use corelog_shard::config::Loggers;
-use serde_json::json;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
+
+use corelog_base::config::Loggers;
+use corelog_engine::runtime::stop::without_signals;
+use serde_json::json;
 use tracing::{Event, Level, Subscriber};
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::filter::{Targets, dynamic_filter_fn};
@@ -18,11 +18,13 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::exit::Failure;
+
 /// Log filter used without `--log` and `RUST_LOG`. The broker adds `corelog=info`.
 /// glommio warns if it cannot register its buffers, which are never used.
 pub(crate) const LOG_DEFAULT: &str = "warn,audit=info,glommio=error";
 
-/// The levels after `FATAL` in [`corelog_shard::config::LOG_LEVELS`].
+/// The levels after `FATAL` in [`corelog_base::config::LOG_LEVELS`].
 const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
 
 /// The environment variable that stands for `--log-format`.

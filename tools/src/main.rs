@@ -14,11 +14,12 @@ mod output;
 mod size;
 mod stall;
 
-use clap::{CommandFactory, Parser, Subcommand};
-use corelog_shard::config::Loggers;
-use exit::Failure;
 use std::process::ExitCode;
 use std::sync::Arc;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use corelog_base::config::Loggers;
+use exit::Failure;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

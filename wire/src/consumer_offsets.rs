@@ -1,9 +1,9 @@
 //! Record formats of the `__consumer_offsets` topic.
 //!
 //! Keys start with a 2-byte record type and values with a 2-byte version. A null value is a tombstone. This module has
-//! the records of offsets and classic groups, and [`modern`] and [`streams`] have the others.
+//! the records of offsets and classic groups, and [`heartbeat_protocol`] and [`streams`] have the others.
 
-pub mod modern;
+pub mod heartbeat_protocol;
 pub mod streams;
 
 use alloc::vec::Vec;
@@ -35,7 +35,7 @@ pub enum Key<'a> {
     OffsetCommit(OffsetCommitKey<'a>),
     /// A group; the value is a [`GroupMetadataValue`].
     GroupMetadata(GroupMetadataKey<'a>),
-    /// Another record type. See [`modern::ModernGroupKey`].
+    /// Another record type. See [`heartbeat_protocol::HeartbeatGroupKey`].
     Other(i16),
 }
 

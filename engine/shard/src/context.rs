@@ -1,27 +1,25 @@
-//! The shard state that coordinators, handlers and the server borrow while processing an event.
+//! The shard state that handlers and the server borrow while processing an event.
 
-use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::ConfigResource;
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{Action, LogLevel};
+use corelog_base::types::{Now, Session, ShardTopology};
+use corelog_control::metadata::Metadata;
+use corelog_partition::replica::ReplicaContext;
+use corelog_partition::replica_manager::Replicas;
+use corelog_partition::rpc::PartitionRpc;
+use corelog_partition::transactions::TransactionWrites;
+use corelog_storage::LogStore;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::FrameBuffer;
 
-use crate::config::{BrokerConfig, GroupConfig};
-use crate::io::{Action, LogLevel};
-use crate::metadata::Metadata;
-use crate::partition::calls::Calls;
-use crate::partition::replica::ReplicaContext;
-use crate::partition::replica_manager::Replicas;
-use crate::partition::transactions::TransactionWrites;
 use crate::quota::Quotas;
 use crate::security::authorizer::Operations;
 use crate::security::{AuditEvent, AuditLog, Authorizer, Resource};
-use crate::storage::LogStore;
-use crate::types::{Now, Session, ShardTopology};
 
 /// Shard state borrowed for the duration of one event.
 pub(crate) struct Context<'a> {
@@ -29,7 +27,7 @@ pub(crate) struct Context<'a> {
     pub(crate) topology: ShardTopology,
     pub(crate) logs: &'a mut LogStore,
     pub(crate) replicas: &'a mut Replicas,
-    pub(crate) calls: &'a mut Calls,
+    pub(crate) calls: &'a mut PartitionRpc,
     pub(crate) transaction_writes: &'a mut TransactionWrites,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
@@ -43,14 +41,20 @@ pub(crate) struct Context<'a> {
     pub(crate) actions: &'a mut Vec<Action>,
 }
 
-impl<'a> Context<'a> {
-    /// Returns a group's effective configuration. Parses its overrides, so keep the result off per-record paths.
-    pub(crate) fn group_config(&self, group: &str) -> Cow<'a, GroupConfig> {
-        let configs = self.metadata.image().resource_configs();
-        let overrides = if configs.is_empty() { None } else { configs.get(&ConfigResource::Group(group.into())) };
-        match overrides {
-            Some(overrides) => Cow::Owned(GroupConfig::with_overrides(self.config, overrides)),
-            None => Cow::Borrowed(&self.config.groups.defaults),
+impl Context<'_> {
+    /// Borrows the part of the state that the coordinators use.
+    #[inline]
+    pub(crate) fn for_coordinator(&mut self) -> corelog_coordinator::context::Context<'_> {
+        corelog_coordinator::context::Context {
+            now: self.now,
+            topology: self.topology,
+            logs: self.logs,
+            replicas: self.replicas,
+            calls: self.calls,
+            metadata: self.metadata,
+            authorizer: self.authorizer.map(|authorizer| authorizer as _),
+            config: self.config,
+            actions: self.actions,
         }
     }
 
@@ -61,7 +65,7 @@ impl<'a> Context<'a> {
     }
 
     /// Borrows the calls together with the state that routes them.
-    pub(crate) fn call_routing(&mut self) -> (&mut Calls, ReplicaContext<'_>) {
+    pub(crate) fn call_routing(&mut self) -> (&mut PartitionRpc, ReplicaContext<'_>) {
         let Self { now, topology, logs, calls, metadata, config, actions, .. } = self;
         (calls, ReplicaContext::new(*now, *topology, logs, metadata, config, actions))
     }

@@ -126,16 +126,14 @@ pub(crate) mod transactions {
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use access::{Access, access};
+use corelog_base::limits;
+use corelog_base::types::{Instant, Micros, ShardId};
+use corelog_coordinator::group::requests::GroupListing;
 use corelog_wire::acl::{AclOperation, ResourceType};
 use corelog_wire::api;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
-
-use crate::context::Context;
-use crate::coordinator::requests::GroupListing;
-use crate::limits;
-use crate::types::{Instant, Micros, ShardId};
-use access::{Access, access};
 use delayed::{
     DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
     delayed_operations,
@@ -144,6 +142,8 @@ pub(crate) use request::{Attempt, Request, RequestContext, RequestError};
 use response::Frame;
 pub(crate) use response::ReplyTo;
 pub(crate) use services::{Env, Identity, Services};
+
+use crate::context::Context;
 
 /// The signature of every API handler. An error closes the connection.
 pub(crate) type Handler =
@@ -336,17 +336,17 @@ delayed_operations! {
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
     DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
-    UnregisterBroker(cluster::unregister_broker::DelayedUnregisterBroker): [Decided];
-    DescribeQuorum(cluster::describe_quorum::DelayedDescribeQuorum): [Decided];
-    QuorumChange(cluster::quorum_changes::DelayedQuorumChange): [Decided];
-    AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
+    UnregisterBroker(cluster::unregister_broker::DelayedUnregisterBroker): [ProposalResult];
+    DescribeQuorum(cluster::describe_quorum::DelayedDescribeQuorum): [ProposalResult];
+    QuorumChange(cluster::quorum_changes::DelayedQuorumChange): [ProposalResult];
+    AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [ProposalResult];
     TlsCheck(configs::tls_check::DelayedTlsCheck): [TlsChecked];
-    ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
+    ConfigChanges(configs::config_changes::DelayedConfigChanges): [ProposalResult];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;
     DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
         gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
-    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided, Expired];
+    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [ProposalResult, Expired];
     GroupDescribe(groups::group_describe::DelayedGroupDescribe): [] gathers Vec<(usize, groups::group_describe::Described)>;
     GroupHeartbeat(groups::group_heartbeat::DelayedGroupHeartbeat): [Expired, GroupWritten];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
@@ -363,26 +363,26 @@ delayed_operations! {
     Fetch(records::fetch::DelayedFetch):
         [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
         gathers Vec<(usize, records::fetch::PartitionState)>;
-    InitProducerId(records::init_producer_id::DelayedInitProducerId): [Decided];
+    InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
     ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone]
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
     OffsetForLeaderEpoch(records::offset_for_leader_epoch::DelayedOffsetForLeaderEpoch): []
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
-    AclChanges(security::acl_changes::DelayedAclChanges): [Decided];
-    AlterScram(security::alter_user_scram_credentials::DelayedAlterScram): [Decided];
-    TokenChange(security::delegation_tokens::DelayedTokenChange): [Decided];
+    AclChanges(security::acl_changes::DelayedAclChanges): [ProposalResult];
+    AlterScram(security::alter_user_scram_credentials::DelayedAlterScram): [ProposalResult];
+    TokenChange(security::delegation_tokens::DelayedTokenChange): [ProposalResult];
     DescribeShareOffsets(share::describe_offsets::DelayedDescribeShareOffsets): [CallReturned]
         gathers Vec<(usize, share::describe_offsets::GroupOffsets)>;
     ShareFetch(share::fetch::DelayedShareFetch): [Expired, Interrupted, ShareReplied];
     ShareOffsetChange(share::change_offsets::DelayedShareOffsetChange): [GroupWritten];
     ShareState(share::state::DelayedShareState): [CallReturned];
-    CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
-    CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
-    DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
-    Metadata(topics::metadata::DelayedMetadata): [Decided, Expired];
-    PartitionChanges(topics::partition_changes::DelayedPartitionChanges): [Decided, Expired];
+    CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [ProposalResult, Expired];
+    CreateTopics(topics::create_topics::DelayedCreateTopics): [ProposalResult, Expired];
+    DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [ProposalResult, Expired];
+    Metadata(topics::metadata::DelayedMetadata): [ProposalResult, Expired];
+    PartitionChanges(topics::partition_changes::DelayedPartitionChanges): [ProposalResult, Expired];
     AddPartitions(transactions::add_partitions_to_txn::DelayedAddPartitions): [CallCompleted];
     DescribeTransactions(transactions::describe_transactions::DelayedDescribeTransactions): []
         gathers Vec<(usize, transactions::describe_transactions::Description)>;

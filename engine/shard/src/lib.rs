@@ -1,32 +1,23 @@
-//! The sans-I/O core of one shard: storage, partitions, coordinators and the Kafka API handlers.
+//! The sans-I/O core of one shard: the Kafka server and its API handlers, on top of partitions and coordinators.
 //!
 //! This crate has no I/O, clock, threads or entropy of its own. The reactor in `corelog-engine`, or the simulator,
-//! passes timestamped [`io::Event`]s to a [`shard::Shard`] and executes the resulting [`io::Action`]s. The crate's
+//! passes timestamped [`corelog_base::io::Event`]s to a [`shard::Shard`] and executes the resulting [`corelog_base::io::Action`]s. The crate's
 //! README specifies the on-disk formats and durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
 
-pub mod config;
 mod context;
-pub mod control;
-mod coordinator;
+mod fetch_session;
 mod handlers;
-pub mod ids;
-pub mod io;
-pub mod limits;
-pub mod metadata;
-pub mod metrics;
 pub mod node;
-mod partition;
-mod pattern;
+mod purgatory;
 mod quota;
 pub mod recovery;
 mod security;
 mod server;
 pub mod shard;
-mod share;
-pub mod storage;
 mod telemetry;
-pub mod types;
+#[cfg(test)]
+mod tests;

@@ -3,11 +3,14 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::control::ControlPlane;
-use crate::io::{Action, CommitPhase};
-use crate::metrics::MetricsSnapshot;
+use corelog_base::io::{Action, CommitPhase};
+use corelog_base::metrics::MetricsSnapshot;
+use corelog_base::types::{Instant, Micros, Now};
+use corelog_control::message::ControlMessage;
+use corelog_control::plane::ControlPlane;
+
+use crate::handlers::messages::ShardMessage;
 use crate::shard::{Event, Message, Shard};
-use crate::types::{Instant, Micros, Now};
 
 /// A state machine with its own reactor. Its position in the node's list is its mesh endpoint.
 pub enum Machine {
@@ -31,7 +34,7 @@ impl Machine {
     pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
         match self {
             Self::Shard(shard) => shard.handle(now, event, actions),
-            Self::Control(control) => control.handle(now, event, actions),
+            Self::Control(control) => control.handle(now, event.map_message(into_control_message), actions),
         }
     }
 
@@ -48,7 +51,7 @@ impl Machine {
     pub fn take_message(&mut self) -> Message {
         match self {
             Self::Shard(shard) => shard.take_message(),
-            Self::Control(control) => control.take_message(),
+            Self::Control(control) => Message(control.take_message().into()),
         }
     }
 
@@ -115,4 +118,9 @@ impl Machine {
     ) -> Option<usize> {
         self.as_shard()?.collect_partition_stats(from, partitions_max, metrics)
     }
+}
+
+fn into_control_message(message: Message) -> ControlMessage {
+    let ShardMessage::Control(message) = message.0 else { panic!("the control plane received {message:?}") };
+    message
 }

@@ -17,11 +17,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::{MetadataImage, QuotaEntity, QuotaLimit};
-
-use crate::config::BrokerConfig;
-use crate::limits;
-use crate::types::{Instant, Micros, Principal};
+use corelog_base::config::BrokerConfig;
+use corelog_base::limits;
+use corelog_base::types::{Instant, Micros, Principal};
+use corelog_metadata::{MetadataImage, QuotaEntity, QuotaLimit};
 use rate::{Rate, TokenBucket, Windows};
 pub(crate) use rules::Kind;
 use rules::{Level, Rules};

@@ -27,41 +27,41 @@ use core::cmp::Ordering;
 use core::fmt::Display;
 use core::ops::Range;
 
-use bytes::Bytes;
-use corelog_replication::controller::Rejection;
-use corelog_replication::quorum::ProposalId;
-use corelog_wire::api_key::ApiKey;
-use corelog_wire::error_code::{ErrorCode, ErrorCounts};
-
-use crate::config::BrokerConfig;
-use crate::context::Context;
-use crate::handlers::delayed::{
-    Acknowledged, CallCompleted, Decided, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
-    ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status, TlsChecked,
-    Trigger, Wait,
-};
-use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
-use crate::handlers::records::fetch::sub_fetch;
-use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
-use crate::io::{Action, LogLevel, Piece, Pieces, Verified};
-use crate::limits;
-use crate::metrics::ServerStats;
-use crate::partition::purgatory::{Purgatory, ReadWaiter};
-use crate::partition::transactions::Verdict;
-use crate::quota::Kind;
-use crate::security::AuditEvent;
-use crate::storage::{Fetched, LogEvents, PartitionId};
-use crate::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
 use affinity::{Affinity, Moves};
 use authentication::{Authenticator, Progress};
+use bytes::Bytes;
 use connection::Connection;
 use connections::Connections;
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{Action, LogLevel, Piece, Pieces, Verified};
+use corelog_base::limits;
+use corelog_base::metrics::ServerStats;
+use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::quorum::ProposalId;
+use corelog_partition::transactions::Verdict;
+use corelog_storage::{Fetched, LogEvents, PartitionId};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::{ErrorCode, ErrorCounts};
 use isolation::Isolation;
 use metadata_writes::MetadataWriteQueue;
 use read_memory::ReadMemory;
 use scatter_gather::ForwardedRequests;
 use scheduler::{Scheduler, Source, Task};
+
+use crate::context::Context;
+use crate::handlers::delayed::{
+    Acknowledged, CallCompleted, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
+    ProposalResult, ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBytes, RemoteReading, ShareReplied, Status,
+    TlsChecked, Trigger, Wait,
+};
+use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
+use crate::handlers::records::fetch::sub_fetch;
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
+use crate::purgatory::{Purgatory, ReadWaiter};
+use crate::quota::Kind;
+use crate::security::AuditEvent;
 
 /// Connections and in-flight requests of one shard.
 ///
@@ -258,7 +258,7 @@ impl KafkaServer {
             }
         }
         for id in self.purgatory.take_proposal_waiters(proposal) {
-            self.trigger(env, id, Trigger::Decided(Decided(proposal, result.clone())));
+            self.trigger(env, id, Trigger::ProposalResult(ProposalResult(proposal, result.clone())));
         }
     }
 
@@ -277,7 +277,9 @@ impl KafkaServer {
                     false => self.try_read(env, id),
                 }
             }
-            ShardRequest::Share(id, request) => env.services.shares.handle_request(&mut env.cx, id, request),
+            ShardRequest::Share(id, request) => {
+                env.services.shares.handle_request(&mut env.cx.for_coordinator(), id, request)
+            }
             ShardRequest::FetchDue(id) => self.trigger(env, id, Trigger::Interrupted(Interrupted)),
             ShardRequest::Cancel(id) => {
                 if let Some(operation) = self.purgatory.take(id) {

@@ -10,41 +10,43 @@ mod shard_sync;
 mod shutdown;
 mod stats;
 
-use crate::config::{BrokerConfig, ConnectionBounds};
-use crate::context::Context;
-pub use crate::coordinator::stats::{CommittedOffset, GroupStats};
-use crate::handlers::messages::Body;
-use crate::handlers::{Env, Services};
-use crate::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
-use crate::metadata::{Applied, Metadata};
-use crate::partition::calls::Calls;
-use crate::partition::replica::{self, ReplicaContext};
-use crate::partition::replica_manager::Replicas;
-use crate::partition::transactions::TransactionWrites;
-use crate::quota::Quotas;
-use crate::security::{AuditLog, Authorizer};
-use crate::server::KafkaServer;
-use crate::storage::superblock::Superblock;
-use crate::storage::{LogStore, Volume};
-use crate::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use corelog_replication::controller::Rejection;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
-use corelog_replication::quorum::{ProposalId, ProposeError};
-use corelog_wire::frame::FrameBuffer;
 
-pub use crate::handlers::messages::Message;
 use apply_metadata::ip_rates;
+use bytes::Bytes;
+use corelog_base::config::{BrokerConfig, ConnectionBounds};
+use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
+use corelog_base::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
+use corelog_control::message::ControlMessage;
+use corelog_control::metadata::{Applied, Metadata};
+pub use corelog_coordinator::group::stats::{CommittedOffset, GroupStats};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::quorum::{ProposalId, ProposeError};
+use corelog_metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
+use corelog_partition::replica::{self, ReplicaContext};
+use corelog_partition::replica_manager::Replicas;
+use corelog_partition::rpc::PartitionRpc;
+use corelog_partition::transactions::TransactionWrites;
+use corelog_storage::superblock::Superblock;
+use corelog_storage::{LogStore, Volume};
+use corelog_wire::frame::FrameBuffer;
 use shard_sync::ShardSync;
 use shutdown::Shutdown;
 
+use crate::context::Context;
+pub use crate::handlers::messages::Message;
+use crate::handlers::messages::ShardMessage;
+use crate::handlers::{Env, Services};
+use crate::quota::Quotas;
+use crate::security::{AuditLog, Authorizer};
+use crate::server::KafkaServer;
+
 /// The input of a [`Shard`].
-pub type Event = crate::io::Event<Message>;
+pub type Event = corelog_base::io::Event<Message>;
 
 /// Maximum passes over the components per iteration. Remaining work is left for the next iteration.
 const ROUNDS_MAX: usize = 8;
@@ -59,7 +61,7 @@ pub struct Shard {
     node: BrokerId,
     logs: LogStore,
     replicas: Replicas,
-    calls: Calls,
+    calls: PartitionRpc,
     transaction_writes: TransactionWrites,
     metadata: Metadata,
     server: KafkaServer,
@@ -109,7 +111,7 @@ impl Shard {
             node,
             logs,
             replicas,
-            calls: Calls::default(),
+            calls: PartitionRpc::default(),
             transaction_writes: TransactionWrites::default(),
             metadata,
             server,
@@ -135,8 +137,8 @@ impl Shard {
     }
 
     /// The high watermark of one of the [`Self::logs`], for tests and tools.
-    pub fn high_watermark(log: &crate::storage::log::partition_log::PartitionLog) -> crate::types::Offset {
-        crate::partition::replica::high_watermark(log)
+    pub fn high_watermark(log: &corelog_storage::log::partition_log::PartitionLog) -> corelog_base::types::Offset {
+        corelog_partition::replica::high_watermark(log)
     }
 
     /// The metadata, for tests and tools.
@@ -163,7 +165,7 @@ impl Shard {
     }
 
     /// Returns the effective settings of the node's TLS listeners.
-    pub fn tls_listeners(&self) -> Vec<crate::config::TlsSettings> {
+    pub fn tls_listeners(&self) -> Vec<corelog_base::config::TlsSettings> {
         self.config.tls_listeners()
     }
 
@@ -185,7 +187,7 @@ impl Shard {
                 server.handle_verified_login(&mut env, connection, result.map(|it| *it))
             }
             Event::ConnectionMoved { connection, state } => {
-                let Body::Moved(state) = state.0 else { panic!("not the payload of a move: {state:?}") };
+                let ShardMessage::Moved(state) = state.0 else { panic!("not the payload of a move: {state:?}") };
                 server.handle_connection_moved(&mut env, connection, *state);
             }
             Event::ConnectionClosed { connection } => {
@@ -209,13 +211,13 @@ impl Shard {
                 self.logs.reserve_for_transactions(coordinated);
                 self.logs.shrink_journal(now.monotonic, self.config.journal.shrink_delay, actions);
             }
-            Event::PeerConnected { connection, attempt: Some(attempt), .. } if Calls::owns_attempt(attempt) => {
+            Event::PeerConnected { connection, attempt: Some(attempt), .. } if PartitionRpc::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);
             }
-            Event::ConnectFailed { attempt, .. } if Calls::owns_attempt(attempt) => {
+            Event::ConnectFailed { attempt, .. } if PartitionRpc::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, None, env.cx.actions);
             }
-            Event::PeerFrame { connection, frame } if Calls::owns_frame(&frame) => {
+            Event::PeerFrame { connection, frame } if PartitionRpc::owns_frame(&frame) => {
                 env.cx.replicas.keep_alive(now.monotonic, connection);
                 env.cx.calls.handle_frame(connection, &frame, env.cx.actions);
             }
@@ -248,7 +250,7 @@ impl Shard {
     /// # Panics
     /// If there is no such action.
     pub fn take_message(&mut self) -> Message {
-        self.services.outbox.pop().expect("one message per Action::Send")
+        Message(self.services.outbox.pop().expect("one message per Action::Send"))
     }
 
     /// Ends an iteration. Call this after each batch of events and when the deadline has passed.
@@ -268,11 +270,11 @@ impl Shard {
             }
         }
         for (id, operation) in self.metadata.take_requests() {
-            self.services.outbox.send(self.topology.control_id(), Body::Operation(id, operation), actions);
+            self.services.outbox.send(self.topology.control_id(), ControlMessage::Operation(id, operation), actions);
         }
         if let Some(used) = self.quotas.poll_report(now.monotonic) {
             for to in self.topology.others() {
-                self.services.outbox.send(to, Body::QuotaUsage(used.clone()), actions);
+                self.services.outbox.send(to, ShardMessage::QuotaUsage(used.clone()), actions);
             }
         }
         self.audit.poll(now.monotonic, actions);
@@ -374,7 +376,7 @@ impl Shard {
 
     /// Opens a connection with an arbitrary session.
     #[cfg(test)]
-    pub(crate) fn open_session(&mut self, now: Now, id: crate::types::ConnectionId, session: Session) {
+    pub(crate) fn open_session(&mut self, now: Now, id: corelog_base::types::ConnectionId, session: Session) {
         let mut actions = Vec::new();
         let (server, _, mut env) = self.split(now, &mut actions);
         server.handle_connection_opened(&mut env, id, session);
@@ -395,14 +397,14 @@ impl Shard {
             }
             if events.acks {
                 // Apply durable coordinator writes before any client is told about them.
-                env.services.coordinator.apply_committed(&mut env.cx);
+                env.services.coordinator.apply_committed(&mut env.cx.for_coordinator());
             }
             for (read, result) in &events.reads {
-                env.services.coordinator.handle_read(&mut env.cx, *read, result);
-                env.services.transactions.handle_read(&mut env.cx, *read, result);
-                env.services.share_coordinator.handle_read(&mut env.cx, *read, result);
+                env.services.coordinator.handle_read(&mut env.cx.for_coordinator(), *read, result);
+                env.services.transactions.handle_read(&mut env.cx.for_coordinator(), *read, result);
+                env.services.share_coordinator.handle_read(&mut env.cx.for_coordinator(), *read, result);
             }
-            env.services.shares.handle_log_events(&env.cx, &events);
+            env.services.shares.handle_log_events(&env.cx.for_coordinator(), &events);
             server.handle_log_events(&mut env, &events);
             env.cx.logs.recycle_events(events);
         }
@@ -410,24 +412,24 @@ impl Shard {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
-        env.services.shares.poll(&mut env.cx);
+        env.services.shares.poll(&mut env.cx.for_coordinator());
         calls::poll(server, &mut env);
-        env.services.share_coordinator.poll(&mut env.cx);
+        env.services.share_coordinator.poll(&mut env.cx.for_coordinator());
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
-        env.services.coordinator.flush(&mut env.cx);
-        env.services.transactions.flush(&mut env.cx);
+        env.services.coordinator.flush(&mut env.cx.for_coordinator());
+        env.services.transactions.flush(&mut env.cx.for_coordinator());
         server.poll_requests(&mut env);
-        env.services.coordinator.poll(&mut env.cx);
+        env.services.coordinator.poll(&mut env.cx.for_coordinator());
         if env.services.coordinator.poll_state_topic_request() {
             env.services.create_share_state_topic(&mut env.cx);
         }
         env.services.poll_transactions(&mut env.cx);
-        env.services.shares.poll(&mut env.cx);
+        env.services.shares.poll(&mut env.cx.for_coordinator());
         server.poll_delayed(&mut env);
         if is_clustered {
             let (replicas, mut cx) = env.cx.replication();
             if let Some(records) = replicas.poll(&mut cx) {
-                env.services.outbox.send(env.cx.topology.control_id(), Body::Submit(records), env.cx.actions);
+                env.services.outbox.send(env.cx.topology.control_id(), ControlMessage::Submit(records), env.cx.actions);
             }
             env.cx.replicas.send_checks(env.cx.logs, env.cx.calls);
             announce_role_changes(server, &mut env);
@@ -436,64 +438,74 @@ impl Shard {
 
     fn handle_message(&mut self, now: Now, from: ShardId, message: Message, actions: &mut Vec<Action>) {
         match message.0 {
-            Body::Request { metadata_offset, request } => {
+            ShardMessage::Request { metadata_offset, request } => {
                 self.sync.defer(from, metadata_offset, request);
                 self.dispatch_deferred(now, from, actions);
             }
-            Body::Response(id, response) => {
+            ShardMessage::Response(id, response) => {
                 let (server, _, mut env) = self.split(now, actions);
                 server.handle_shard_response(&mut env, from, id, response);
             }
-            Body::Metadata(entry) => {
-                let delta = self.metadata.apply_committed(&entry);
-                self.follow(now, from, delta, actions);
-            }
-            Body::MetadataImage(image) => {
-                let delta = self.metadata.replace_image(&image);
-                self.follow(now, from, Ok(delta), actions);
-            }
-            Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
-            Body::Call(call) => self.calls.handle_shard_call(from, call),
-            Body::RequestProducerIds => self.services.producer_ids.requesters.push(from),
-            Body::CreateStreamsTopics(topics) => {
+            ShardMessage::Control(message) => self.handle_control_message(now, from, message, actions),
+            ShardMessage::Call(call) => self.calls.handle_shard_call(from, call),
+            ShardMessage::RequestProducerIds => self.services.producer_ids.requesters.push(from),
+            ShardMessage::CreateStreamsTopics(topics) => {
                 let (_, _, mut env) = self.split(now, actions);
                 topics.create(env.services, &mut env.cx);
             }
-            Body::CreateShareStateTopic => {
+            ShardMessage::CreateShareStateTopic => {
                 let (_, _, mut env) = self.split(now, actions);
                 env.services.create_share_state_topic(&mut env.cx);
             }
-            Body::ProducerIds(ids) => {
+            ShardMessage::ProducerIds(ids) => {
                 let (_, _, mut env) = self.split(now, actions);
-                env.services.transactions.handle_producer_ids(&mut env.cx, ids);
+                env.services.transactions.handle_producer_ids(&mut env.cx.for_coordinator(), ids);
             }
-            Body::Decided { id, result, status } => {
-                self.metadata.handle_decided(id, status);
-                self.handle_decision(now, id, &result, actions);
-            }
-            Body::Probe => self.services.outbox.send(from, Body::Progress(self.logs.journal_progress()), actions),
-            Body::Isolated(is_isolated) => {
-                self.replicas.set_isolated(is_isolated);
-                self.server.set_isolated(now.monotonic, is_isolated);
-            }
-            Body::Submit(_) | Body::Operation(..) | Body::Progress(_) => unreachable!("addressed to the control plane"),
-            Body::MoveRequest { connection, connections } => {
+            ShardMessage::MoveRequest { connection, connections } => {
                 let is_accepted = self.server.accepts_move(connections);
-                self.services.outbox.send(from, Body::MoveDecision { connection, is_accepted }, actions);
+                self.services.outbox.send(from, ShardMessage::MoveDecision { connection, is_accepted }, actions);
             }
-            Body::MoveDecision { connection, is_accepted } => {
+            ShardMessage::MoveDecision { connection, is_accepted } => {
                 let (server, _, mut env) = self.split(now, actions);
                 server.handle_move_decision(&mut env, connection, is_accepted.then_some(from));
             }
-            Body::Moved(_) => unreachable!("delivered with its connection"),
-            Body::Stop => {
+            ShardMessage::Moved(_) => unreachable!("delivered with its connection"),
+            ShardMessage::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
+            ShardMessage::Idle | ShardMessage::WriteBack => self.shutdown.handle_drained(),
+        }
+    }
+
+    fn handle_control_message(&mut self, now: Now, from: ShardId, message: ControlMessage, actions: &mut Vec<Action>) {
+        match message {
+            ControlMessage::Metadata(entry) => {
+                let delta = self.metadata.apply_committed(&entry);
+                self.follow(now, from, delta, actions);
+            }
+            ControlMessage::MetadataImage(image) => {
+                let delta = self.metadata.replace_image(&image);
+                self.follow(now, from, Ok(delta), actions);
+            }
+            ControlMessage::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
+            ControlMessage::ProposalResult { id, result, status } => {
+                self.metadata.handle_decided(id, status);
+                self.handle_decision(now, id, &result, actions);
+            }
+            ControlMessage::Probe => {
+                self.services.outbox.send(from, ControlMessage::Progress(self.logs.journal_progress()), actions)
+            }
+            ControlMessage::Isolated(is_isolated) => {
+                self.replicas.set_isolated(is_isolated);
+                self.server.set_isolated(now.monotonic, is_isolated);
+            }
+            ControlMessage::Stop => {
                 let (server, shutdown, mut env) = self.split(now, actions);
                 shutdown.begin(&mut env, server);
             }
-            Body::MetadataClosed => self.shutdown.handle_metadata_closed(),
-            Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
-            Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
-            Body::WrittenBack => self.shutdown.handle_written_back(),
+            ControlMessage::WrittenBack => self.shutdown.handle_written_back(),
+            ControlMessage::MetadataClosed => self.shutdown.handle_metadata_closed(),
+            ControlMessage::Submit(_) | ControlMessage::Operation(..) | ControlMessage::Progress(_) => {
+                unreachable!("addressed to the control plane")
+            }
         }
     }
 
@@ -506,7 +518,7 @@ impl Shard {
         actions: &mut Vec<Action>,
     ) {
         let _ = self.apply_metadata(now, delta, actions);
-        self.services.outbox.send(owner, Body::MetadataApplied(self.metadata.image().offset().0), actions);
+        self.services.outbox.send(owner, ControlMessage::MetadataApplied(self.metadata.image().offset().0), actions);
         for origin in self.topology.others() {
             self.dispatch_deferred(now, origin, actions);
         }
@@ -530,7 +542,7 @@ impl Shard {
         }
         let entry = Arc::new(entry);
         for to in self.topology.others() {
-            self.services.outbox.send(to, Body::Metadata(Arc::clone(&entry)), actions);
+            self.services.outbox.send(to, ControlMessage::Metadata(Arc::clone(&entry)), actions);
         }
         self.handle_applied(now, METADATA_SHARD, offset, actions);
     }
@@ -572,9 +584,9 @@ impl Shard {
 fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
     for (id, is_leadership_change) in env.cx.replicas.take_role_changes() {
         if is_leadership_change {
-            env.services.coordinator.handle_leadership_change(&mut env.cx, id);
-            env.services.transactions.handle_leadership_change(&mut env.cx, id);
-            env.services.share_coordinator.handle_leadership_change(&mut env.cx, id);
+            env.services.coordinator.handle_leadership_change(&mut env.cx.for_coordinator(), id);
+            env.services.transactions.handle_leadership_change(&mut env.cx.for_coordinator(), id);
+            env.services.share_coordinator.handle_leadership_change(&mut env.cx.for_coordinator(), id);
             env.services.shares.unload_log(id);
         }
         server.interrupt_watchers(env, id);

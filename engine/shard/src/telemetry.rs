@@ -14,13 +14,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+use corelog_base::config::{ClientMetricsConfig, MatchField};
+use corelog_base::ids::random_topic_id;
+use corelog_base::limits;
 use corelog_wire::compression::{Compression, CompressionError, decompress};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
-
-use crate::config::{ClientMetricsConfig, MatchField};
-use crate::ids::random_topic_id;
-use crate::limits;
 
 /// Push interval when no subscription matches. Same as in Kafka.
 const DEFAULT_INTERVAL_MS: u64 = 300_000;

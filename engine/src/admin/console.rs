@@ -11,10 +11,10 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use corelog_base::config::{BrokerConfig, TlsRole};
+use corelog_base::metrics::Histogram;
+use corelog_base::types::ListenerId;
 use corelog_console::{Access, Console, Core, Listener, PAGES, SAMPLE_INTERVAL, STYLE_SHEET, Sample, TlsSource};
-use corelog_shard::config::{BrokerConfig, TlsRole};
-use corelog_shard::metrics::Histogram;
-use corelog_shard::types::ListenerId;
 use corelog_wire::api_key::ApiKey;
 use tokio::sync::{Mutex, Semaphore};
 

@@ -2,11 +2,13 @@
 //!
 //! The providers' `param.*` restrictions are not applied. They protect against dynamic values, which are never resolved.
 
-use super::properties::properties;
-use super::{Environment, Setting, read_text};
-use corelog_shard::config::ConfigErrorKind;
 use std::collections::BTreeMap;
 use std::path::Path;
+
+use corelog_base::config::ConfigErrorKind;
+
+use super::properties::properties;
+use super::{Environment, Setting, read_text};
 
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
 

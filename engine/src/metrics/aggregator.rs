@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use corelog_shard::metrics::{ApiStats, Histogram, PartitionCounts, RequestStats};
+use corelog_base::metrics::{ApiStats, Histogram, PartitionCounts, RequestStats};
 use corelog_wire::api_key::ApiKey;
 
 use super::collector::{Phase, ReactorSnapshot};

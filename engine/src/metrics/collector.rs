@@ -4,13 +4,12 @@
 //! in a mailbox. Requests that arrive while a snapshot is being built are coalesced.
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::{fmt, io};
 
-use corelog_shard::metrics::MetricsSnapshot;
+use corelog_base::metrics::MetricsSnapshot;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::backend::IoBackend;

@@ -11,10 +11,9 @@ mod share;
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::{ClusterStats, Histogram, PartitionStats};
+use corelog_base::metrics::{ClusterStats, Histogram, PartitionStats};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 

@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
-use corelog_shard::io::Pieces;
-use corelog_shard::types::{ConnectionId, ListenerId};
+use corelog_base::io::Pieces;
+use corelog_base::types::{ConnectionId, ListenerId};
 use corelog_wire::frame::FrameError;
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;

@@ -13,9 +13,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
-use corelog_shard::io::{ConnectId, PeerIdentity, Pieces, TlsCheckId};
-use corelog_shard::limits::OVERSIZED_BYTES;
-use corelog_shard::types::{ConnectionId, Instant, ListenerId, Principal, ShardId};
+use corelog_base::io::{ConnectId, PeerIdentity, Pieces, TlsCheckId};
+use corelog_base::limits::OVERSIZED_BYTES;
+use corelog_base::types::{ConnectionId, Instant, ListenerId, Principal, ShardId};
 use slab::Slab;
 
 use super::admission::Admission;

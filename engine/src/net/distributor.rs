@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use corelog_shard::types::ListenerId;
+use corelog_base::types::ListenerId;
 use nix::errno::Errno;
 
 use super::connections::AcceptedConnection;
@@ -233,9 +233,10 @@ impl ConnectionDistributor {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{SocketAddr, TcpStream};
+
     use super::*;
     use crate::net::limiter::ConnectionQuota;
-    use std::net::{SocketAddr, TcpStream};
 
     struct Node {
         distributor: ConnectionDistributor,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use corelog_shard::config::ConnectionBounds;
+use corelog_base::config::ConnectionBounds;
 
 use crate::runtime::slot::Slot;
 

@@ -3,13 +3,12 @@
 //! `SO_REUSEPORT` is not used: it would let a second broker bind the port, and it balances few connections poorly. When
 //! descriptors run out, accepting backs off and clients wait in the backlog.
 
-use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use corelog_shard::types::ListenerId;
+use corelog_base::types::ListenerId;
 use nix::errno::Errno;
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 

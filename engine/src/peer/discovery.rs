@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use corelog_replication::ids::{BrokerId, ClusterId};
-use corelog_shard::config::{ClusterConfig, Endpoint};
+use corelog_base::config::{ClusterConfig, Endpoint};
+use corelog_metadata::ids::{BrokerId, ClusterId};
 
 use super::handshake::Hello;
 

@@ -16,9 +16,9 @@
 use std::io;
 
 use bytes::{Buf, BufMut};
-use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::io::{PeerIdentity, PeerTarget};
-use corelog_shard::types::ShardId;
+use corelog_base::io::{PeerIdentity, PeerTarget};
+use corelog_base::types::ShardId;
+use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_tls::SessionError;
 use hmac_sha256::HMAC;
 

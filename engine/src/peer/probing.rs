@@ -6,8 +6,8 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_replication::ids::ClusterId;
-use corelog_shard::config::{ClusterConfig, Endpoint};
+use corelog_base::config::{ClusterConfig, Endpoint};
+use corelog_metadata::ids::ClusterId;
 
 use super::discovery::{Decision, Discovery, DiscoveryError, Response, Round, SeedProbes};
 use super::handshake::{self, HandshakeError, Hello, Role};

@@ -8,7 +8,7 @@
 //! - Nothing is delayed for a while after a request that did not depend on a commit.
 //! - No completion waits longer than [`WAIT_MAX_US`].
 
-use corelog_shard::io::CommitPhase;
+use corelog_base::io::CommitPhase;
 
 /// The number of completions that ends a batched wait.
 const COMPLETIONS: usize = 32;

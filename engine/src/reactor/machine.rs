@@ -1,8 +1,8 @@
 //! The interface between a reactor and the logic that it drives.
 
-use corelog_shard::io::{Action, CommitPhase, Event};
-use corelog_shard::metrics::MetricsSnapshot;
-use corelog_shard::types::Now;
+use corelog_base::io::{Action, CommitPhase, Event};
+use corelog_base::metrics::MetricsSnapshot;
+use corelog_base::types::Now;
 
 /// The sans-I/O logic that a reactor drives: a shard or a test double.
 pub trait StateMachine {

@@ -1,6 +1,6 @@
 //! Monotonic, wall and thread CPU clocks.
 
-use corelog_shard::types::{Instant, Now};
+use corelog_base::types::{Instant, Now};
 use nix::time::{ClockId, clock_gettime};
 
 /// Reads the monotonic clock and the wall clock.

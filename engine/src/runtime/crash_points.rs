@@ -10,7 +10,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use corelog_shard::io::Step;
+use corelog_base::io::Step;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

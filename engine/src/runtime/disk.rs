@@ -9,9 +9,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_shard::io::{DirEntry, Disk, IoError, Step};
-use corelog_shard::storage::log_dirs::MARKER;
-use corelog_shard::storage::paths::{is_partition_dir, log_dir};
+use corelog_base::io::{DirEntry, Disk, IoError, Step};
+use corelog_storage::log_dirs::MARKER;
+use corelog_storage::paths::{is_partition_dir, log_dir};
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag};

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 
 use bytes::Bytes;
-use corelog_shard::io::{FileId, IoError, OpId, OpenMode, Step, Steps, WRITE_PIECE_BYTES};
+use corelog_base::io::{FileId, IoError, OpId, OpenMode, Step, Steps, WRITE_PIECE_BYTES};
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_shard::io::{Disk, EWOULDBLOCK, FileId, IoError, OpId, OpenMode, Step};
+use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpId, OpenMode, Step};
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 
@@ -403,11 +403,11 @@ fn full_device_fails_the_step() {
         Step::Open { file: FileId(1), path: format!("{name}/full"), mode },
         Step::Write { file: FileId(1), offset: 0, data: vec![Bytes::from_static(b"x")].into(), durable: false },
     ];
-    assert_eq!(disk.chain(steps.clone()), Err((1, corelog_shard::io::ENOSPC)));
+    assert_eq!(disk.chain(steps.clone()), Err((1, corelog_base::io::ENOSPC)));
     for features in Features::ALL {
         assert_eq!(
             RingRunner::new(Path::new("/tmp"), features).chain(steps.clone()),
-            Err((1, corelog_shard::io::ENOSPC))
+            Err((1, corelog_base::io::ENOSPC))
         );
     }
 }

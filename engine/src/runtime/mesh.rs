@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corelog_shard::types::ShardId;
+use corelog_base::types::ShardId;
 
 use super::notifier::Notifier;
 use super::slot::Slot;

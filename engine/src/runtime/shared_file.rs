@@ -1,4 +1,4 @@
-//! Files whose lifetime is tied to a lease ([`Step::Share`](corelog_shard::io::Step::Share)), and their read buffers.
+//! Files whose lifetime is tied to a lease ([`Step::Share`](corelog_base::io::Step::Share)), and their read buffers.
 //!
 //! A lease owns its descriptor, and its bytes are the descriptor's number. Any reactor can therefore send from the file.
 
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 
 use bytes::Bytes;
-use corelog_shard::io::SharedFile;
+use corelog_base::io::SharedFile;
 use corelog_wire::buffer::AlignedBuf;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 

@@ -16,7 +16,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
-use corelog_shard::io::FileRange;
+use corelog_base::io::FileRange;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag};
 use nix::libc;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use corelog_shard::config::OAuthConfig;
-use corelog_shard::io::Claims;
+use corelog_base::config::OAuthConfig;
+use corelog_base::io::Claims;
 
 use super::SaslError;
 use super::jwt::{self, KeySet};

@@ -2,8 +2,8 @@
 //!
 //! Only asymmetric algorithms are accepted, and only with a key of their type. The shard checks a token's times.
 
-use corelog_shard::config::OAuthConfig;
-use corelog_shard::io::Claims;
+use corelog_base::config::OAuthConfig;
+use corelog_base::io::Claims;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};

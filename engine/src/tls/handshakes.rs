@@ -14,9 +14,9 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_shard::config::TlsRole;
-use corelog_shard::io::{TlsCheckId, TlsUpdate};
-use corelog_shard::types::{ListenerId, Principal};
+use corelog_base::config::TlsRole;
+use corelog_base::io::{TlsCheckId, TlsUpdate};
+use corelog_base::types::{ListenerId, Principal};
 use corelog_tls::Session;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use tokio::sync::Semaphore;
@@ -110,7 +110,7 @@ impl Handshakes {
         assert!(self.connections.send((stream, client, listener)).is_ok(), "the handshake thread has ended");
     }
 
-    /// Executes [`Action::LoadTls`](corelog_shard::io::Action::LoadTls).
+    /// Executes [`Action::LoadTls`](corelog_base::io::Action::LoadTls).
     pub(crate) fn load(&self, TlsUpdate { listeners, check }: TlsUpdate) {
         let sender = self.sender.clone();
         match check {

@@ -10,12 +10,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_base::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, SharedFile, Step};
+use corelog_base::types::{ConnectionId, Now};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::reactor::{self, Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, SharedFile, Step};
-use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 
 /// A file, a position and a length.
@@ -239,7 +239,7 @@ impl EchoServer {
             let handle = stop.handle();
             let mut disk = DirectDisk::open(&path).unwrap();
             let open = Step::Open { file: FILE, path: "f".into(), mode: OpenMode::WRITE };
-            corelog_shard::io::Disk::run(&mut disk, open).unwrap();
+            corelog_base::io::Disk::run(&mut disk, open).unwrap();
             reactor::run(config, vec![listener], disk.into_files(), Echo::default(), stop, |address| {
                 ready.send((address, handle)).unwrap();
             })

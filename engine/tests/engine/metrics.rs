@@ -7,6 +7,9 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use corelog_base::io::{Action, Event};
+use corelog_base::metrics::{MetricsSnapshot, PartitionCounts, TopicStats};
+use corelog_base::types::{Now, ShardTopology};
 use corelog_engine::admin::AdminServer;
 use corelog_engine::metrics::{MetricsCollector, Phase};
 use corelog_engine::net::listener::Listener;
@@ -15,9 +18,6 @@ use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, Event};
-use corelog_shard::metrics::{MetricsSnapshot, PartitionCounts, TopicStats};
-use corelog_shard::types::{Now, ShardTopology};
 use corelog_wire::ids::TopicId;
 
 const ANY_PORT: &str = "127.0.0.1:0";

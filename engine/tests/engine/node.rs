@@ -7,8 +7,9 @@ use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::echo::{Client, HEAD, request};
 use bytes::Bytes;
+use corelog_base::io::{Action, Disk, Event, FileId, OpId, OpenMode, Piece, Step};
+use corelog_base::types::{ConnectionId, Now, ShardId, ShardTopology};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, ShardSpec};
 use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig, ReactorStats, StateMachine};
@@ -16,8 +17,8 @@ use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_harness::wait_until;
-use corelog_shard::io::{Action, Disk, Event, FileId, OpId, OpenMode, Piece, Step};
-use corelog_shard::types::{ConnectionId, Now, ShardId, ShardTopology};
+
+use crate::echo::{Client, HEAD, request};
 
 const MIB: usize = 1 << 20;
 

@@ -5,6 +5,9 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
+use corelog_base::config::{ClusterConfig, Endpoint};
+use corelog_base::io::{Action, ConnectError, ConnectId, Event, PeerAddress, PeerTarget, Piece};
+use corelog_base::types::{ConnectionId, Now, ShardId};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, ShardSpec};
 use corelog_engine::peer::PeerTransport;
@@ -14,10 +17,7 @@ use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_harness::WAIT_MAX;
-use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId};
-use corelog_shard::config::{ClusterConfig, Endpoint};
-use corelog_shard::io::{Action, ConnectError, ConnectId, Event, PeerAddress, PeerTarget, Piece};
-use corelog_shard::types::{ConnectionId, Now, ShardId};
+use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 
 const MIB: usize = 1 << 20;
 const FRAME_BYTES_MAX: usize = 8 * MIB;

@@ -3,12 +3,13 @@
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 
-use crate::echo::{Client, EchoServer, HEAD, request};
-use crate::{on_each_backend, sleep_until};
+use corelog_base::config::BrokerConfig;
 use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig};
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::sasl::Sasl;
-use corelog_shard::config::BrokerConfig;
+
+use crate::echo::{Client, EchoServer, HEAD, request};
+use crate::{on_each_backend, sleep_until};
 
 const MIB: usize = 1 << 20;
 

@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use corelog_base::config::{TlsRole, TlsSettings};
+use corelog_base::types::ListenerId;
 use corelog_engine::reactor::{ConnectionLimits, ReactorConfig};
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::tls::TlsService;
-use corelog_shard::config::{TlsRole, TlsSettings};
-use corelog_shard::types::ListenerId;
 use corelog_tls::{ClientTls, Session, Stream, encrypted_bytes_max};
 
 use crate::echo::{EchoServer, HEAD, request};

@@ -6,14 +6,14 @@
 #![expect(missing_docs, reason = "the gungraun macros generate public items")]
 
 use bytes::Bytes;
+use corelog_base::config::TopicConfig;
+use corelog_base::types::ConnectionId;
+use corelog_metadata::ids::{BrokerId, LeaderEpoch, PartitionIndex};
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_regression::broker::{Broker, START, frame, logs, request_event};
 use corelog_regression::cluster::Cluster;
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionIndex};
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::TopicConfig;
 use corelog_shard::shard::Event;
-use corelog_shard::storage::{LogStore, PartitionId};
-use corelog_shard::types::ConnectionId;
+use corelog_storage::{LogStore, PartitionId};
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 use corelog_wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
 use corelog_wire::api::end_txn::{EndTxnRequest, EndTxnResponse};

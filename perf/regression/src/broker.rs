@@ -6,13 +6,13 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
-use corelog_replication::metadata::MetadataRecord;
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step};
+use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step};
+use corelog_base::types::{ConnectionId, Instant, ListenerId, Now, Principal};
+use corelog_metadata::MetadataRecord;
 use corelog_shard::recovery::{StartOptions, recover, start};
 use corelog_shard::shard::{Event, Shard};
-use corelog_shard::storage::{LogStore, Volume};
-use corelog_shard::types::{ConnectionId, Instant, ListenerId, Now, Principal};
+use corelog_storage::{LogStore, Volume};
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
@@ -221,8 +221,9 @@ impl Disk for NullDisk {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use corelog_wire::api::find_coordinator::FindCoordinatorRequest;
+
+    use super::*;
 
     #[test]
     fn responds_after_commit() {

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use corelog_replication::ids::{BrokerId, DirectoryId};
-use corelog_shard::io::{Action, PEER_VERSION_MAX, PeerIdentity, PeerTarget, Pieces};
+use corelog_base::io::{Action, PEER_VERSION_MAX, PeerIdentity, PeerTarget, Pieces};
+use corelog_base::types::{ConnectionId, Now, ShardId};
+use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, start_node};
 use corelog_shard::shard::Event;
-use corelog_shard::types::{ConnectionId, Now, ShardId};
 
 use crate::broker::{DISK_BYTES, NullDisk, START, concat, config, opened, options};
 
@@ -158,7 +158,7 @@ impl Cluster {
                     }
                 };
                 if to / 2 == index / 2 {
-                    let error = corelog_shard::io::ConnectError::Rejected("own address".to_owned());
+                    let error = corelog_base::io::ConnectError::Rejected("own address".to_owned());
                     return events.push(Event::ConnectFailed { attempt, error });
                 }
                 let (near, far) = (self.new_connection(index), self.new_connection(to));

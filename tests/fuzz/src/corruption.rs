@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use corelog_shard::storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, next_entry};
+use corelog_storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, next_entry};
 
 use crate::disk::BLOCK;
 

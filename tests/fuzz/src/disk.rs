@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_shard::io::{DirEntry, Disk, EEXIST, ENOENT, ENOSPC, FileId, FileRange, IoError, OpId, Step};
+use corelog_base::io::{DirEntry, Disk, EEXIST, ENOENT, ENOSPC, FileId, FileRange, IoError, OpId, Step};
 use corelog_shard::recovery::run_chain;
 use corelog_tests::sim::disk::Advance;
 use corelog_tests::sim::node::NodeDisk;

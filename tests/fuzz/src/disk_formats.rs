@@ -3,21 +3,21 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use corelog_replication::ids::{BrokerId, MetadataOffset, PartitionIndex, TopicId};
-use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
-use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
-use corelog_shard::config::TopicConfig;
-use corelog_shard::ids::Ids;
-use corelog_shard::storage::PartitionId;
-use corelog_shard::storage::ab_file::Slot;
-use corelog_shard::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
-use corelog_shard::storage::journal::format::ENTRY_HEADER_LEN;
-use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
-use corelog_shard::storage::log::index::SegmentIndex;
-use corelog_shard::storage::log::partition_log::PartitionLog;
-use corelog_shard::storage::log::producer_snapshot;
-use corelog_shard::storage::superblock::Superblock;
+use corelog_base::config::TopicConfig;
+use corelog_base::ids::Ids;
+use corelog_metadata::ids::{BrokerId, MetadataOffset, PartitionIndex, TopicId};
+use corelog_metadata::quorum::{HardState, LogEntry, Quorum, Recovered};
+use corelog_metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
+use corelog_storage::PartitionId;
+use corelog_storage::ab_file::Slot;
+use corelog_storage::checkpoint::{Checkpoint, PartitionCheckpoint};
+use corelog_storage::journal::format::ENTRY_HEADER_LEN;
+use corelog_storage::journal::inspect::{Part, inspect};
+use corelog_storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
+use corelog_storage::log::index::SegmentIndex;
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::log::producer_snapshot;
+use corelog_storage::superblock::Superblock;
 
 use crate::corruption::{Files, seal};
 use crate::disk::{BLOCK, FuzzDisk};
@@ -88,7 +88,7 @@ pub fn journal_file(input: &[u8]) {
 
 /// Decodes a checkpoint, restores each partition from it and checks that it round-trips.
 pub fn checkpoint(input: &[u8]) {
-    let (version, content) = (corelog_shard::storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
+    let (version, content) = (corelog_storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
     let Ok(checkpoint) =
         Checkpoint::from_slot(&Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
     else {
@@ -142,12 +142,12 @@ fn image() -> MetadataImage {
     };
     let broker = MetadataRecord::RegisterBroker {
         broker_id,
-        incarnation: corelog_replication::ids::Incarnation(1),
-        endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("b", 9092)].into(),
-        directory_id: corelog_replication::ids::DirectoryId([1; 16]),
+        incarnation: corelog_metadata::ids::Incarnation(1),
+        endpoints: [corelog_metadata::BrokerEndpoint::plaintext("b", 9092)].into(),
+        directory_id: corelog_metadata::ids::DirectoryId([1; 16]),
         rack: None,
         shard_count: 0,
-        previous: corelog_replication::metadata::PreviousShutdown::Clean,
+        previous: corelog_metadata::PreviousShutdown::Clean,
     };
     let mut image = MetadataImage::default();
     let records = [broker, topic("a", 1), topic("b.c", 2)];

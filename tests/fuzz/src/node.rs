@@ -1,8 +1,8 @@
 //! Runs the simulator's shard driver on the fuzzing disk.
 
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
+use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::types::{Instant, Now};
 use corelog_shard::shard::Event;
-use corelog_shard::types::{Instant, Now};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 

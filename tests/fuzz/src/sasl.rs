@@ -1,7 +1,7 @@
 //! Fuzz targets for the input of unauthenticated clients, and for the documents that SASL depends on.
 
+use corelog_base::config::BrokerConfig;
 use corelog_engine::sasl::{KeySet, verify};
-use corelog_shard::config::BrokerConfig;
 use corelog_shard::shard::Event;
 use corelog_wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use corelog_wire::api::sasl_handshake::SaslHandshakeRequest;

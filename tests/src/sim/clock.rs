@@ -1,6 +1,6 @@
 //! A machine's clocks, as functions of simulated time.
 
-use corelog_shard::types::Instant;
+use corelog_base::types::Instant;
 
 /// The unit of [`Clock::drift_ppm`].
 const MILLION: u128 = 1_000_000;

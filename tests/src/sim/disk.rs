@@ -39,7 +39,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_shard::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
+use corelog_base::io::{DirEntry, Disk, ENOENT, FileId, IoError, OpId, OpenMode, Step};
 
 use self::faults::FaultInjector;
 pub use self::faults::{Fault, FaultKind, FaultRate};
@@ -207,7 +207,7 @@ impl FaultDisk {
         self.chains.iter().map(|chain| kind(chain.current())).collect()
     }
 
-    /// Starts the chain of an [`corelog_shard::io::Action::Io`].
+    /// Starts the chain of an [`corelog_base::io::Action::Io`].
     pub fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
         self.submit_at(self.now_us, op, steps);
     }

@@ -20,19 +20,19 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_client::consumer::Fetched;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataImage;
-use corelog_shard::storage::paths::partition_dir;
-use corelog_shard::types::Durability;
-use corelog_wire::record_batch::{Record, batches};
-
-use super::values;
 pub use cluster::OFFSETS_TOPIC;
+use corelog_base::types::Durability;
+use corelog_client::consumer::Fetched;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::BrokerId;
+use corelog_storage::paths::partition_dir;
+use corelog_wire::record_batch::{Record, batches};
 use known_batches::KnownBatches;
 pub use ownership::Claim;
 pub use queues::{DEAD_LETTER_TOPIC, DELIVERY_LIMIT, QueueRules, Queues, SHARE_STATE_TOPIC};
 pub use transactions::{ProducerIdentity, TRANSACTION_STATE_TOPIC, Transactions};
+
+use super::values;
 
 /// No record is known at an offset.
 const UNKNOWN: u32 = u32::MAX;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::storage::log::index::{SegmentIndex, encode_offsets, encode_times};
+use corelog_storage::log::index::{SegmentIndex, encode_offsets, encode_times};
 
 use super::disk::FaultDisk;
 use super::snapshots::batches_of;

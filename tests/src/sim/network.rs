@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use corelog_base::types::ConnectionId;
 use corelog_client::cluster;
-use corelog_shard::types::ConnectionId;
 
 /// Connection state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

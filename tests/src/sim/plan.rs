@@ -18,21 +18,22 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use corelog_client::group_member::{GroupConfig, assignor::Assignor};
+use corelog_base::config::{AuthorizerConfig, BrokerConfig, MemoryBudget};
+use corelog_base::io::EIO;
+use corelog_base::types::Durability;
+use corelog_client::group_member::GroupConfig;
+use corelog_client::group_member::assignor::Assignor;
 use corelog_client::producer::{Acks, ProducerConfig};
-use corelog_shard::config::{AuthorizerConfig, BrokerConfig, MemoryBudget};
-use corelog_shard::io::EIO;
-use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
+pub use minority::{MinorityFault, MinorityPlan};
+pub use scenarios::Scenario;
+pub use transactions::TARGET_TRANSACTIONAL_ID;
 
 use super::clock::Clock;
 use super::disk::{FaultKind, FaultRate, StepKind};
 use super::history::{QueueRules, ShutdownKind, TopicRules};
 use super::random::Random;
 use super::workload::{EpochProducerPlan, Operation, ProducerPlan, TopicSpec, TransactionPlan};
-pub use minority::{MinorityFault, MinorityPlan};
-pub use scenarios::Scenario;
-pub use transactions::TARGET_TRANSACTIONAL_ID;
 
 /// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_shard::control::ControlPlane;
-use corelog_shard::io::Action;
+use corelog_base::io::Action;
+use corelog_base::types::{ConnectionId, Now, ShardId};
+use corelog_control::plane::ControlPlane;
 use corelog_shard::node::Machine;
 use corelog_shard::shard::{Event, Message, Shard};
-use corelog_shard::types::{ConnectionId, Now, ShardId};
 
 use super::timer::Timer;
 

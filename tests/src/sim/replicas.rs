@@ -12,11 +12,11 @@ mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionIndex};
-use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage};
+use corelog_base::types::{Durability, Offset};
+use corelog_metadata::ids::{BrokerId, LeaderEpoch, PartitionIndex};
+use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage};
 use corelog_shard::shard::Shard;
-use corelog_shard::storage::log::partition_log::PartitionLog;
-use corelog_shard::types::{Durability, Offset};
+use corelog_storage::log::partition_log::PartitionLog;
 use corelog_wire::ids::TopicId;
 
 use super::history::{History, ShutdownKind};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use corelog_shard::io::Mark;
-use corelog_shard::metrics::ServerStats;
+use corelog_base::io::Mark;
+use corelog_base::metrics::ServerStats;
 use corelog_shard::recovery::RecoveryEvent;
 use serde_json::{Value, json};
 

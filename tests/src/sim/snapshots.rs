@@ -1,9 +1,9 @@
 //! Checks producer snapshots against their segments after a clean shutdown.
 
-use corelog_shard::types::{Offset, ProducerEpoch};
 use std::collections::BTreeMap;
 
-use corelog_shard::storage::log::producer_snapshot::{ProducerEntry, decode};
+use corelog_base::types::{Offset, ProducerEpoch};
+use corelog_storage::log::producer_snapshot::{ProducerEntry, decode};
 use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
 
 use super::disk::FaultDisk;
@@ -41,7 +41,7 @@ pub(super) fn check_with(
     let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.contains("topics/")) {
         let (dir, name) = path.rsplit_once('/').expect("path has a directory");
-        let Some((Offset(offset), extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
+        let Some((Offset(offset), extension)) = corelog_storage::paths::parse_name(name) else { continue };
         let dir = dirs.entry(dir.to_owned()).or_default();
         let bytes = disk.bytes(&path).expect("listed file exists");
         match extension {

@@ -19,9 +19,13 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::Action;
-use corelog_shard::types::{ConnectionId, Now, ShardId};
+use clients::Actor;
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::Action;
+use corelog_base::types::{ConnectionId, Now, ShardId};
+use latency::LatencyChecker;
+use peers::PeerNetwork;
+use sasl::SaslState;
 
 use super::clock::Clock;
 use super::disk::FaultDisk;
@@ -34,10 +38,6 @@ use super::replicas::ReplicaChecker;
 use super::report::Report;
 use super::timer::Timer;
 use super::trace::{self, Level};
-use clients::Actor;
-use latency::LatencyChecker;
-use peers::PeerNetwork;
-use sasl::SaslState;
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
 const START_TIME_MS: i64 = 1_700_000_000_000;

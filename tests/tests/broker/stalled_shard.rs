@@ -5,7 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
-use corelog_shard::types::{ShardId, ShardTopology};
+use corelog_base::types::{ShardId, ShardTopology};
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::{Client, WAIT_MAX, decode};
 use corelog_tests::harness::poll;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use corelog_shard::storage::superblock::PATHS;
+use corelog_storage::superblock::PATHS;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::{WAIT_MAX, poll};

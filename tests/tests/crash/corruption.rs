@@ -8,7 +8,6 @@
 //! The journals are idle before the broker stops, so closing commits mark all acknowledged data as durable. Without
 //! them a corrupt last commit is indistinguishable from a torn write; `corrupt_journal_tail` covers that case.
 
-use corelog_shard::types::Offset;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -16,9 +15,10 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_shard::storage::journal::EntryKind;
-use corelog_shard::storage::journal::format::FLAG_CLOSING;
-use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_base::types::Offset;
+use corelog_storage::journal::EntryKind;
+use corelog_storage::journal::format::FLAG_CLOSING;
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, StartFailure, binary, copy_dir, new_work_dir};
 use corelog_tests::harness::by_tier;
 use corelog_tests::harness::client::{Client, Fetched, WAIT_MAX};

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use corelog_base::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
+use corelog_base::types::Now;
 use corelog_engine::net::listener::Listener;
 use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine, run};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
-use corelog_shard::types::Now;
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;

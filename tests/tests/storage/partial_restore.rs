@@ -3,14 +3,14 @@
 //! Startup must keep failing until the operator accepts the loss. Partitions are then writable again, and orphaned data
 //! is moved aside rather than deleted.
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::{Disk, Step};
+use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::io::{Disk, Step};
+use corelog_base::types::{ConnectionId, Instant, Now};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::recovery::StartReport;
 use corelog_shard::shard::{StartError, StartErrorKind};
-use corelog_shard::storage::journal::format::FileHeader;
-use corelog_shard::types::{ConnectionId, Instant, Now};
+use corelog_storage::journal::format::FileHeader;
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::delete_records::{

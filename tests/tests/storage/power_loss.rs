@@ -24,11 +24,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use corelog_shard::types::Durability;
+use corelog_base::types::Durability;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
-
 use model::{NodeModel, Shutdown, config};
 use world::{World, interrupted_recoveries};
 

@@ -1,16 +1,18 @@
 //! `corelog check`: verifies system requirements. `corelog start` runs the same checks.
 
-use super::start::cores;
-use crate::exit::{Failure, HELP};
-use crate::size;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
 use clap::Args;
+use corelog_base::config::BrokerConfig;
 use corelog_engine::config;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::storage::log_dirs::MARKER;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use corelog_storage::log_dirs::MARKER;
+
+use super::start::cores;
+use crate::exit::{Failure, HELP};
+use crate::size;
 
 /// Name of the disk space check.
 const FREE_SPACE: &str = "free space";

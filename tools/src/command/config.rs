@@ -1,22 +1,24 @@
 //! `corelog config`: describes and alters topic and broker settings.
 
-use super::topic::request;
-use crate::connect::{Connect, no_such_topic};
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Table, show};
+use std::fmt;
+use std::str::FromStr;
+
 use clap::{Args, Subcommand};
+use corelog_base::config::nearest;
 use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, Resource};
 use corelog_client::call::Target as Broker;
 use corelog_client::driver::Driver;
-use corelog_shard::config::nearest;
 use corelog_wire::api::describe_configs::{self as kinds, BROKER_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::incremental_alter_configs::{
     APPEND_OPERATION, DELETE_OPERATION, SET_OPERATION, SUBTRACT_OPERATION,
 };
 use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
-use std::fmt;
-use std::str::FromStr;
+
+use super::topic::request;
+use crate::connect::{Connect, no_such_topic};
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::output::{Table, show};
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(

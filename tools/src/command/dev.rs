@@ -1,14 +1,5 @@
 //! `corelog dev`: runs a local cluster of `corelog start` processes until it receives a shutdown signal.
 
-use super::start::key_and_value;
-use crate::exit::{Failure, HELP};
-use crate::{log, size};
-use clap::Args;
-use corelog_engine::config::PEER_SECRET_VARIABLE;
-use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
-use corelog_shard::config::Endpoint;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
@@ -17,6 +8,17 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Instant;
+
+use clap::Args;
+use corelog_base::config::Endpoint;
+use corelog_engine::config::PEER_SECRET_VARIABLE;
+use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::start::key_and_value;
+use crate::exit::{Failure, HELP};
+use crate::{log, size};
 
 /// Distance from a node's client port to its peer port.
 const PEER_PORT_OFFSET: u16 = 100;

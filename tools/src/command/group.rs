@@ -6,10 +6,13 @@ mod list;
 mod reset;
 mod share;
 
-use crate::connect::Connect;
-use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::notice;
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use clap::{Args, Subcommand};
+use corelog_base::config::nearest;
 use corelog_client::admin::{self, TopicDescription};
 use corelog_client::call::Call;
 use corelog_client::connection::Response;
@@ -17,13 +20,12 @@ use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::groups::{self, CommittedOffsets, GroupDescription, ListedGroup, TopicRef};
 use corelog_client::offsets::{Offsets, offsets};
-use corelog_shard::config::nearest;
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
-use std::collections::BTreeMap;
-use std::str::FromStr;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+
+use crate::connect::Connect;
+use crate::exit::{CLIENT_HELP, Failure};
+use crate::output::notice;
 
 /// Retry backoff while a coordinator is loading.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);

@@ -1,22 +1,24 @@
 //! `corelog start`: runs a broker until it receives a shutdown signal.
 
-use super::check;
-use crate::exit::{CORRUPT, Failure, HELP};
-use crate::{log, size};
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
 use clap::Args;
+use corelog_base::config::{BrokerConfig, ConfigError, Endpoint, Loggers, NamedEndpoint, SecurityProtocol};
+use corelog_base::types::SHARDS_MAX;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, LOG_FORMAT_KEY, MEMORY_KEY, PEER_SECRET_KEY, PEER_SECRET_VARIABLE};
 use corelog_engine::reactor::{EXIT_FATAL, Exit};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, Loggers, NamedEndpoint, SecurityProtocol};
 use corelog_shard::shard::StartErrorKind;
-use corelog_shard::types::SHARDS_MAX;
 use nix::sys::signal::Signal;
-use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+
+use super::check;
+use crate::exit::{CORRUPT, Failure, HELP};
+use crate::{log, size};
 
 /// Upper bound on the size of `--peer-secret-file`.
 const SECRET_FILE_BYTES_MAX: u64 = 4096;
@@ -394,8 +396,9 @@ impl Start {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::Parser;
+
+    use super::*;
 
     #[derive(Debug, Parser)]
     struct Line {

@@ -1,14 +1,16 @@
 //! Dumps A/B files: shard checkpoints and metadata snapshots.
 
-use super::{DumpError, Options, Report};
-use bytes::Bytes;
-use corelog_shard::storage::ab_file::{CONTENT_BYTES_MAX, HEADER_BYTES, Kind, Slot};
-use corelog_shard::storage::checkpoint::{self, Checkpoint};
-use corelog_shard::types::Offset;
-use corelog_wire::ids::TopicId;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use bytes::Bytes;
+use corelog_base::types::Offset;
+use corelog_storage::ab_file::{CONTENT_BYTES_MAX, HEADER_BYTES, Kind, Slot};
+use corelog_storage::checkpoint::{self, Checkpoint};
+use corelog_wire::ids::TopicId;
+
+use super::{DumpError, Options, Report};
 
 /// Returns the newest valid checkpoint in a shard directory.
 pub(super) fn newest_checkpoint(dir: &Path) -> Option<Checkpoint> {
@@ -17,7 +19,7 @@ pub(super) fn newest_checkpoint(dir: &Path) -> Option<Checkpoint> {
 
 /// Returns the first journal file ordinal that recovery needs, according to the directory's checkpoint or snapshot.
 pub(super) fn first_ordinal_needed(dir: &Path) -> Option<u64> {
-    let kinds = [checkpoint::KIND, corelog_shard::metadata::SNAPSHOT];
+    let kinds = [checkpoint::KIND, corelog_control::metadata::SNAPSHOT];
     kinds.iter().find_map(|kind| newest(kind, dir)).map(|slot| slot.first_ordinal)
 }
 
@@ -130,8 +132,8 @@ pub(super) fn dump_checkpoint(
 }
 
 pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
-    let Some(slot) = header(&corelog_shard::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
-    let image = match corelog_shard::metadata::RecoveredLog::new(Some(&slot), Default::default()) {
+    let Some(slot) = header(&corelog_control::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
+    let image = match corelog_control::metadata::RecoveredLog::new(Some(&slot), Default::default()) {
         Ok(log) => log.image,
         Err(error) => return report.fault(HEADER_BYTES as u64, format_args!("{error}")),
     };

@@ -1,12 +1,14 @@
 //! Dumps transaction indexes (`<offset>.txnindex`) and verifies them against the shard checkpoint, if there is one.
 
-use super::extent::aborted_summary;
-use super::{DumpError, Options, Report};
-use corelog_shard::storage::log::aborted::{AbortedTransaction, ENTRY_BYTES};
-use corelog_shard::types::Offset;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use corelog_base::types::Offset;
+use corelog_storage::log::aborted::{AbortedTransaction, ENTRY_BYTES};
+
+use super::extent::aborted_summary;
+use super::{DumpError, Options, Report};
 
 /// Larger files are not read.
 const INDEX_BYTES_MAX: u64 = 1 << 30;

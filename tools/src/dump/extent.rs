@@ -3,16 +3,18 @@
 //! The shard checkpoint is authoritative. Without one, as for copied files, every segment except the last in its
 //! directory is assumed to be sealed.
 
-use super::ab_file::newest_checkpoint;
-use corelog_shard::storage::checkpoint::PartitionCheckpoint;
-use corelog_shard::storage::compaction::Replacement;
-use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
-use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::storage::log::aborted::AbortedSummary;
-use corelog_shard::storage::paths::{parse_cleaned_name, parse_name};
-use corelog_shard::storage::superblock::BLOCK_MIN;
-use corelog_shard::types::Offset;
 use std::path::{Path, PathBuf};
+
+use corelog_base::types::Offset;
+use corelog_storage::checkpoint::PartitionCheckpoint;
+use corelog_storage::compaction::Replacement;
+use corelog_storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
+use corelog_storage::journal::inspect::{Part, inspect};
+use corelog_storage::log::aborted::AbortedSummary;
+use corelog_storage::paths::{parse_cleaned_name, parse_name};
+use corelog_storage::superblock::BLOCK_MIN;
+
+use super::ab_file::newest_checkpoint;
 
 /// The part of a segment that must be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,17 +4,19 @@
 //! highest such mark in any file of the journal is corruption. Above it, it is a torn write left by a crash. Files that
 //! the checkpoint no longer needs may contain anything.
 
-use super::ab_file::first_ordinal_needed;
-use super::segment::show_records;
-use super::{DumpError, Options, Report};
-use corelog_shard::storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
-use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::storage::superblock::BLOCK_MIN;
-use corelog_wire::record_batch::RecordBatch;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use corelog_storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
+use corelog_storage::journal::inspect::{Part, inspect};
+use corelog_storage::superblock::BLOCK_MIN;
+use corelog_wire::record_batch::RecordBatch;
+
+use super::ab_file::first_ordinal_needed;
+use super::segment::show_records;
+use super::{DumpError, Options, Report};
 
 /// Maximum configurable journal file size.
 const JOURNAL_BYTES_MAX: u64 = 4 << 30;

@@ -2,12 +2,14 @@
 //!
 //! The broker writes these but never reads them, so corruption only matters if Kafka takes over the directory.
 
-use super::extent::base_offset;
-use super::{DumpError, Options, Report};
-use corelog_shard::storage::log::producer_snapshot::{MalformedSnapshot, decode};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use corelog_storage::log::producer_snapshot::{MalformedSnapshot, decode};
+
+use super::extent::base_offset;
+use super::{DumpError, Options, Report};
 
 /// Larger files are not read.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;

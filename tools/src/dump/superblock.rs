@@ -1,11 +1,13 @@
 //! Dumps the superblock: the identity and layout of a data directory.
 
-use super::{DumpError, Report};
-use crate::size;
-use corelog_shard::storage::superblock::{BLOCK_MIN, inspect};
-use corelog_wire::ids::{DirectoryId, TopicId};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+
+use corelog_storage::superblock::{BLOCK_MIN, inspect};
+use corelog_wire::ids::{DirectoryId, TopicId};
+
+use super::{DumpError, Report};
+use crate::size;
 
 pub(super) fn dump(file: &File, len: u64, report: &mut Report<'_>) -> Result<(), DumpError> {
     let mut bytes = vec![0; usize::try_from(len).unwrap_or(BLOCK_MIN).min(BLOCK_MIN)];

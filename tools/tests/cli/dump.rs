@@ -1,20 +1,19 @@
 //! `corelog dump` on valid and corrupted files.
 
-use bytes::Bytes;
-use corelog_shard::storage::ab_file::Slot;
-use corelog_shard::storage::checkpoint::{
-    self, Checkpoint, PartitionCheckpoint, SealedSegment, TransactionsCheckpoint,
-};
-use corelog_shard::storage::journal::format::{CommitHeader, FileHeader};
-use corelog_shard::storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
-use corelog_shard::storage::log::aborted::{AbortedSummary, AbortedTransaction};
-use corelog_shard::storage::log::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
-use corelog_shard::storage::log::producer_snapshot::{self, ProducerEntry};
-use corelog_shard::types::{LeaderEpoch, Offset, ProducerEpoch};
-use corelog_wire::compression::Compression;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use bytes::Bytes;
+use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
+use corelog_storage::ab_file::Slot;
+use corelog_storage::checkpoint::{self, Checkpoint, PartitionCheckpoint, SealedSegment, TransactionsCheckpoint};
+use corelog_storage::journal::format::{CommitHeader, FileHeader};
+use corelog_storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
+use corelog_storage::log::aborted::{AbortedSummary, AbortedTransaction};
+use corelog_storage::log::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
+use corelog_storage::log::producer_snapshot::{self, ProducerEntry};
+use corelog_wire::compression::Compression;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
 const CORRUPT: i32 = 65;
 /// The checkpointed entry of the first segment's transaction index.

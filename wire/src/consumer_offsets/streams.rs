@@ -1,6 +1,6 @@
-//! Records of streams groups (KIP-1071). Their keys and target epoch are those of all [`modern`](super::modern) groups.
+//! Records of streams groups (KIP-1071). Their keys and target epoch are those of all [`heartbeat_protocol`](super::heartbeat_protocol) groups.
 
-use super::modern::RecordTypes;
+use super::heartbeat_protocol::RecordTypes;
 use crate::api::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds};
 use crate::array::Array;
 

@@ -7,14 +7,14 @@
 
 use core::fmt::Arguments;
 
-use corelog_replication::controller::Rejection;
+use corelog_base::types::Principal;
+use corelog_metadata::controller::Rejection;
 use corelog_wire::acl::{AclOperation, ResourceType};
 use corelog_wire::error_code::ErrorCode;
 
 use super::{ApiSpec, HandlerResult, RequestContext, RequestError, Services};
 use crate::context::Context;
 use crate::security::{AuditEvent, Resource, audit};
-use crate::types::Principal;
 
 /// The error message of `CLUSTER_AUTHORIZATION_FAILED`.
 pub(crate) const CLUSTER_DENIED: &str = "Cluster authorization failed.";

@@ -10,20 +10,20 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::marker::PhantomData;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::quorum::ProposalId;
+use corelog_base::limits;
+use corelog_base::types::{Instant, ShardId};
+use corelog_coordinator::group::state::classic::{JoinResponse, SyncResponse};
+use corelog_coordinator::share;
+use corelog_coordinator::transaction::Outcome;
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::quorum::ProposalId;
+use corelog_partition::rpc::CallOutput;
+use corelog_storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
 use corelog_wire::error_code::ErrorCode;
 
 use super::response::Frame;
 use super::{Delayed, Env, HandlerResult, Services, SubResponse};
 use crate::context::Context;
-use crate::coordinator::group::classic::{JoinResponse, SyncResponse};
-use crate::coordinator::transactions::Outcome;
-use crate::limits;
-use crate::partition::calls::CallOutput;
-use crate::share;
-use crate::storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
-use crate::types::{Instant, ShardId};
 
 /// A request that cannot complete immediately. Ends with exactly one of `on_complete` and `on_cancel`.
 pub(crate) trait DelayedOperation: Sized {
@@ -131,7 +131,7 @@ pub(crate) struct Expired;
 /// The operation's appends reached the required durability.
 pub(crate) struct Acknowledged;
 /// A metadata proposal was applied on all shards, or rejected.
-pub(crate) struct Decided(pub(crate) ProposalId, pub(crate) Result<(), Rejection>);
+pub(crate) struct ProposalResult(pub(crate) ProposalId, pub(crate) Result<(), Rejection>);
 /// A shard responded to its sub-request.
 pub(crate) struct Gathered<T: Gather>(pub(crate) ShardId, pub(crate) T::Results);
 /// The timestamp lookup for the entry with this index finished.
@@ -175,7 +175,7 @@ pub(crate) struct ReadDone {
 pub(crate) enum Trigger {
     Expired(Expired),
     Acknowledged(Acknowledged),
-    Decided(Decided),
+    ProposalResult(ProposalResult),
     Gathered(ShardId, SubResponse),
     LookupDone(LookupDone),
     TlsChecked(TlsChecked),
@@ -233,7 +233,7 @@ impl<T: Into<Delayed>> Wait<T> {
         ack: Option<AckPoint> where T: [TryComplete<Acknowledged>];
         partitions: Vec<(PartitionId, usize)> where T: [TryComplete<NewRecords> + TryComplete<Interrupted>];
         lookups: Vec<(ReadId, usize)> where T: [TryComplete<LookupDone>];
-        proposals: Vec<ProposalId> where T: [TryComplete<Decided>];
+        proposals: Vec<ProposalId> where T: [TryComplete<ProposalResult>];
         shards: Vec<ShardId> where T: [Gather + TryComplete<Gathered<T>>];
     }
 

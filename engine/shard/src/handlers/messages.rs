@@ -10,44 +10,32 @@
 //! - The number of messages in flight is bounded by the per-connection request limits.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::metadata::{MetadataImage, MetadataRecord};
-use corelog_replication::quorum::{Committed, ProposalId};
+use corelog_base::types::{ConnectionId, Instant, Micros, RequestId, Session};
+use corelog_control::message::ControlMessage;
+use corelog_coordinator::share;
+use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
 use super::records::fetch::sub_fetch::SubFetch;
 use super::services::ClientInfo;
 use super::topics::streams_topics::StreamsTopics;
 use super::{Request, RequestError, SubResponse};
-use crate::io::Action;
-use crate::metadata::{Operation, QuorumStatus};
-use crate::partition::calls::ShardCall;
 use crate::quota::UsageReport;
-use crate::share;
-use crate::types::{ConnectionId, Instant, Micros, RequestId, Session, ShardId};
 
 /// A message from one shard to another, opaque to the reactor.
 #[derive(Debug)]
-pub struct Message(pub(crate) Body);
+pub struct Message(pub(crate) ShardMessage);
 
 #[derive(Debug)]
-pub(crate) enum Body {
+pub(crate) enum ShardMessage {
     /// From an origin. Deferred until the receiver has applied metadata up to `metadata_offset`.
     Request { metadata_offset: u64, request: ShardRequest },
     /// To an origin.
     Response(RequestId, ShardResponse),
-    /// From the owner of the metadata log: the next committed entry.
-    Metadata(Arc<Committed>),
-    /// From the control plane: a snapshot that replaces the image.
-    MetadataImage(Arc<MetadataImage>),
-    /// To the owner of the metadata log: entries up to this offset are applied.
-    MetadataApplied(u64),
-    /// To the control plane: records to propose. There is no response, so the sender retries.
-    Submit(Vec<MetadataRecord>),
+    /// From or to the owner of the metadata log.
+    Control(ControlMessage),
     /// A call to a partition's leader, or its result.
     Call(ShardCall),
     /// To the metadata shard: the sender's transaction coordinator needs producer ids.
@@ -58,25 +46,11 @@ pub(crate) enum Body {
     CreateShareStateTopic,
     /// To the metadata shard: a streams group needs topics. There is no response, so the sender retries.
     CreateStreamsTopics(StreamsTopics),
-    /// From the metadata shard to the control plane: a request for the active controller.
-    Operation(ProposalId, Operation),
-    /// The response to [`Self::Operation`].
-    Decided { id: ProposalId, result: Result<(), Rejection>, status: Option<Box<QuorumStatus>> },
-    /// From the control plane: a request for [`Self::Progress`].
-    Probe,
-    /// The last sequence that the sender's journal has written, or `None` if it is idle.
-    Progress(Option<u64>),
-    /// From the control plane: whether this node is cut off from the cluster.
-    Isolated(bool),
-    /// Shutdown, from the control plane: the controlled shutdown has ended.
-    Stop,
-    /// Shutdown, from the control plane to the metadata shard: the metadata log is closed.
-    MetadataClosed,
     /// Asks whether a connection may move to the receiver. The sender has `connections` in all.
     MoveRequest { connection: ConnectionId, connections: usize },
     /// The response to [`Self::MoveRequest`].
     MoveDecision { connection: ConnectionId, is_accepted: bool },
-    /// The payload of an [`Action::Move`].
+    /// The payload of an [`corelog_base::io::Action::Move`].
     Moved(Box<MovedConnection>),
     /// Quota usage on the sender since its previous report.
     QuotaUsage(UsageReport),
@@ -84,8 +58,12 @@ pub(crate) enum Body {
     Idle,
     /// Shutdown, from the metadata shard: all shards have drained their requests.
     WriteBack,
-    /// Shutdown, to the metadata shard: the sender has finished write-back. From there to the control plane: all have.
-    WrittenBack,
+}
+
+impl From<ControlMessage> for ShardMessage {
+    fn from(message: ControlMessage) -> Self {
+        Self::Control(message)
+    }
 }
 
 /// The state that a connection takes to another shard.
@@ -131,28 +109,5 @@ pub(crate) enum ShardResponse {
     Share(share::Reply),
 }
 
-/// The payloads of pending [`Action::Send`]s. Kept apart so that the lower layers do not depend on [`Message`].
-#[derive(Debug, Default)]
-pub(crate) struct Outbox(VecDeque<Message>);
-
-impl Outbox {
-    pub(crate) fn send(&mut self, to: ShardId, body: Body, actions: &mut Vec<Action>) {
-        self.0.push_back(Message(body));
-        actions.push(Action::Send { to });
-    }
-
-    pub(crate) fn move_connection(
-        &mut self,
-        connection: ConnectionId,
-        to: ShardId,
-        state: MovedConnection,
-        actions: &mut Vec<Action>,
-    ) {
-        self.0.push_back(Message(Body::Moved(Box::new(state))));
-        actions.push(Action::Move { connection, to });
-    }
-
-    pub(crate) fn pop(&mut self) -> Option<Message> {
-        self.0.pop_front()
-    }
-}
+/// The messages that a shard has yet to hand to its reactor.
+pub(crate) type Outbox = corelog_base::io::Outbox<ShardMessage>;

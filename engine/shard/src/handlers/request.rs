@@ -1,7 +1,9 @@
 //! Requests as passed to handlers, and the errors that close a connection.
 
 use bytes::Bytes;
-use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
+use corelog_base::limits::{REPAIRED_REQUEST_BYTES_MAX, REQUEST_ENTRIES_MAX};
+use corelog_base::types::{Instant, RequestId, Session};
+use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use corelog_wire::encoder::EncodeError;
@@ -13,9 +15,7 @@ use corelog_wire::message::Message;
 use super::ReplyTo;
 use super::write_permit::WritePermit;
 use crate::context::Context;
-use crate::limits::{REPAIRED_REQUEST_BYTES_MAX, REQUEST_ENTRIES_MAX};
 use crate::quota::Client;
-use crate::types::{Instant, RequestId, Session};
 
 /// A failure that cannot be reported in a response. The connection is closed.
 #[derive(Debug, thiserror::Error)]

@@ -1,18 +1,18 @@
 //! Encoded response frames, with late patching of `throttle_time_ms`.
 
 use bytes::Bytes;
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{FileRange, Piece, Pieces};
+use corelog_base::metrics::RequestStats;
+use corelog_base::types::ListenerId;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
 use corelog_wire::error_code::ErrorCounts;
 use corelog_wire::frame::{FrameBuffer, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::{FieldType, Message};
 
-use crate::config::BrokerConfig;
 use crate::handlers::{HandlerResult, RequestError};
-use crate::io::{FileRange, Piece, Pieces};
-use crate::metrics::RequestStats;
 use crate::quota::Client;
-use crate::types::ListenerId;
 
 /// Suffix of the field's qualified name in response schemas.
 const THROTTLE_TIME: &str = ".throttle_time_ms";

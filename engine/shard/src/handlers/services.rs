@@ -4,28 +4,28 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 
+use corelog_base::config::BrokerConfig;
+use corelog_base::internal_topics::SHARE_STATE_TOPIC;
+use corelog_base::limits;
+use corelog_base::metrics::{RequestStats, ShareRequestCounts};
+use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
+use corelog_coordinator::group::{GroupCoordinator, Reply};
+use corelog_coordinator::share::coordinator::ShareCoordinator;
+use corelog_coordinator::share::sessions::ShareSessions;
+use corelog_coordinator::share::{self, SharePartitions};
+use corelog_coordinator::transaction::TransactionCoordinator;
+use corelog_partition::high_watermarks::RemoteHighWatermarks;
 use corelog_wire::ids::{ClientInstanceId, TopicId};
 
 use super::RequestContext;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
-use super::messages::{Body, Outbox, ShardRequest, ShardResponse};
+use super::messages::{Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::metadata::TopicCreator;
-use crate::config::BrokerConfig;
 use crate::context::Context;
-use crate::coordinator::share::ShareCoordinator;
-use crate::coordinator::transactions::TransactionCoordinator;
-use crate::coordinator::{Coordinator, Reply};
-use crate::limits;
-use crate::metrics::{RequestStats, ShareRequestCounts};
-use crate::partition::fetch_session::FetchSessions;
-use crate::partition::high_watermarks::RemoteHighWatermarks;
-use crate::partition::share_state::SHARE_STATE_TOPIC;
+use crate::fetch_session::FetchSessions;
 use crate::security::sasl::Entropy;
-use crate::share::sessions::ShareSessions;
-use crate::share::{self, SharePartitions};
 use crate::telemetry::{Source, Telemetry};
-use crate::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 
 /// The broker's identity as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) struct Services {
     pub(crate) sessions: FetchSessions,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) topic_creator: TopicCreator,
-    pub(crate) coordinator: Coordinator,
+    pub(crate) coordinator: GroupCoordinator,
     pub(crate) transactions: TransactionCoordinator,
     pub(crate) share_coordinator: ShareCoordinator,
     pub(crate) shares: SharePartitions,
@@ -68,7 +68,7 @@ impl Services {
             sessions: FetchSessions::new(config.fetch_sessions_max, seed),
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),
-            coordinator: Coordinator::new(seed),
+            coordinator: GroupCoordinator::new(seed),
             transactions: TransactionCoordinator::new(),
             share_coordinator: ShareCoordinator::new(),
             shares: SharePartitions::default(),
@@ -99,16 +99,16 @@ impl Services {
         if self.transactions.poll_id_request() {
             match cx.topology.is_metadata_shard() {
                 true => self.producer_ids.requesters.push(METADATA_SHARD),
-                false => self.outbox.send(METADATA_SHARD, Body::RequestProducerIds, cx.actions),
+                false => self.outbox.send(METADATA_SHARD, ShardMessage::RequestProducerIds, cx.actions),
             }
         }
         while let Some((shard, ids)) = self.producer_ids.poll_grant(cx) {
             match shard {
-                METADATA_SHARD => self.transactions.handle_producer_ids(cx, ids),
-                _ => self.outbox.send(shard, Body::ProducerIds(ids), cx.actions),
+                METADATA_SHARD => self.transactions.handle_producer_ids(&mut cx.for_coordinator(), ids),
+                _ => self.outbox.send(shard, ShardMessage::ProducerIds(ids), cx.actions),
             }
         }
-        self.transactions.poll(cx);
+        self.transactions.poll(&mut cx.for_coordinator());
     }
 
     /// Ends the share sessions of a closed connection and releases their records.
@@ -130,10 +130,10 @@ impl Services {
         request: share::Request,
     ) {
         if owner == cx.topology.shard_id {
-            return self.shares.handle_request(cx, id, request);
+            return self.shares.handle_request(&mut cx.for_coordinator(), id, request);
         }
         let (metadata_offset, request) = (cx.metadata.image().offset().0, ShardRequest::Share(id, request));
-        self.outbox.send(owner, Body::Request { metadata_offset, request }, cx.actions);
+        self.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, cx.actions);
     }
 
     /// Has `__share_group_state` created, unless it exists.
@@ -144,7 +144,7 @@ impl Services {
         }
         self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
         if !cx.topology.is_metadata_shard() {
-            self.outbox.send(METADATA_SHARD, Body::CreateShareStateTopic, cx.actions);
+            self.outbox.send(METADATA_SHARD, ShardMessage::CreateShareStateTopic, cx.actions);
         } else if !cx.logs.is_stopping() {
             // After a failure, the next heartbeat asks again.
             let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
@@ -158,7 +158,11 @@ impl Services {
             if cx.topology.owns_connection(id.connection) {
                 return Some((id, Trigger::ShareReplied(ShareReplied(cx.topology.shard_id, reply))));
             }
-            self.outbox.send(id.connection.shard(), Body::Response(id, ShardResponse::Share(reply)), cx.actions);
+            self.outbox.send(
+                id.connection.shard(),
+                ShardMessage::Response(id, ShardResponse::Share(reply)),
+                cx.actions,
+            );
         }
         if let Some((id, outcome)) = self.transactions.poll_reply() {
             return Some((id, Trigger::TransactionChanged(TransactionChanged(outcome))));
@@ -211,11 +215,11 @@ impl Env<'_> {
             }
             ShardRequest::FetchDue(_) | ShardRequest::Cancel(_) => 0,
         };
-        self.services.outbox.send(owner, Body::Request { metadata_offset, request }, self.cx.actions);
+        self.services.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, self.cx.actions);
     }
 
     /// Sends a response to the origin shard of request `id`.
     pub(crate) fn send_response(&mut self, id: RequestId, response: ShardResponse) {
-        self.services.outbox.send(id.connection.shard(), Body::Response(id, response), self.cx.actions);
+        self.services.outbox.send(id.connection.shard(), ShardMessage::Response(id, response), self.cx.actions);
     }
 }

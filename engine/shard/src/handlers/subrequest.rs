@@ -7,12 +7,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{PartitionAssignment, TopicImage};
+use corelog_base::types::ShardId;
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{PartitionAssignment, TopicImage};
+use corelog_storage::PartitionId;
 
 use crate::context::Context;
-use crate::storage::PartitionId;
-use crate::types::ShardId;
 
 /// The location of a partition relative to this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

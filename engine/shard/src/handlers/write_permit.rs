@@ -5,14 +5,14 @@
 
 use alloc::string::ToString;
 
-use corelog_replication::controller::Rejection;
+use corelog_base::limits;
+use corelog_base::types::Instant;
+use corelog_metadata::controller::Rejection;
 use corelog_wire::error_code::ErrorCode;
 
 use super::delayed::{DelayedOperation, Expired, Status, TryComplete};
 use super::{Attempt, Env, HandlerResult, Request, RequestContext, Services, deadline};
 use crate::context::Context;
-use crate::limits;
-use crate::types::Instant;
 
 /// Whether a request may propose metadata changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
-use corelog_replication::controller::{
+use corelog_metadata::controller::{
     CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE,
 };
-use corelog_replication::metadata::{QuotaEntity, QuotaLimit, QuotaName};
+use corelog_metadata::{QuotaEntity, QuotaLimit, QuotaName};
 
 /// Quota type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

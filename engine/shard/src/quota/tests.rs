@@ -1,10 +1,12 @@
 //! Tests of cross-shard usage reports, client eviction and request time accounting.
 
-use super::*;
-use crate::types::Instant;
 use alloc::format;
-use corelog_replication::controller::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
-use corelog_replication::metadata::QuotaName;
+
+use corelog_base::types::Instant;
+use corelog_metadata::QuotaName;
+use corelog_metadata::controller::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
+
+use super::*;
 
 const ANONYMOUS: &Principal = &Principal::Anonymous;
 

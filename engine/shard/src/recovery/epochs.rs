@@ -3,16 +3,17 @@
 //! A partition's leader epoch must be at least that of its last record: epochs in a log never decrease, and consumers
 //! that have seen a newer epoch would be rejected.
 
-use super::{Recovery, StartError, start_error};
-use crate::metadata::MetadataLog;
-use crate::storage::LogStore;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::types::ShardTopology;
-use alloc::format;
-use alloc::vec;
 use alloc::vec::Vec;
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataImage, MetadataRecord};
+use alloc::{format, vec};
+
+use corelog_base::types::ShardTopology;
+use corelog_control::metadata::MetadataLog;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataImage, MetadataRecord};
+use corelog_storage::LogStore;
+use corelog_storage::log::partition_log::PartitionLog;
+
+use super::{Recovery, StartError, start_error};
 
 /// Maximum number of epochs to catch up. Each unclean start adds one.
 const LOST_EPOCHS_MAX: i64 = 10_000;

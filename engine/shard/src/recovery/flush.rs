@@ -3,18 +3,20 @@
 //! Nothing takes effect before the next checkpoint: after a crash, recovery writes the same bytes again. The caller
 //! syncs the file system once for all partitions.
 
-use crate::ids::Ids;
-use crate::io::{Disk, IoError, Step};
-use crate::recovery::run_chain;
-use crate::storage::log::index_files;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::tail::ChunkPool;
-use crate::storage::writeback::steps::{
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, IoError, Step};
+use corelog_base::types::Offset;
+use corelog_storage::log::index_files;
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::log::tail::ChunkPool;
+use corelog_storage::writeback::steps::{
     apply_index_files, apply_write_back, removal_steps, strip_syncs, write_back_steps,
 };
-use crate::types::Offset;
-use alloc::vec::Vec;
-use bytes::Bytes;
+
+use crate::recovery::run_chain;
 
 /// Writes all unflushed batches, which must be durable in the journal. Seals a segment that ends in a partial block,
 /// and deletes segments below the log start offset.
@@ -61,16 +63,18 @@ fn read_index(disk: &mut dyn Disk, p: &PartitionLog, base_offset: Offset, ids: &
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::config::TopicConfig;
-    use crate::storage::log::partition_log::{JournalPlacement, NewBatch};
-    use crate::storage::log::producer_state::LastWrite;
-    use crate::storage::log::tail::ChunkPool;
-    use crate::storage::{Durability, FlushPoint, PartitionId};
-    use crate::types::LeaderEpoch;
     use alloc::string::String;
     use alloc::vec;
+
+    use corelog_base::config::TopicConfig;
+    use corelog_base::types::LeaderEpoch;
+    use corelog_storage::log::partition_log::{JournalPlacement, NewBatch};
+    use corelog_storage::log::producer_state::LastWrite;
+    use corelog_storage::log::tail::ChunkPool;
+    use corelog_storage::{Durability, FlushPoint, PartitionId};
     use corelog_wire::ids::TopicId;
+
+    use super::*;
 
     fn append(p: &mut PartitionLog, size: u32) {
         let new = NewBatch {

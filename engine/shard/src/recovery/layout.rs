@@ -3,15 +3,17 @@
 //! The superblock alone determines the current layout. Directories of other generations belong to the previous layout
 //! or to an interrupted change, and can be removed.
 
-use super::{Recovery, StartError, run_chain, start_error};
-use crate::io::{ENOENT, OpenMode, Step};
-use crate::storage::journal::format::FileHeader;
-use crate::storage::paths;
-use crate::storage::superblock::{Contents, Superblock};
-use crate::types::{SHARDS_MAX, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+
+use corelog_base::io::{ENOENT, OpenMode, Step};
+use corelog_base::types::{SHARDS_MAX, ShardId, ShardTopology};
+use corelog_storage::journal::format::FileHeader;
+use corelog_storage::paths;
+use corelog_storage::superblock::{Contents, Superblock};
+
+use super::{Recovery, StartError, run_chain, start_error};
 
 /// The numbers of shards and log directories, and a generation incremented whenever one changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,17 +6,18 @@
 //! The other directories also record the last incarnation. If only the first were restored from a backup, recovery would
 //! otherwise discard their newer records and topics.
 
-use super::{Recovery, StartError, StartErrorKind, data_loss, run_chain, start_error};
-use crate::config::BrokerConfig;
-use crate::io::{ENOSPC, OpenMode, Step};
-use crate::storage::ab_file::read_file;
-use crate::storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER};
-use crate::storage::paths;
-use crate::storage::superblock::{self, Contents};
-use crate::storage::writeback::steps::write_small_file;
-use alloc::format;
 use alloc::string::String;
-use alloc::vec;
+use alloc::{format, vec};
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{ENOSPC, OpenMode, Step};
+use corelog_storage::ab_file::read_file;
+use corelog_storage::log_dirs::{INCARNATION_PREFIX, LogDirMarker, MARKER};
+use corelog_storage::paths;
+use corelog_storage::superblock::{self, Contents};
+use corelog_storage::writeback::steps::write_small_file;
+
+use super::{Recovery, StartError, StartErrorKind, data_loss, run_chain, start_error};
 
 impl Recovery<'_> {
     /// Call before anything is created in a log directory.

@@ -1,25 +1,27 @@
 //! Metadata log recovery. The log is read before the shards and appended to only after they are validated.
 
-use super::recovery_point::RecoveryPoint;
-use super::{NO_SHARD, Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
-use crate::config::BrokerConfig;
-use crate::control::{STALE_MARKER, STALE_MESSAGE};
-use crate::ids::Ids;
-use crate::io::{Action, IoResult, OpId, Step};
-use crate::metadata::{self, LocalNode, LogOptions, MetadataError, MetadataLog, RecoveredLog};
-use crate::security::sasl::{Entropy, initial_user};
-use crate::storage::journal::{Files, Journal};
-use crate::storage::superblock::Superblock;
-use crate::types::{Durability, METADATA_SHARD, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use corelog_replication::controller;
-use corelog_replication::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
-use corelog_replication::metadata::{
-    BrokerEndpoint, BrokerImage, CORDONED_LOG_DIRS, LOG_DIR_FACTS, MetadataRecord, PreviousShutdown, encoding,
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, IoResult, OpId, Step};
+use corelog_base::types::{Durability, METADATA_SHARD, ShardId, ShardTopology};
+use corelog_control::metadata::{self, LocalNode, LogOptions, MetadataError, MetadataLog, RecoveredLog};
+use corelog_control::plane::{STALE_MARKER, STALE_MESSAGE};
+use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId, Incarnation};
+use corelog_metadata::quorum::Membership;
+use corelog_metadata::{
+    BrokerEndpoint, BrokerImage, CORDONED_LOG_DIRS, LOG_DIR_FACTS, MetadataRecord, PreviousShutdown, controller,
+    encoding,
 };
-use corelog_replication::quorum::Membership;
+use corelog_storage::journal::{Files, Journal};
+use corelog_storage::superblock::Superblock;
+
+use super::recovery_point::RecoveryPoint;
+use super::{NO_SHARD, Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
+use crate::security::sasl::{Entropy, initial_user};
 
 impl Recovery<'_> {
     /// Returns the mesh endpoint that owns the metadata log.

@@ -22,31 +22,27 @@ mod shard_files;
 #[cfg(test)]
 mod tests;
 
-use crate::config::BrokerConfig;
-use crate::control::ControlPlane;
-use crate::handlers::{Identity, Services};
-use crate::ids::Ids;
-use crate::io::{Action, Disk, IoError, LogLevel, Step};
-use crate::metadata::{self, Metadata, MetadataLog};
-use crate::node::Machine;
-use crate::security::sasl::Entropy;
-use crate::shard::apply_metadata::{set_dynamic, topic_config};
-use crate::shard::{Shard, StartError, StartErrorKind};
-use crate::storage::compaction::replacement;
-use crate::storage::journal::{Files, Journal, JournalKind, OpenError};
-use crate::storage::log::producer_snapshot;
-use crate::storage::paths::TOPICS;
-use crate::storage::superblock::{NewDirectory, Superblock};
-use crate::storage::writeback::WriteBack;
-use crate::storage::{LogLimits, LogStore};
-use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+
 use bytes::Bytes;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{CORDONED_LOG_DIRS, MetadataImage};
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, Disk, IoError, LogLevel, Step};
+use corelog_base::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
+use corelog_control::metadata::{self, Metadata, MetadataLog};
+use corelog_control::plane::ControlPlane;
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{CORDONED_LOG_DIRS, MetadataImage};
+use corelog_storage::compaction::replacement;
+use corelog_storage::journal::{Files, Journal, JournalKind, OpenError};
+use corelog_storage::log::producer_snapshot;
+use corelog_storage::paths::TOPICS;
+use corelog_storage::superblock::{NewDirectory, Superblock};
+use corelog_storage::writeback::WriteBack;
+use corelog_storage::{LogLimits, LogStore};
 use corelog_wire::ids::TopicId;
 use epochs::apply_leader_epochs;
 pub use event::RecoveryEvent;
@@ -55,6 +51,12 @@ use partition_dirs::UnclaimedDirs;
 use repair::RepairPolicy;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
+
+use crate::handlers::{Identity, Services};
+use crate::node::Machine;
+use crate::security::sasl::Entropy;
+use crate::shard::apply_metadata::{set_dynamic, topic_config};
+use crate::shard::{Shard, StartError, StartErrorKind};
 
 /// Constant used to derive per-shard seeds.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -98,7 +100,7 @@ pub struct StartReport {
     /// Whether the last shutdown was clean and no data was lost since. True for a new directory.
     pub was_clean: bool,
     /// Whether this or an earlier start accepted data loss that no registration has reported yet. Cluster mode only.
-    /// See [`crate::storage::repair_marker`].
+    /// See [`corelog_storage::repair_marker`].
     pub needs_repair: bool,
     /// Whether the data directory was created.
     pub is_new: bool,

@@ -5,23 +5,24 @@
 //! before its directory. Other directories are quarantined, as are all unknown ones after data loss, when deleted topics
 //! cannot be told from lost ones.
 
-use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
-use crate::ids::Ids;
-use crate::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
-use crate::storage::FlushPoint;
-use crate::storage::ab_file::read_file;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log::tail::ChunkPool;
-use crate::storage::paths;
-use crate::storage::paths::{DELETED_SUFFIX, TOPICS};
-use crate::types::Offset;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use corelog_replication::metadata::MetadataImage;
+
+use corelog_base::ids::Ids;
+use corelog_base::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
+use corelog_base::types::Offset;
+use corelog_metadata::MetadataImage;
+use corelog_storage::ab_file::read_file;
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::log::tail::ChunkPool;
+use corelog_storage::paths::{DELETED_SUFFIX, TOPICS};
+use corelog_storage::{FlushPoint, paths};
 use corelog_wire::ids::TopicId;
+
+use super::repair::Scope;
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 
 /// Partition directories not yet matched to a partition.
 pub(super) struct UnclaimedDirs {

@@ -1,13 +1,15 @@
 //! Selects the checkpoint or snapshot to recover from and validates it against the journal.
 
-use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, start_error};
-use crate::storage::ab_file::{Kind, ReadError, Slot, SlotError};
-use crate::storage::journal::RecoveredJournal;
-use crate::types::ShardTopology;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+
+use corelog_base::types::ShardTopology;
+use corelog_storage::ab_file::{Kind, ReadError, Slot, SlotError};
+use corelog_storage::journal::RecoveredJournal;
+
+use super::repair::Scope;
+use super::{Recovery, RecoveryEvent, StartError, start_error};
 
 /// Advice when a required checkpoint or snapshot is lost. This loss cannot be accepted: without the topic list or the
 /// segment lengths, recovery would treat live data as orphaned and destroy it.

@@ -7,28 +7,29 @@
 //! The old layout stays valid until that write: segments only grow past its flushed positions, with the bytes it would
 //! write itself. A crash therefore leaves one complete layout, and the next start removes the other.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{IoError, LogLevel, OpenMode, Step, is_full};
+use corelog_base::types::ShardTopology;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::BrokerId;
+use corelog_storage::PartitionId;
+use corelog_storage::ab_file::Slot;
+use corelog_storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
+use corelog_storage::journal::JournalKind;
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::log_dirs::LogDirs;
+use corelog_storage::superblock::Superblock;
+
 use super::flush::flush;
 use super::layout::Layout;
 use super::partition_dirs::UnclaimedDirs;
 use super::shard_files::{ShardFiles, geometry};
 use super::{Recovery, StartError, run_chain, start_error};
-use crate::config::BrokerConfig;
-use crate::io::{IoError, LogLevel, OpenMode, Step, is_full};
 use crate::shard::apply_metadata::topic_config;
-use crate::storage::PartitionId;
-use crate::storage::ab_file::Slot;
-use crate::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
-use crate::storage::journal::JournalKind;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::log_dirs::LogDirs;
-use crate::storage::superblock::Superblock;
-use crate::types::ShardTopology;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec;
-use alloc::vec::Vec;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataImage;
 
 /// Generations of a new shard's first checkpoint. Both slots are written so that either can be lost.
 const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
@@ -76,7 +77,7 @@ impl Recovery<'_> {
     ) -> Result<Vec<Vec<PartitionCheckpoint>>, StartError> {
         let contents = superblock.contents();
         let (node, block) = (BrokerId(config.node_id), contents.block as usize);
-        let new_topology = ShardTopology { shard_id: crate::types::METADATA_SHARD, shard_count: new.shards };
+        let new_topology = ShardTopology { shard_id: corelog_base::types::METADATA_SHARD, shard_count: new.shards };
         let mut moved = vec![Vec::new(); new.shards as usize];
         let shards = self.read_shards(files, old, superblock, image, config, &mut [])?;
         let mut unclaimed = UnclaimedDirs::list(self)?;

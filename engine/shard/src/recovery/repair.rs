@@ -4,25 +4,27 @@
 //! the affected replicas, and they fetch their logs again. If it is unknown which are affected, also after a restart
 //! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
-use super::advice::{self, CLUSTER_ADVICE};
-use super::layout::Layout;
-use super::shard_files::{RecoveredShard, ShardFiles};
-use super::{Recovery, StartError, StartErrorKind, data_loss, start_error};
-use crate::config::BrokerConfig;
-use crate::ids::Ids;
-use crate::io::Step;
-use crate::storage::checkpoint::Checkpoint;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::storage::repair_marker;
-use crate::storage::superblock::Superblock;
-use crate::types::ShardTopology;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::MetadataImage;
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::Ids;
+use corelog_base::io::Step;
+use corelog_base::types::ShardTopology;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_storage::checkpoint::Checkpoint;
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::repair_marker;
+use corelog_storage::superblock::Superblock;
 use corelog_wire::ids::TopicId;
+
+use super::advice::{self, CLUSTER_ADVICE};
+use super::layout::Layout;
+use super::shard_files::{RecoveredShard, ShardFiles};
+use super::{Recovery, StartError, StartErrorKind, data_loss, start_error};
 
 /// The partitions that a loss may affect.
 #[derive(Clone, Copy)]

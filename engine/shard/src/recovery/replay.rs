@@ -4,26 +4,28 @@
 //! An offset gap is data loss unless it lies below the log start offset or precedes a sparse entry. A truncate, reset,
 //! create or drop entry supersedes all earlier entries of its partition.
 
-use super::repair::Scope;
-use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
-use crate::storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
-use crate::storage::compaction::Replacement;
-use crate::storage::journal::fragments::Reassembly;
-use crate::storage::journal::{EntryHeader, EntryKind};
-use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
-use crate::storage::log::producer_state::LastWrite;
-use crate::storage::log::segment::can_span;
-use crate::storage::log::tail::ChunkPool;
-use crate::storage::truncation;
-use crate::types::{LeaderEpoch, Offset, ShardTopology};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
+
 use bytes::Bytes;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{PartitionAssignment, TopicImage};
+use corelog_base::types::{LeaderEpoch, Offset, ShardTopology};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{PartitionAssignment, TopicImage};
+use corelog_storage::checkpoint::{Checkpoint, CheckpointError, PartitionCheckpoint};
+use corelog_storage::compaction::Replacement;
+use corelog_storage::journal::fragments::Reassembly;
+use corelog_storage::journal::{EntryHeader, EntryKind};
+use corelog_storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use corelog_storage::log::producer_state::LastWrite;
+use corelog_storage::log::segment::can_span;
+use corelog_storage::log::tail::ChunkPool;
+use corelog_storage::truncation;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
+
+use super::repair::Scope;
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 
 /// A journaled batch that has a valid checksum but cannot be appended.
 #[derive(Debug, thiserror::Error)]

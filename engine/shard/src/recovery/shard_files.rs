@@ -1,26 +1,28 @@
 //! Reads and validates one shard's checkpoint and journal.
 
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cmp::Ordering;
+
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::Ids;
+use corelog_base::io::Disk;
+use corelog_base::types::{ShardId, ShardTopology};
+use corelog_metadata::MetadataImage;
+use corelog_storage::checkpoint::{self, Checkpoint};
+use corelog_storage::journal::{
+    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
+    ZERO_COPY_BYTES_MIN,
+};
+use corelog_storage::superblock::Superblock;
+use corelog_wire::ids::TopicId;
+
 use super::layout::Layout;
 use super::recovery_point::RecoveryPoint;
 use super::repair::Scope;
 use super::replay::Replay;
 use super::{Recovery, RecoveryEvent, StartError, start_error};
-use crate::config::BrokerConfig;
-use crate::ids::Ids;
-use crate::io::Disk;
-use crate::storage::checkpoint::{self, Checkpoint};
-use crate::storage::journal::{
-    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
-    ZERO_COPY_BYTES_MIN,
-};
-use crate::storage::superblock::Superblock;
-use crate::types::{ShardId, ShardTopology};
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-use core::cmp::Ordering;
-use corelog_replication::metadata::MetadataImage;
-use corelog_wire::ids::TopicId;
 
 /// The batching and zero-copy thresholds are at most the file size divided by this.
 const FILE_SIZE_DIVISOR: u64 = 64;
@@ -64,7 +66,7 @@ pub(super) fn geometry(
         block,
         file_len,
         files_max,
-        depth: crate::storage::journal::DEPTH,
+        depth: corelog_storage::journal::DEPTH,
         batch_bytes: BATCH_BYTES_MAX.min((file_len / FILE_SIZE_DIVISOR) as usize),
         zero_copy_bytes,
         kind,

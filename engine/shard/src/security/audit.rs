@@ -13,17 +13,17 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::fmt::{self, Display};
 
-use corelog_replication::controller::quota_entity_parts;
-use corelog_replication::metadata::{ConfigResource, CredentialRecord, MetadataImage, MetadataRecord};
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{Action, LogLevel};
+use corelog_base::types::{Instant, Micros, Session};
+use corelog_metadata::controller::quota_entity_parts;
+use corelog_metadata::{ConfigResource, CredentialRecord, MetadataImage, MetadataRecord};
 use corelog_wire::acl::{AclBinding, AclOperation};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 use corelog_wire::sasl::Mechanism;
 
 use super::authorizer::{Host, Resource, key_hash};
-use crate::config::BrokerConfig;
-use crate::io::{Action, LogLevel};
-use crate::types::{Instant, Micros, Session};
 
 const WINDOW: Micros = Micros::from_secs(10);
 /// The name of each kind of event, and the number of lines that a shard writes for it per window.

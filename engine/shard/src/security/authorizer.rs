@@ -13,13 +13,13 @@ use core::cell::RefCell;
 use core::fmt;
 use core::net::IpAddr;
 
-use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
-use corelog_replication::metadata::{Acls, Cidr};
+use corelog_base::config::AuthorizerConfig;
+use corelog_base::types::{Principal, Session};
+use corelog_coordinator::context::TopicAuthorizer;
+use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
+use corelog_metadata::{Acls, Cidr};
 use corelog_wire::acl::{AclBinding, AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType, WILDCARD};
 use corelog_wire::error_code::ErrorCode;
-
-use crate::config::AuthorizerConfig;
-use crate::types::{Principal, Session};
 
 const WILDCARD_PRINCIPAL: &str = "User:*";
 /// The cache has `1 << CACHE_SET_BITS` sets of [`CACHE_WAYS`] decisions.
@@ -159,6 +159,16 @@ pub(crate) struct Authorizer {
     /// Set-associative, newest first within a set.
     cache: RefCell<Vec<Vec<Decision>>>,
     version: u64,
+}
+
+impl TopicAuthorizer for Authorizer {
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn may_describe(&self, acls: &Acls, session: &Session, topic: &str) -> bool {
+        self.allowed(acls, session, Resource::Topic(topic)).contains(AclOperation::Describe)
+    }
 }
 
 impl Authorizer {

@@ -13,14 +13,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::{CredentialRecord, Credentials, MetadataRecord};
+use corelog_base::config::{SaslConfig, SaslListener};
+use corelog_base::io::{Verification, Verified};
+use corelog_base::limits::USER_NAME_BYTES_MAX;
+use corelog_base::types::{ListenerId, ShardId};
+use corelog_metadata::{CredentialRecord, Credentials, MetadataRecord};
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash, printable, unescape};
 use corelog_wire::sasl::{Mechanism, SecretBytes, derive};
-
-use crate::config::{SaslConfig, SaslListener};
-use crate::io::{Verification, Verified};
-use crate::limits::USER_NAME_BYTES_MAX;
-use crate::types::{ListenerId, ShardId};
 
 /// Unpredictable bytes, derived from the node's entropy and a counter.
 #[derive(Debug)]

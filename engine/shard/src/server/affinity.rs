@@ -6,14 +6,16 @@
 //! - Each move doubles the number of requests that the next decision needs, so a connection moves only a few times.
 //! - A shard accepts connections only up to about 1.5 times the sender's, so a hot partition does not attract them all.
 
+use alloc::boxed::Box;
+
+use corelog_base::types::{ConnectionId, Instant, ShardId};
 use corelog_wire::api_key::ApiKey;
 
 use super::authentication::Authenticator;
 use super::connection::Connection;
 use super::scatter_gather::ForwardedRequests;
 use crate::handlers::Env;
-use crate::handlers::messages::{Body, MovedConnection};
-use crate::types::{ConnectionId, Instant, ShardId};
+use crate::handlers::messages::{MovedConnection, ShardMessage};
 
 /// The distribution of a connection's recent Produce requests.
 #[derive(Debug, Default)]
@@ -73,7 +75,7 @@ impl Moves {
     pub(super) fn propose(&mut self, env: &mut Env<'_>, connection: ConnectionId, owner: ShardId, connections: usize) {
         if self.current.is_none() {
             self.current = Some(connection);
-            env.services.outbox.send(owner, Body::MoveRequest { connection, connections }, env.cx.actions);
+            env.services.outbox.send(owner, ShardMessage::MoveRequest { connection, connections }, env.cx.actions);
         }
     }
 
@@ -111,7 +113,7 @@ impl Moves {
             moves: connection.affinity.moves + 1,
         };
         connection.start_closing();
-        env.services.outbox.move_connection(id, to, state, env.cx.actions);
+        env.services.outbox.move_connection(id, to, ShardMessage::Moved(Box::new(state)), env.cx.actions);
     }
 }
 

@@ -14,21 +14,21 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 
 use bytes::Bytes;
+use corelog_base::config::{BrokerConfig, SaslListener};
+use corelog_base::io::{Action, Piece, Pieces, Verified};
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, Instant, Micros, Principal, Session};
 use corelog_wire::api::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use corelog_wire::api::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::sasl::Mechanism;
 
-use crate::config::{BrokerConfig, SaslListener};
 use crate::context::Context;
 use crate::handlers::cluster::api_versions;
 use crate::handlers::{Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError};
-use crate::io::{Action, Piece, Pieces, Verified};
-use crate::limits;
 use crate::security::AuditEvent;
 use crate::security::sasl::{Exchange, Failure, Login, Realm, Step};
-use crate::types::{ConnectionId, Instant, Micros, Principal, Session};
 
 /// The server's next step after an input to the [`Authenticator`].
 #[derive(Debug)]

@@ -13,15 +13,15 @@ use alloc::collections::VecDeque;
 use core::ops::Range;
 
 use bytes::Bytes;
+use corelog_base::io::{Piece, Pieces};
+use corelog_base::limits;
+use corelog_base::metrics::Received;
+use corelog_base::types::{Instant, Session, ShardId};
 use corelog_wire::api_key::ApiKey;
 
 use super::affinity::Affinity;
 use crate::handlers::{ApiSpec, Routing};
-use crate::io::{Piece, Pieces};
-use crate::limits;
-use crate::metrics::Received;
 use crate::quota::Client;
-use crate::types::{Instant, Session, ShardId};
 
 /// Maximum capacity that an empty backlog retains.
 const BACKLOG_RETAINED: usize = 16;
@@ -378,7 +378,7 @@ mod tests {
 
     fn connection() -> Connection {
         Connection::new(
-            Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), crate::types::ListenerId(0)),
+            Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), corelog_base::types::ListenerId(0)),
             Instant::ZERO,
         )
     }

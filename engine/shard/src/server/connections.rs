@@ -6,9 +6,10 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use corelog_base::types::{ConnectionId, IdMap, Instant, Micros, Session};
+
 use super::connection::Connection;
 use crate::context::Context;
-use crate::types::{ConnectionId, IdMap, Instant, Micros, Session};
 
 /// Connections ordered by a monotonic deadline.
 type Timers = BTreeSet<(Instant, ConnectionId)>;

@@ -7,8 +7,9 @@
 
 use alloc::vec::Vec;
 
+use corelog_base::types::{ConnectionId, Instant, Micros};
+
 use super::connections::Connections;
-use crate::types::{ConnectionId, Instant, Micros};
 
 /// Time after its start or its last fetched record for which a connection is kept.
 const GRACE_PERIOD: Micros = Micros::from_secs(4);

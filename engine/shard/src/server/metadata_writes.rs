@@ -11,10 +11,9 @@
 use alloc::collections::BTreeSet;
 use core::ops::Bound;
 
-use corelog_replication::quorum::ProposalId;
-
-use crate::metadata::{Metadata, Operation};
-use crate::types::{ConnectionId, RequestId};
+use corelog_base::types::{ConnectionId, RequestId};
+use corelog_control::metadata::{Metadata, Operation};
+use corelog_metadata::quorum::ProposalId;
 
 #[derive(Debug, Default)]
 pub(super) struct MetadataWriteQueue {

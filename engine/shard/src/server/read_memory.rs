@@ -2,13 +2,14 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 
+use corelog_base::io::Piece;
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, RequestId};
+
 use super::connection::Connection;
 use super::scheduler::Scheduler;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
-use crate::io::Piece;
-use crate::limits;
-use crate::types::{ConnectionId, RequestId};
 
 #[derive(Debug, Default)]
 pub(super) struct ReadMemory {

@@ -2,11 +2,12 @@
 
 use alloc::collections::BTreeMap;
 
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, RequestId, ShardId};
+
 use crate::context::Context;
 use crate::handlers::messages::ShardRequest;
 use crate::handlers::{ApiSpec, Env, Request};
-use crate::limits;
-use crate::types::{ConnectionId, RequestId, ShardId};
 
 /// Request frames held by other shards. Per-connection limits do not count them, so their total is bounded here.
 #[derive(Debug, Default)]

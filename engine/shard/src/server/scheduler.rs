@@ -5,8 +5,11 @@
 //! - Only Produce requests wait for log capacity. They are served in arrival order, whichever shard they came from.
 
 use alloc::collections::{BTreeMap, VecDeque};
-
 use alloc::vec::Vec;
+
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, RequestId};
+use corelog_partition::transactions::Verdict;
 
 use super::connection::Connection;
 use super::connections::Connections;
@@ -15,9 +18,6 @@ use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
 use crate::handlers::records::produce::SuspendedProduce;
 use crate::handlers::{ApiSpec, Request};
-use crate::limits;
-use crate::partition::transactions::Verdict;
-use crate::types::{ConnectionId, RequestId};
 
 /// A source of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

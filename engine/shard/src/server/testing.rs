@@ -10,8 +10,17 @@ use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
-use corelog_replication::controller;
-use corelog_replication::metadata::{MetadataImage, MetadataRecord};
+use corelog_base::config::{BrokerConfig, ConnectionBounds};
+use corelog_base::io::{
+    Action, DirEntry, Disk, EIO, ENOENT, ENOSPC, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
+    Step, Steps,
+};
+use corelog_base::types::{
+    ConnectionId, Instant, ListenerId, METADATA_SHARD, Micros, Now, Principal, Session, ShardId,
+};
+use corelog_control::metadata::Metadata;
+use corelog_metadata::{MetadataImage, MetadataRecord, controller};
+use corelog_storage::{LogStore, PartitionId};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
@@ -22,19 +31,8 @@ use corelog_wire::message::{Message, Request};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::KafkaServer;
-use crate::config::{BrokerConfig, ConnectionBounds};
-use crate::io::{
-    Action, DirEntry, Disk, EIO, ENOENT, ENOSPC, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
-    Step, Steps,
-};
-use crate::shard::Event;
-use crate::types::{Instant, ListenerId, Micros, Principal, Session};
-
-use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
-use crate::shard::Shard;
-use crate::storage::{LogStore, PartitionId};
-use crate::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
+use crate::shard::{Event, Shard};
 
 pub(crate) const NODE_ID: i32 = 1;
 pub(crate) const CLUSTER_ID: &str = "BwcHBwcHBwcHBwcHBwcHBw";
@@ -73,7 +71,7 @@ pub(crate) struct TestBroker {
     /// Bytes sent with zero-copy.
     pub(crate) spliced_bytes: usize,
     /// Verifications that the test has not completed.
-    pub(crate) verifications: Vec<(ConnectionId, crate::io::Verification)>,
+    pub(crate) verifications: Vec<(ConnectionId, corelog_base::io::Verification)>,
     pub(crate) authenticated: BTreeSet<ConnectionId>,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,

@@ -3,6 +3,9 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::io::LogLevel;
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, Instant};
 use corelog_wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::metadata::MetadataRequest;
@@ -11,10 +14,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::testing::{CLUSTER_ID, NODE_ID, SMALL_SEGMENTS, TestBroker, batch, decode, filler};
-use crate::io::LogLevel;
-use crate::limits;
 use crate::shard::Event;
-use crate::types::{ConnectionId, Instant};
 
 mod authorization;
 mod cluster_admin;

@@ -6,20 +6,20 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
-use corelog_replication::controller::{CONNECTION_CREATION_RATE, Rejection};
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{
+use corelog_base::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
+use corelog_base::io::{Action, LogLevel};
+use corelog_base::types::Now;
+use corelog_metadata::controller::{CONNECTION_CREATION_RATE, Rejection};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
     TopicImage,
 };
+use corelog_partition::replica::ReplicaContext;
+use corelog_partition::replica_manager::Replicas;
 
 use super::Shard;
-use crate::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
-use crate::io::{Action, LogLevel};
-use crate::partition::replica::ReplicaContext;
-use crate::partition::replica_manager::Replicas;
 use crate::security::Authorizer;
-use crate::types::Now;
 
 /// Stored as set, even if it exceeds the limit that the broker enforces.
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";

@@ -1,18 +1,19 @@
 //! Runs the calls that a shard receives, and delivers the results of those that it sent.
 
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_coordinator::runtime::validated;
+use corelog_partition::replica::high_watermark;
+use corelog_partition::rpc::{Call, CallOutput, CallOwner, CallTicket, Envelope};
+use corelog_storage::MARKER_BYTES;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 use corelog_wire::record_batch::import::IMPORTED_PRODUCER_BIT;
 
-use crate::coordinator::{OFFSETS_TOPIC, validated};
 use crate::handlers::Env;
 use crate::handlers::delayed::{CallReturned, Trigger};
-use crate::handlers::messages::Body;
-use crate::partition::calls::{Call, CallOutput, CallOwner, CallTicket, Envelope};
-use crate::partition::replica::high_watermark;
+use crate::handlers::messages::ShardMessage;
 use crate::server::KafkaServer;
-use crate::storage::MARKER_BYTES;
 
 /// Advances all calls. Markers that find no log capacity wait, ahead of blocked producers.
 #[inline]
@@ -38,15 +39,21 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
     while let Some((owner, id, code)) = env.cx.calls.poll_result() {
         let output = env.cx.calls.take_output(id);
         match owner {
-            CallOwner::Transactions => env.services.transactions.handle_call_result(&mut env.cx, id, code),
-            CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx, id, code),
+            CallOwner::Transactions => {
+                env.services.transactions.handle_call_result(&mut env.cx.for_coordinator(), id, code)
+            }
+            CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx.for_coordinator(), id, code),
             CallOwner::Verification(connection, first, end) => {
                 if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, first..end, code) {
                     server.handle_verified(connection, verdicts);
                 }
             }
-            CallOwner::SharePartitions => env.services.shares.handle_call_result(&env.cx, id, code, output),
-            CallOwner::ShareGroups => env.services.coordinator.handle_share_state_result(&mut env.cx, id, code),
+            CallOwner::SharePartitions => {
+                env.services.shares.handle_call_result(&env.cx.for_coordinator(), id, code, output)
+            }
+            CallOwner::ShareGroups => {
+                env.services.coordinator.handle_share_state_result(&mut env.cx.for_coordinator(), id, code)
+            }
             CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
             CallOwner::ShareRequest(request, entry) => {
                 server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
@@ -65,7 +72,7 @@ fn send(env: &mut Env<'_>) {
     let (calls, mut cx) = env.cx.call_routing();
     calls.poll(&mut cx);
     while let Some((to, call)) = calls.poll_shard_call() {
-        env.services.outbox.send(to, Body::Call(call), cx.actions);
+        env.services.outbox.send(to, ShardMessage::Call(call), cx.actions);
     }
 }
 
@@ -78,9 +85,11 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
         .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     let is_migrating = cx.logs.partition(log).config.is_migrating;
     match envelope.call {
-        Call::AddPartitions(call) => services.transactions.handle_add_partitions(cx, ticket, &call),
+        Call::AddPartitions(call) => {
+            services.transactions.handle_add_partitions(&mut cx.for_coordinator(), ticket, &call)
+        }
         Call::ShareState { key, operation } => {
-            services.share_coordinator.submit(cx, envelope.partition, key, operation, ticket)?;
+            services.share_coordinator.submit(&mut cx.for_coordinator(), envelope.partition, key, operation, ticket)?;
         }
         Call::UnloadShare { group } => {
             services.shares.unload(&(log, group.into()));
@@ -121,7 +130,7 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
             cx.transaction_writes.respond_when_committed(cx.logs, log, ticket);
         }
         Call::WriteMarker { marker } if cx.logs.partition(log).topic == OFFSETS_TOPIC => {
-            services.coordinator.write_marker(cx, log, marker, ticket);
+            services.coordinator.write_marker(&mut cx.for_coordinator(), log, marker, ticket);
         }
         Call::WriteMarker { marker } => cx.transaction_writes.write_marker(cx.now, cx.logs, log, marker, ticket)?,
     }

@@ -9,11 +9,11 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::quorum::ProposalId;
+use corelog_base::types::{ShardId, ShardTopology};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::quorum::ProposalId;
 
 use crate::handlers::messages::ShardRequest;
-use crate::types::{ShardId, ShardTopology};
 
 pub(super) struct ShardSync {
     /// Per origin shard: requests with the metadata offset that they require.

@@ -7,14 +7,16 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, IoError, LogLevel, OpId, OpOwner};
+use corelog_base::types::{Instant, METADATA_SHARD, Micros};
+use corelog_control::message::ControlMessage;
+use corelog_partition::replica;
+use corelog_storage::superblock::Superblock;
+
 use crate::handlers::Env;
-use crate::handlers::messages::Body;
-use crate::ids::Ids;
-use crate::io::{Action, IoError, LogLevel, OpId, OpOwner};
-use crate::partition::replica;
+use crate::handlers::messages::ShardMessage;
 use crate::server::KafkaServer;
-use crate::storage::superblock::Superblock;
-use crate::types::{Instant, METADATA_SHARD, Micros};
 
 /// Time allowed for in-flight requests to complete.
 const DRAIN_TIMEOUT: Micros = Micros::from_secs(5);
@@ -61,8 +63,8 @@ impl Shutdown {
     pub(super) fn begin(&mut self, env: &mut Env<'_>, server: &mut KafkaServer) {
         if !self.has_begun() {
             self.phase = Phase::Draining { until: env.cx.now.monotonic + DRAIN_TIMEOUT };
-            env.services.coordinator.stop(&mut env.cx);
-            env.services.transactions.stop(&mut env.cx);
+            env.services.coordinator.stop(&mut env.cx.for_coordinator());
+            env.services.transactions.stop(&mut env.cx.for_coordinator());
             server.handle_stop(env);
         }
     }
@@ -104,13 +106,13 @@ impl Shutdown {
         {
             self.phase = Phase::OthersDraining;
             if !is_metadata_shard {
-                services.outbox.send(METADATA_SHARD, Body::Idle, cx.actions);
+                services.outbox.send(METADATA_SHARD, ShardMessage::Idle, cx.actions);
             }
         }
         let all_drained = if is_metadata_shard { self.drained >= others } else { self.drained > 0 };
         if self.phase == Phase::OthersDraining && all_drained {
             if is_metadata_shard {
-                cx.topology.others().for_each(|to| services.outbox.send(to, Body::WriteBack, cx.actions));
+                cx.topology.others().for_each(|to| services.outbox.send(to, ShardMessage::WriteBack, cx.actions));
             }
             server.abandon_metadata_writes();
             services.share_coordinator.stop();
@@ -130,11 +132,11 @@ impl Shutdown {
         }
         if self.phase == Phase::OthersWritingBack {
             if !is_metadata_shard {
-                services.outbox.send(METADATA_SHARD, Body::WrittenBack, cx.actions);
+                services.outbox.send(METADATA_SHARD, ControlMessage::WrittenBack, cx.actions);
                 self.phase = Phase::Done;
                 cx.actions.push(Action::Stopped);
             } else if self.written_back == others && cx.metadata.has_controller() {
-                services.outbox.send(cx.topology.control_id(), Body::WrittenBack, cx.actions);
+                services.outbox.send(cx.topology.control_id(), ControlMessage::WrittenBack, cx.actions);
                 self.phase = Phase::ControlPlaneStopping;
             } else if self.written_back == others {
                 self.phase = Phase::ClosingMetadata;

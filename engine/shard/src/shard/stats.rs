@@ -5,14 +5,14 @@
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 
-use corelog_replication::ids::PartitionIndex;
-
-use super::{GroupStats, Shard};
-use crate::metrics::{
+use corelog_base::metrics::{
     ClusterStats, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats, TopicStats,
 };
-use crate::partition::replica;
-use crate::types::Now;
+use corelog_base::types::Now;
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::replica;
+
+use super::{GroupStats, Shard};
 
 const PARTITIONS_PER_CALL: usize = 1_024;
 const GROUPS_MAX: usize = 1_000;

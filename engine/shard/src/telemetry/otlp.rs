@@ -8,10 +8,9 @@ use alloc::string::String;
 use core::fmt::Write;
 
 use bytes::{Buf, BufMut};
+use corelog_base::limits;
 use prost::encoding::{DecodeContext, WireType, message, skip_field};
 use prost::{DecodeError, Message, Oneof};
-
-use crate::limits;
 
 /// Returns the metric count and a truncated list of names and values, or `None` if `bytes` is malformed.
 pub(super) fn describe(bytes: &[u8]) -> Option<String> {
@@ -108,9 +107,11 @@ impl Message for ScopeMetrics {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
     use alloc::vec::Vec;
+
     use proptest::prelude::*;
+
+    use super::*;
 
     fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
         let mut out = Vec::from([number << 3 | 2, bytes.len() as u8]);
@@ -119,7 +120,7 @@ pub(super) mod tests {
     }
 
     /// Encodes integers as sums and other values as gauges.
-    pub(in super::super) fn metrics(values: &[(&str, f64)]) -> Vec<u8> {
+    pub(in crate::telemetry) fn metrics(values: &[(&str, f64)]) -> Vec<u8> {
         let metric = |(name, value): &(&str, f64)| {
             let is_whole = value.fract() == 0.0;
             let mut point = Vec::from([if is_whole { 6 << 3 | 1 } else { 4 << 3 | 1 }]);

@@ -5,7 +5,7 @@
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::PartitionStats;
+use corelog_base::metrics::PartitionStats;
 
 use super::Families;
 use crate::metrics::aggregator::Page;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::fmt::Error;
 
-use corelog_shard::metrics::GroupSnapshot;
+use corelog_base::metrics::GroupSnapshot;
 
 use super::Families;
 use crate::metrics::aggregator::Page;

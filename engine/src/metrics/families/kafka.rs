@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Error;
 
-use corelog_shard::metrics::{
+use corelog_base::metrics::{
     ApiStats, BrokerState, ControlStats, Histogram, PartitionCounts, PartitionStats, ReplicationStats,
     ShareRequestCounts,
 };
-use corelog_shard::types::Instant;
+use corelog_base::types::Instant;
 use corelog_wire::record_batch::InvalidRecords;
 
 use super::Families;

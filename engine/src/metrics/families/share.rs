@@ -2,7 +2,7 @@
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::{ShareCounts, SharePartitionStats};
+use corelog_base::metrics::{ShareCounts, SharePartitionStats};
 
 use super::Families;
 use crate::metrics::aggregator::Page;

@@ -1,10 +1,10 @@
-use corelog_shard::types::Offset;
 use std::collections::BTreeSet;
 
-use corelog_shard::metrics::{
+use corelog_base::metrics::{
     ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, ShareRequestCounts,
     TopicStats, WindowStats,
 };
+use corelog_base::types::Offset;
 use corelog_wire::ids::TopicId;
 
 use super::super::aggregator::Aggregator;

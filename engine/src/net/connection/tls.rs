@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
-use corelog_shard::io::{Piece, Pieces};
+use corelog_base::io::{Piece, Pieces};
 use corelog_tls::{RECORD_BYTES_MAX, Session, SessionError, encrypted_bytes_max};
 
 use super::{CloseReason, Connection, Io, LargeFrame, progress_bytes};

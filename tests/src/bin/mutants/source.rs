@@ -21,23 +21,23 @@ pub(crate) const VARIABLE: &str = "CORELOG_MUTANT";
 pub(crate) const BINARY: &str = "mutated_sim";
 
 const SIMULATOR: &str = "tests/src/bin/sim";
-const SHARD: &str = "engine/shard";
 
-/// The workspace members that the simulator needs.
-const CRATES: [&str; 10] = [
-    "wire",
-    "wire/testing",
-    "wire/tls",
-    "replication",
-    SHARD,
-    "engine",
-    "engine/console",
-    "tools/client",
-    "tests",
-    "tests/harness",
+/// The crates that may contain mutants. Each depends on the first, which gets the switches.
+const MUTATED_CRATES: [&str; 7] = [
+    "replication/metadata",
+    "replication/control",
+    "replication/partition",
+    "engine/base",
+    "engine/storage",
+    "engine/coordinator",
+    "engine/shard",
 ];
 
-/// Source of the switch module added to the replication crate, which the shard crate re-exports.
+/// The other workspace members that the simulator needs.
+const OTHER_CRATES: [&str; 8] =
+    ["wire", "wire/testing", "wire/tls", "wire/client", "engine", "engine/console", "tests", "tests/harness"];
+
+/// Source of the module with the switches.
 const SWITCHES: &str = "\
 //! Runtime mutant selection.
 
@@ -82,7 +82,7 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "engine/console/templates"]
         .map(PathBuf::from)
         .to_vec();
-    for dir in CRATES.map(Path::new) {
+    for dir in members().into_iter().map(Path::new) {
         paths.extend([dir.join("Cargo.toml"), dir.join("src")]);
     }
     for path in paths {
@@ -96,25 +96,20 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let manifest = files.get_mut(Path::new("Cargo.toml")).expect("file was loaded");
     *manifest = File { text: with_members(&manifest.text), modified: None };
     let prologue = format!(
-        "corelog_shard::mutants::switch_on(
+        "corelog_metadata::mutants::switch_on(
             std::env::var(\"{VARIABLE}\").map_or(0, |number| number.parse().expect(\"mutant number\")),
         );
         let options = Options::parse();"
     );
-    for (name, original, edited) in [
-        ("engine/shard/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
-        ("replication/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
-        ("replication/src/lib.rs", "pub mod metadata;", "pub mod metadata;\npub mod mutants;"),
-        ("engine/shard/src/lib.rs", "pub mod metrics;", "pub mod metrics;\npub use corelog_replication::mutants;"),
-        ("tests/Cargo.toml", "name = \"sim\"", &*format!("name = {BINARY:?}")),
-        ("tests/src/bin/sim/main.rs", "let options = Options::parse();", &*prologue),
-    ] {
-        let file = files.get_mut(Path::new(name)).expect("file was loaded");
-        let range = find_unique(name, &file.text, original)?;
-        file.text.replace_range(range, edited);
-        file.modified = None;
+    for dir in MUTATED_CRATES {
+        let manifest = format!("{dir}/Cargo.toml");
+        replace(&mut files, &manifest, "version.workspace = true edition", "version = \"0.0.1\"\nedition")?;
     }
-    files.insert("replication/src/mutants.rs".into(), File { text: SWITCHES.to_owned(), modified: None });
+    let with_switches = "extern crate alloc;\nextern crate self as corelog_metadata;\npub mod mutants;";
+    replace(&mut files, "replication/metadata/src/lib.rs", "extern crate alloc;", with_switches)?;
+    replace(&mut files, "tests/Cargo.toml", "name = \"sim\"", &format!("name = {BINARY:?}"))?;
+    replace(&mut files, "tests/src/bin/sim/main.rs", "let options = Options::parse();", &prologue)?;
+    files.insert("replication/metadata/src/mutants.rs".into(), File { text: SWITCHES.to_owned(), modified: None });
     // Rename the binary so that it does not overwrite the normal simulator.
     let renamed = |path: PathBuf| match path.strip_prefix(SIMULATOR) {
         Ok(rest) => Path::new("tests/src/bin").join(BINARY).join(rest),
@@ -124,14 +119,25 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     write(to, &files).map_err(|error| format!("{}: {error}", to.display()))
 }
 
-/// Restricts the workspace members to [`CRATES`].
+fn members() -> Vec<&'static str> {
+    [&MUTATED_CRATES[..], &OTHER_CRATES].concat()
+}
+
+/// Replaces the only occurrence of `original` in a file.
+fn replace(files: &mut Files, name: &str, original: &str, edited: &str) -> Result<(), String> {
+    let file = files.get_mut(Path::new(name)).expect("file was loaded");
+    let range = find_unique(name, &file.text, original)?;
+    file.text.replace_range(range, edited);
+    file.modified = None;
+    Ok(())
+}
+
+/// Restricts the workspace to the [`members`].
 fn with_members(manifest: &str) -> String {
-    let line = |line: &str| match line.split_once(" = ") {
-        Some(("members", _)) => format!("members = {CRATES:?}\n"),
-        Some(("default-members", _)) => String::new(),
-        _ => format!("{line}\n"),
-    };
-    manifest.lines().map(line).collect()
+    let (before, list) = manifest.split_once("\nmembers = [").expect("the workspace lists its members");
+    let (_, after) = list.split_once(']').expect("the list ends");
+    let after = after.replacen("default-members = [\"tools\"]", "", 1);
+    format!("{before}\nmembers = {:?}{after}", members())
 }
 
 /// Reads a file, or a directory recursively.
@@ -180,7 +186,7 @@ pub(crate) fn mutate(file: &str, text: &str, mutants: &[Mutant]) -> Result<Strin
     let mut edits = Vec::new();
     for (number, mutant) in (1..).zip(mutants).filter(|(_, mutant)| mutant.file == file) {
         let range = find_unique(file, text, mutant.original).map_err(|what| format!("{}: {what}", mutant.name))?;
-        edits.push((range, mutant.mutated.replace(SWITCH, &format!("crate::mutants::is_on({number})"))));
+        edits.push((range, mutant.mutated.replace(SWITCH, &format!("corelog_metadata::mutants::is_on({number})"))));
     }
     edits.sort_by_key(|(range, _)| range.start);
     if let Some(pair) = edits.windows(2).find(|pair| pair[0].0.end > pair[1].0.start) {
@@ -220,7 +226,7 @@ mod tests {
     #[test]
     fn patterns_ignore_whitespace_and_must_be_unique() {
         let text = mutate("a.rs", TEXT, &[mutant("1, 2", "if MUTANT { 3 } else { 2 }")]).unwrap();
-        assert_eq!(text, "fn a() {\n    let x = é(if crate::mutants::is_on(1) { 3 } else { 2 });\n}\n");
+        assert_eq!(text, "fn a() {\n    let x = é(if corelog_metadata::mutants::is_on(1) { 3 } else { 2 });\n}\n");
         assert_eq!(mutate("b.rs", TEXT, &[mutant("nowhere", "")]).unwrap(), TEXT, "other files are unchanged");
         assert!(mutate("a.rs", TEXT, &[mutant("nowhere", "")]).unwrap_err().contains("0 times"));
         assert!(mutate("a.rs", TEXT, &[mutant("(", "")]).unwrap_err().contains("2 times"));

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use corelog_shard::io::{EIO, FileId, Step};
+use corelog_base::io::{EIO, FileId, Step};
 
 use super::{FaultDisk, OpenFile, StepKind, kind, path};
 use crate::sim::content::PowerCutStats;

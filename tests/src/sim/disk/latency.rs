@@ -4,7 +4,7 @@
 //! is independent of the faults.
 
 use bytes::Bytes;
-use corelog_shard::io::Step;
+use corelog_base::io::Step;
 
 use super::FaultDisk;
 use crate::sim::random::Random;

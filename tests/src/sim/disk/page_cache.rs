@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_shard::io::{FileId, FileRange, Step};
+use corelog_base::io::{FileId, FileRange, Step};
 
 use super::FaultDisk;
 

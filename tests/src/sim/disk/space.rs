@@ -2,7 +2,7 @@
 //!
 //! Written and preallocated blocks use space until their file is unlinked and closed. Directories use none.
 
-use corelog_shard::io::{ENOSPC, FileId};
+use corelog_base::io::{ENOSPC, FileId};
 
 use super::FaultDisk;
 use crate::sim::namespace::Node;
@@ -41,12 +41,12 @@ impl FaultDisk {
         self.space = Space { capacity: bytes, used: None };
     }
 
-    /// The bytes of the whole disk, for [`corelog_shard::io::Event::FreeSpace`].
+    /// The bytes of the whole disk, for [`corelog_base::io::Event::FreeSpace`].
     pub fn total_bytes(&self) -> u64 {
         self.space.capacity
     }
 
-    /// The bytes that are free, for [`corelog_shard::io::Event::FreeSpace`].
+    /// The bytes that are free, for [`corelog_base::io::Event::FreeSpace`].
     pub fn free_bytes(&self) -> u64 {
         let used = self.space.used.unwrap_or_else(|| self.count_used());
         self.space.capacity.saturating_sub(used * self.block as u64)

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use corelog_shard::io::{EEXIST, ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
+use corelog_base::io::{EEXIST, ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
 
 use super::{FaultDisk, OpenFile, UNUSED_MAX, USED_IDS_MAX};
 use crate::sim::content::File;

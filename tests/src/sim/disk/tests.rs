@@ -1,8 +1,9 @@
 //! Tests of the simulated disk's faults, latency and space accounting.
 
-use super::*;
-use corelog_shard::io::{EIO, ENOSPC};
+use corelog_base::io::{EIO, ENOSPC};
 use corelog_wire::buffer::AlignedBuf;
+
+use super::*;
 
 const BLOCK: usize = 4096;
 

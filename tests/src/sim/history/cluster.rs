@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use corelog_client::consumer::Fetched;
-use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::PartitionAssignment;
+use corelog_metadata::PartitionAssignment;
+use corelog_metadata::ids::PartitionIndex;
 
 use super::History;
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_client::share::{Acknowledgement, Acquired};
-use corelog_replication::ids::PartitionIndex;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::api::share_fetch::{ACCEPT, REJECT, RENEW};
 use corelog_wire::error_code::ErrorCode;
 

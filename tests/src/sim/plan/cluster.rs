@@ -5,10 +5,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use corelog_base::config::{ClusterConfig, Endpoint, SegmentReads};
+use corelog_base::types::Durability;
 use corelog_client::group_member::GroupConfig;
 use corelog_client::producer::{Acks, ProducerConfig};
-use corelog_shard::config::{ClusterConfig, Endpoint, SegmentReads};
-use corelog_shard::types::Durability;
 
 use super::super::clock::Clock;
 use super::super::history::{ShutdownKind, TopicRules};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_shard::config::SegmentReads;
+use corelog_base::config::SegmentReads;
 
 use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
 use super::super::random::Random;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use corelog_base::types::Durability;
 use corelog_client::group_member::GroupConfig;
 use corelog_client::producer::ProducerConfig;
-use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
 use super::super::history::TopicRules;

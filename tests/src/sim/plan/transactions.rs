@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corelog_shard::types::Durability;
+use corelog_base::types::Durability;
 
 use super::super::history::{ShutdownKind, TopicRules};
 use super::super::random::Random;

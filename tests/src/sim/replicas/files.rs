@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataImage;
-use corelog_shard::storage::paths::partition_dir;
-use corelog_shard::types::Offset;
+use corelog_base::types::Offset;
+use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::BrokerId;
+use corelog_storage::paths::partition_dir;
 
 use super::super::disk::FaultDisk;
 use super::super::snapshots::{batches_of, marker_of};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corelog_base::types::Durability;
 use corelog_client::admin::{self, ApiError, ConfigChange, NewTopic, Resource};
 use corelog_client::call::{Call, CallError, CallId};
 use corelog_client::connection::Response;
-use corelog_shard::types::Durability;
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 use corelog_wire::error_code::ErrorCode;

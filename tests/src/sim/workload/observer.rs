@@ -11,7 +11,7 @@ use corelog_client::call::{Call, CallId, Target};
 use corelog_client::connection::Response;
 use corelog_client::consumer::Fetched;
 use corelog_client::{groups, offsets};
-use corelog_replication::ids::{LeaderEpoch, PartitionIndex};
+use corelog_metadata::ids::{LeaderEpoch, PartitionIndex};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::find_coordinator::FindCoordinatorRequest;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ListOffsetsResponse};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
 use corelog_client::call::{Call, CallId, Target};
-use corelog_replication::ids::BrokerId;
+use corelog_metadata::ids::BrokerId;
 use corelog_wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use corelog_wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,

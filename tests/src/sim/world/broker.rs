@@ -1,14 +1,14 @@
 //! Broker side of the simulation: recovery, event loop iterations, disk I/O and message delivery.
 
 use bytes::Bytes;
-use corelog_replication::ids::BrokerId;
-use corelog_shard::io::{Action, LogLevel, Piece, Pieces};
-use corelog_shard::metrics::ServerStats;
+use corelog_base::io::{Action, LogLevel, Piece, Pieces};
+use corelog_base::metrics::ServerStats;
+use corelog_base::types::{ConnectionId, METADATA_SHARD, ShardId};
+use corelog_metadata::ids::BrokerId;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, StartReport, start_node};
 use corelog_shard::shard::{Event, StartError, StartErrorKind};
-use corelog_shard::storage::log::partition_log::PartitionLog;
-use corelog_shard::types::{ConnectionId, METADATA_SHARD, ShardId};
+use corelog_storage::log::partition_log::PartitionLog;
 
 use super::super::disk::{Advance, FaultDisk, SEND_OVERWRITTEN};
 use super::super::history::ShutdownKind;

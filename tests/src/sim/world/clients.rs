@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_base::types::{ConnectionId, ListenerId, Principal};
 use corelog_client::address::Address;
 use corelog_client::client::{Client, ClientConfig};
 use corelog_client::cluster;
 use corelog_client::connection::ConnectionError;
 use corelog_client::producer::{Acks, ProducerConfig};
 use corelog_shard::shard::Event;
-use corelog_shard::types::{ConnectionId, ListenerId, Principal};
 use corelog_wire::api_key::ApiKey;
 
 use super::super::network::{Link, State};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::quorum::Role;
-use corelog_shard::storage::paths;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::quorum::Role;
+use corelog_storage::paths;
 
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
 use super::super::plan::{Direction, SEGMENT_PATH, TARGET_TRANSACTIONAL_ID, Target};

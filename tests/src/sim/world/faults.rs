@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use corelog_replication::ids::BrokerId;
-use corelog_shard::config::SegmentReads;
-use corelog_shard::io::Step;
+use corelog_base::config::SegmentReads;
+use corelog_base::io::Step;
+use corelog_metadata::ids::BrokerId;
 use corelog_shard::shard::Event;
 
 use super::super::disk::StepKind;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::quorum::Role;
-use corelog_shard::types::Offset;
+use corelog_base::types::Offset;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::quorum::Role;
 
 use super::super::history::ShutdownKind;
 use super::super::plan::{ClientPlan, MinorityFault, MinorityPlan, Target};

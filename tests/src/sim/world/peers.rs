@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_replication::ids::{BrokerId, DirectoryId};
-use corelog_shard::io::{ConnectError, ConnectId, PEER_VERSION_MAX, PeerAddress, PeerIdentity, PeerTarget};
+use corelog_base::io::{ConnectError, ConnectId, PEER_VERSION_MAX, PeerAddress, PeerIdentity, PeerTarget};
+use corelog_base::types::ConnectionId;
+use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_shard::shard::Event;
-use corelog_shard::types::ConnectionId;
 
 use super::super::network::split_frames;
 use super::super::trace::{self, Level};

@@ -2,10 +2,10 @@
 //!
 //! The broker is unaffected, so a run can test many more crash points than it has restarts.
 
-use corelog_shard::io::Step;
+use corelog_base::io::Step;
+use corelog_base::types::Durability;
 use corelog_shard::recovery::{StartOptions, start};
 use corelog_shard::shard::Shard;
-use corelog_shard::types::Durability;
 
 use super::super::disk::FaultDisk;
 use super::faults::opens;

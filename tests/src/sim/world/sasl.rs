@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
+use corelog_base::io::{Claims, Verification, Verified};
+use corelog_base::types::ConnectionId;
 use corelog_client::connection::Response;
 use corelog_client::security::sasl::{Credential, Sasl};
-use corelog_shard::io::{Claims, Verification, Verified};
 use corelog_shard::shard::Event;
-use corelog_shard::types::ConnectionId;
 use corelog_wire::api::sasl_authenticate::SaslAuthenticateResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::sasl::scram::ScramHash;

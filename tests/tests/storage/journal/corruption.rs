@@ -1,11 +1,12 @@
 //! Corrupt, truncated and missing journal files: each acknowledged entry is either recovered or reported as lost.
 
-use crate::journal::world::{BLOCK, FILE_LEN, ModelEntry, World, geometry, scan};
-use corelog_shard::ids::Ids;
-use corelog_shard::io::{EIO, ENOSPC};
-use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
-use corelog_shard::types::{Instant, LeaderEpoch, Offset};
+use corelog_base::ids::Ids;
+use corelog_base::io::{EIO, ENOSPC};
+use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_storage::journal::{Durability, Files, Journal, OpenError};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
+
+use crate::journal::world::{BLOCK, FILE_LEN, ModelEntry, World, geometry, scan};
 
 /// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
 fn populated_journal(seed: u64) -> World {
@@ -226,7 +227,7 @@ fn file_lock_is_honored_and_released() {
 #[test]
 fn foreign_file_is_rejected() {
     let world = populated_journal(7);
-    let rejected = |change: &dyn Fn(&mut corelog_shard::storage::journal::Geometry)| {
+    let rejected = |change: &dyn Fn(&mut corelog_storage::journal::Geometry)| {
         let mut disk = world.disk.restart(0);
         let mut other = geometry();
         change(&mut other);
@@ -267,8 +268,8 @@ fn full_disk_only_stops_growth() {
     let recovered = files.scan(&mut disk, 1, &mut |_| ()).unwrap();
     let mut journal = Journal::start(&mut disk, recovered, 1, &mut ids).unwrap();
     disk.inject(Fault { on: StepKind::Allocate, path: "journal-0002".to_owned(), skip: 0, times: 1, errno: ENOSPC });
-    let entry = corelog_shard::storage::journal::NewEntry {
-        kind: corelog_shard::storage::journal::EntryKind::LogStart,
+    let entry = corelog_storage::journal::NewEntry {
+        kind: corelog_storage::journal::EntryKind::LogStart,
         level: Durability::Fsync,
         topic_id: [1; 16],
         partition: 0,
@@ -289,8 +290,8 @@ fn full_disk_only_stops_growth() {
         while !actions.is_empty() || disk.in_flight() > 0 {
             for action in actions.drain(..) {
                 match action {
-                    corelog_shard::io::Action::Io { op, steps } => disk.submit(op, steps),
-                    corelog_shard::io::Action::Log { message, .. } => {
+                    corelog_base::io::Action::Io { op, steps } => disk.submit(op, steps),
+                    corelog_base::io::Action::Log { message, .. } => {
                         assert!(message.contains("continuing with 2 files"), "{message}");
                         warnings += 1;
                     }
@@ -327,7 +328,7 @@ fn io_error_stops_acknowledgements() {
         let mut failure = None;
         for _ in 0..50 {
             for action in actions.drain(..) {
-                if let corelog_shard::io::Action::Io { op, steps } = action {
+                if let corelog_base::io::Action::Io { op, steps } = action {
                     world.disk.submit(op, steps);
                 }
             }

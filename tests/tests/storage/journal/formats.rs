@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use corelog_shard::ids::Ids;
-use corelog_shard::io::{Action, Disk, FileId, OpenMode, Step};
-use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
-use corelog_shard::storage::superblock::Superblock;
-use corelog_shard::types::{Instant, LeaderEpoch, Offset};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, Disk, FileId, OpenMode, Step};
+use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_storage::journal::inspect::{Part, inspect};
+use corelog_storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
+use corelog_storage::superblock::Superblock;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 

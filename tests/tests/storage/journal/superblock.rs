@@ -1,8 +1,8 @@
 //! Superblock under power loss and corruption: the incarnation never regresses.
 
-use corelog_shard::ids::Ids;
-use corelog_shard::io::{Disk, Step};
-use corelog_shard::storage::superblock::{NewDirectory, PATHS, Superblock, SuperblockError};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, Step};
+use corelog_storage::superblock::{NewDirectory, PATHS, Superblock, SuperblockError};
 use corelog_tests::sim::disk::FaultDisk;
 
 use crate::journal::world::BLOCK;

@@ -1,12 +1,12 @@
 //! Randomized journal driver on the fault-injecting disk, with the list of appended entries as its model.
 
 use bytes::Bytes;
-use corelog_shard::ids::Ids;
-use corelog_shard::io::Action;
-use corelog_shard::storage::journal::{
+use corelog_base::ids::Ids;
+use corelog_base::io::Action;
+use corelog_base::types::{Instant, LeaderEpoch, Offset};
+use corelog_storage::journal::{
     Corruption, Durability, EntryKind, EntryLocation, Files, Geometry, Journal, JournalKind, NewEntry, OpenError,
 };
-use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
@@ -79,7 +79,7 @@ pub(crate) fn tail_chunks(mut batch: &[u8], position: u64) -> Vec<Bytes> {
 pub(crate) struct Scanned {
     pub(crate) entries: Vec<ModelEntry>,
     pub(crate) corruption: Vec<Corruption>,
-    pub(crate) recovered: corelog_shard::storage::journal::RecoveredJournal,
+    pub(crate) recovered: corelog_storage::journal::RecoveredJournal,
     pub(crate) ids: Ids,
 }
 
@@ -237,7 +237,7 @@ impl World {
         for action in actions {
             match action {
                 Action::Io { op, steps } => {
-                    self.syncs += usize::from(matches!(steps[0], corelog_shard::io::Step::Sync { .. }));
+                    self.syncs += usize::from(matches!(steps[0], corelog_base::io::Step::Sync { .. }));
                     self.disk.submit(op, steps);
                 }
                 other => panic!("unexpected action {other:?}"),

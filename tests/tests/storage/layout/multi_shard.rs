@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use corelog_base::types::ShardTopology;
 use corelog_shard::recovery::recover;
-use corelog_shard::types::ShardTopology;
 use corelog_tests::sim::disk::FaultDisk;
 
 use crate::layout::world::{BLOCK, TrackingDisk, config, options, recover_shards};

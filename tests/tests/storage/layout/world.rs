@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{DirEntry, Disk, FileId, IoError, Step};
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{DirEntry, Disk, FileId, IoError, Step};
+use corelog_base::types::{Instant, Now};
 use corelog_shard::recovery::{RecoveredNode, StartOptions, StartReport, recover};
 use corelog_shard::shard::StartError;
-use corelog_shard::types::{Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 
 pub(crate) const BLOCK: usize = 4096;

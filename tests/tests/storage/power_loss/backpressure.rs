@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use corelog_shard::config::MemoryBudget;
-use corelog_shard::types::Durability;
+use corelog_base::config::MemoryBudget;
+use corelog_base::types::Durability;
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::random::Random;
 

@@ -12,11 +12,11 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{EIO, ENOSPC, LogLevel};
-use corelog_shard::types::{ConnectionId, Instant, Now};
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{EIO, ENOSPC, LogLevel};
+use corelog_base::types::{ConnectionId, Instant, Now};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
 use corelog_tests::harness::broker::binary;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};

@@ -1,9 +1,9 @@
 //! I/O errors, full disks and bit flips on a whole node: acknowledged data survives, or its loss is reported.
 
-use corelog_replication::metadata::MetadataRecord;
-use corelog_shard::io::{EIO, ENOSPC, LogLevel};
+use corelog_base::io::{EIO, ENOSPC, LogLevel};
+use corelog_base::types::{Durability, Instant, Now};
+use corelog_metadata::MetadataRecord;
 use corelog_shard::shard::{Event, StartErrorKind};
-use corelog_shard::types::{Durability, Instant, Now};
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::types::{ConnectionId, Instant, Now};
+use corelog_base::config::BrokerConfig;
+use corelog_base::types::{ConnectionId, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_tests::sim::random::Random;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::io::{EIO, ENOSPC};
-use corelog_shard::types::Durability;
+use corelog_base::io::{EIO, ENOSPC};
+use corelog_base::types::Durability;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::indexes::check;
 use corelog_tests::sim::node::Node;

@@ -1,8 +1,8 @@
 //! The journal returns the space of files above its limit, and takes it again, with a crash at every step.
 
-use corelog_shard::io::{EIO, ENOSPC};
+use corelog_base::io::{EIO, ENOSPC};
+use corelog_base::types::Durability;
 use corelog_shard::shard::Event;
-use corelog_shard::types::Durability;
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::LogLevel;
-use corelog_shard::types::{ConnectionId, Durability, Instant, Now};
+use corelog_base::config::{BrokerConfig, MemoryBudget};
+use corelog_base::io::LogLevel;
+use corelog_base::types::{ConnectionId, Durability, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};

@@ -3,10 +3,10 @@
 
 use std::cmp::Reverse;
 
-use corelog_shard::io::{Disk, Step};
+use corelog_base::io::{Disk, Step};
+use corelog_base::types::{LeaderEpoch, Micros, Now, Offset};
 use corelog_shard::recovery::{StartOptions, recover, run_chain};
-use corelog_shard::storage::{PartitionId, TimestampTarget, repair_marker};
-use corelog_shard::types::{LeaderEpoch, Micros, Now, Offset};
+use corelog_storage::{PartitionId, TimestampTarget, repair_marker};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::random::Random;

@@ -3,9 +3,9 @@
 //!
 //! The parent module describes `CORELOG_SEEDS` and `CORELOG_SEED`.
 
-use corelog_shard::io::ENOSPC;
+use corelog_base::io::ENOSPC;
+use corelog_base::types::Durability;
 use corelog_shard::shard::{StartError, StartErrorKind};
-use corelog_shard::types::Durability;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;

@@ -1,7 +1,7 @@
 //! Recreating a topic while another shard has not yet removed the old partition directory.
 
-use corelog_shard::io::{Disk, Step};
-use corelog_shard::types::Durability;
+use corelog_base::io::{Disk, Step};
+use corelog_base::types::Durability;
 
 use crate::power_loss::model::config;
 use crate::power_loss::world::World;

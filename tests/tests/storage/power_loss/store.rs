@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
-use corelog_replication::metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, PreviousShutdown};
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{Action, LogLevel};
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::{Action, LogLevel};
+use corelog_base::types::{LeaderEpoch, Now, Offset};
+use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
+use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, PreviousShutdown};
 use corelog_shard::recovery::{StartOptions, recover};
-use corelog_shard::storage::{
+use corelog_storage::{
     AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest,
     TimestampTarget, TruncateError,
 };
-use corelog_shard::types::{LeaderEpoch, Now, Offset};
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;

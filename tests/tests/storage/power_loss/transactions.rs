@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_shard::config::Ratio;
-use corelog_shard::storage::{AbortedTransaction, AckPoint, PartitionId};
-use corelog_shard::types::{LeaderEpoch, Micros, Offset};
+use corelog_base::config::Ratio;
+use corelog_base::types::{LeaderEpoch, Micros, Offset};
+use corelog_storage::{AbortedTransaction, AckPoint, PartitionId};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::random::Random;
 use corelog_wire::record_batch::{

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use corelog_shard::io::ENOSPC;
-use corelog_shard::storage::journal::inspect::inspect;
-use corelog_shard::storage::{AckPoint, FollowerAppendError, PartitionId, TimestampTarget, TruncateError};
-use corelog_shard::types::{LeaderEpoch, Micros, Offset};
+use corelog_base::io::ENOSPC;
+use corelog_base::types::{LeaderEpoch, Micros, Offset};
+use corelog_storage::journal::inspect::inspect;
+use corelog_storage::{AckPoint, FollowerAppendError, PartitionId, TimestampTarget, TruncateError};
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, StepKind};
 use corelog_tests::sim::random::Random;

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::BrokerConfig;
-use corelog_shard::storage::journal::EntryKind;
-use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::types::{ConnectionId, Durability};
+use corelog_base::config::BrokerConfig;
+use corelog_base::types::{ConnectionId, Durability};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
+use corelog_storage::journal::EntryKind;
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;

@@ -6,17 +6,18 @@
 //! The telemetry APIs are advertised only while a client metrics subscription exists. Otherwise librdkafka would
 //! request subscriptions, and log that, on every connection.
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use corelog_replication::metadata::{ConfigResource, MetadataImage};
+use corelog_metadata::{ConfigResource, MetadataImage};
 use corelog_wire::api::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Node ID sent by a client that does not expect a particular broker.
 const NO_NODE: i32 = -1;

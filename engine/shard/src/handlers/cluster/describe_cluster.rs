@@ -68,11 +68,12 @@ fn check_endpoint_type(endpoint_type: i8) -> Result<(), (ErrorCode, String)> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_metadata::MetadataRecord;
+    use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation};
+    use corelog_wire::api_key::ApiKey;
+
     use super::*;
     use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
-    use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
-    use corelog_replication::metadata::MetadataRecord;
-    use corelog_wire::api_key::ApiKey;
 
     #[test]
     fn every_version_describes() {
@@ -80,11 +81,11 @@ mod tests {
         host.propose(&[MetadataRecord::RegisterBroker {
             broker_id: BrokerId(NODE_ID + 1),
             incarnation: Incarnation(1),
-            endpoints: [corelog_replication::metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
+            endpoints: [corelog_metadata::BrokerEndpoint::plaintext("other.example", 19_092)].into(),
             directory_id: DirectoryId([3; 16]),
             rack: None,
             shard_count: 0,
-            previous: corelog_replication::metadata::PreviousShutdown::Clean,
+            previous: corelog_metadata::PreviousShutdown::Clean,
         }]);
         host.apply_metadata();
         let id = host.open(1);

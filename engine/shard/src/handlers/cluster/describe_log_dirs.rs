@@ -8,6 +8,8 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::types::ShardId;
+use corelog_storage::Volume;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -18,8 +20,6 @@ use crate::context::Context;
 use crate::handlers::access::deny_with;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::storage::Volume;
-use crate::types::ShardId;
 
 /// Partition descriptions by log directory number and topic name.
 pub(crate) type PartitionsByTopic = BTreeMap<(u8, String), Vec<DescribeLogDirsPartition>>;

@@ -1,21 +1,22 @@
 //! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard. In a cluster, it asks the active
 //! controller; a standalone node reports itself as the only voter.
 
-use crate::context::Context;
-use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::metadata::{MemberStatus, Operation, QuorumStatus};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::ids::{BrokerId, DirectoryId};
+use corelog_control::metadata::{MemberStatus, Operation, QuorumStatus};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_wire::api::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionData, PartitionResult, ReplicaState,
     TopicData, TopicResult,
 };
 use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::handlers::access::deny_with;
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Name of the single-partition metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -79,8 +80,8 @@ impl DelayedOperation for DelayedDescribeQuorum {
     }
 }
 
-impl TryComplete<Decided> for DelayedDescribeQuorum {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedDescribeQuorum {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         self.rejection = outcome.err();
         Status::Complete
     }

@@ -3,7 +3,8 @@
 use alloc::format;
 use alloc::string::String;
 
-use corelog_replication::controller::Rejection;
+use corelog_control::metadata::Operation;
+use corelog_metadata::controller::Rejection;
 use corelog_wire::api::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use corelog_wire::api::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use corelog_wire::api::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
@@ -11,9 +12,8 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::metadata::Operation;
 
 /// Builds the response of one of the APIs from its error code and message.
 type Respond = fn(&ReplyTo, ErrorCode, Option<&str>) -> HandlerResult;
@@ -119,8 +119,8 @@ impl DelayedOperation for DelayedQuorumChange {
     }
 }
 
-impl TryComplete<Decided> for DelayedQuorumChange {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedQuorumChange {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         self.rejection = outcome.err();
         Status::Complete
     }

@@ -3,15 +3,15 @@
 
 use alloc::format;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataRecord;
+use corelog_metadata::MetadataRecord;
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::ids::BrokerId;
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -62,8 +62,8 @@ impl DelayedOperation for DelayedUnregisterBroker {
     }
 }
 
-impl TryComplete<Decided> for DelayedUnregisterBroker {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedUnregisterBroker {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         self.rejection = outcome.err();
         Status::Complete
     }

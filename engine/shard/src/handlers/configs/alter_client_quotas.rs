@@ -7,9 +7,9 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{Rejection, alter_client_quotas, quota_entity};
-use corelog_replication::metadata::QuotaEntity;
-use corelog_replication::quorum::ProposalId;
+use corelog_metadata::QuotaEntity;
+use corelog_metadata::controller::{Rejection, alter_client_quotas, quota_entity};
+use corelog_metadata::quorum::ProposalId;
 use corelog_wire::api::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntityResult, EntryData, EntryResult,
 };
@@ -18,7 +18,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::access::denial;
 use crate::handlers::configs::describe_configs::invalid_request;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -149,8 +149,8 @@ fn respond(to: &ReplyTo, outcomes: &[EntityOutcome]) -> HandlerResult {
     to.respond(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
 }
 
-impl TryComplete<Decided> for DelayedAlterClientQuotas {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedAlterClientQuotas {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let Some(index) = self.waiting.remove(&proposal)
             && let Err(rejection) = outcome
         {

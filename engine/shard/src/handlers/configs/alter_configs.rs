@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{ConfigChange, Rejection};
+use corelog_metadata::controller::{ConfigChange, Rejection};
 use corelog_wire::api::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
@@ -56,6 +56,7 @@ fn respond(to: &ReplyTo, resources: &[ResourceOutcome]) -> HandlerResult {
 mod tests {
     use alloc::string::{String, ToString};
 
+    use corelog_base::types::ConnectionId;
     use corelog_wire::api::alter_configs::AlterableConfig;
     use corelog_wire::api::describe_configs::{BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, TOPIC_RESOURCE};
     use corelog_wire::api_key::ApiKey;
@@ -63,7 +64,6 @@ mod tests {
 
     use super::*;
     use crate::server::testing::{NODE_ID, TestBroker, decode};
-    use crate::types::ConnectionId;
 
     type Setting<'a> = (&'a str, Option<&'a str>);
 

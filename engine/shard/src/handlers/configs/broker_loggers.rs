@@ -3,12 +3,12 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{ConfigOperation, Rejection};
+use corelog_base::config::{ConfigDescription, Kind, LOG_LEVELS, LOGGERS, Loggers};
+use corelog_metadata::controller::{ConfigOperation, Rejection};
 use corelog_wire::api::describe_configs::DYNAMIC_BROKER_LOGGER_SOURCE;
 use corelog_wire::error_code::ErrorCode;
 
 use super::describe_configs::invalid_request;
-use crate::config::{ConfigDescription, Kind, LOG_LEVELS, LOGGERS, Loggers};
 use crate::context::Context;
 use crate::handlers::RequestContext;
 use crate::security::audit::Quoted;

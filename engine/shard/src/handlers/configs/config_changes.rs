@@ -8,26 +8,26 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{CORDONED_LOG_DIRS, ConfigResource, MIN_INSYNC_REPLICAS, MetadataRecord};
-use corelog_replication::quorum::ProposalId;
+use corelog_base::config::{
+    BrokerConfig, ClientMetricsConfig, Kind, TOPIC_KEYS, broker_list_default, check_group, client_metrics_list_default,
+    group_list_default, is_tls_store_key,
+};
+use corelog_base::limits;
+use corelog_metadata::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::quorum::ProposalId;
+use corelog_metadata::{CORDONED_LOG_DIRS, ConfigResource, MIN_INSYNC_REPLICAS, MetadataRecord};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::config::{
-    BrokerConfig, ClientMetricsConfig, Kind, TOPIC_KEYS, broker_list_default, check_group, client_metrics_list_default,
-    group_list_default, is_tls_store_key,
-};
 use crate::context::Context;
 use crate::handlers::configs::broker_loggers;
 use crate::handlers::configs::describe_configs::{authorize, check_broker_id, invalid_request, unknown_resource};
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services};
-use crate::limits;
 
 /// A config resource and its requested change.
 pub(super) struct Resource<'a> {
@@ -391,8 +391,8 @@ impl DelayedOperation for DelayedConfigChanges {
     }
 }
 
-impl TryComplete<Decided> for DelayedConfigChanges {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedConfigChanges {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let Some(index) = self.waiting.remove(&proposal)
             && let Err(mut rejection) = outcome
         {

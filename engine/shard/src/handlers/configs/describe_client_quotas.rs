@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{QuotaFilter, QuotaMatch, Rejection, quota_entity_parts};
+use corelog_metadata::controller::{QuotaFilter, QuotaMatch, Rejection, quota_entity_parts};
 use corelog_wire::api::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntityData, EntryData, MATCH_ANY,
     MATCH_DEFAULT, MATCH_EXACT, ValueData,

@@ -3,15 +3,19 @@
 //! Each resource succeeds or fails independently. An empty broker name selects the dynamic cluster-wide defaults.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use bytes::Bytes;
-use corelog_replication::controller::Rejection;
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{ConfigResource, topic_name};
+use corelog_base::config::{
+    ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster, describe_group,
+    describe_topic,
+};
+use corelog_base::limits;
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{ConfigResource, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
     BOOLEAN_TYPE, BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLASS_TYPE, CLIENT_METRICS_RESOURCE, DOUBLE_TYPE,
@@ -24,14 +28,9 @@ use corelog_wire::encoder::{EncodeError, Encoder};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Message;
 
-use crate::config::{
-    ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster, describe_group,
-    describe_topic,
-};
 use crate::context::Context;
 use crate::handlers::access::denial;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use crate::limits;
 use crate::security::Resource;
 
 pub(crate) fn handle(

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{ConfigChange, ConfigOperation, Rejection};
+use corelog_metadata::controller::{ConfigChange, ConfigOperation, Rejection};
 use corelog_wire::api::incremental_alter_configs::{
     APPEND_OPERATION, AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig, DELETE_OPERATION,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, SET_OPERATION, SUBTRACT_OPERATION,

@@ -1,13 +1,10 @@
 //! ListConfigResources handler (KIP-1142). Lists all topics and brokers, and the groups and client metrics
 //! subscriptions that have configs. Version 0 is ListClientMetricsResources (KIP-714).
 
-use crate::context::Context;
-use crate::handlers::access::deny_with;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::ConfigResource as Resource;
+use corelog_metadata::ConfigResource as Resource;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
 };
@@ -15,6 +12,10 @@ use corelog_wire::api::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::handlers::access::deny_with;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Supported resource types.
 const RESOURCE_TYPES: [i8; 5] =
@@ -60,7 +61,7 @@ pub(crate) fn handle(
 
 #[cfg(test)]
 mod tests {
-    use corelog_replication::metadata::MetadataRecord;
+    use corelog_metadata::MetadataRecord;
     use corelog_wire::api_key::ApiKey;
 
     use super::*;

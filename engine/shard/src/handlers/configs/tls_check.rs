@@ -7,16 +7,16 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_base::config::is_tls_store_key;
+use corelog_base::io::{Action, TlsCheckId, TlsUpdate};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::BROKER_RESOURCE;
 
 use super::config_changes::{Encode, Resource, ResourceOutcome, changed_keys, preview};
 use super::describe_configs::{authorize, invalid_request};
-use crate::config::is_tls_store_key;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Status, TlsChecked, TryComplete, Wait};
 use crate::handlers::{Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, Services};
-use crate::io::{Action, TlsCheckId, TlsUpdate};
 
 /// A config request that waits for the engine to load its stores.
 #[derive(Debug)]

@@ -4,12 +4,12 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_coordinator::runtime::Waiter;
 use corelog_wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{PerGroup, authorize};
 use crate::context::Context;
-use crate::coordinator::Waiter;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::security::audit::Quoted;
@@ -38,11 +38,13 @@ pub(crate) fn handle(
     };
     for group in request.groups_names {
         let entry = pending.groups.len();
-        let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
+        let found =
+            authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
         let mut is_writing = false;
         pending.groups.push(found, |location| {
             let waiter = Waiter { request: request_cx.request.id, entry };
-            let result = location.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
+            let result =
+                location.and_then(|index| coordinator.delete_group(&mut cx.for_coordinator(), index, group, waiter));
             is_writing = result.is_ok();
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
         });

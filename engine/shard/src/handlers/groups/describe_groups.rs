@@ -5,6 +5,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use corelog_base::limits;
+use corelog_base::types::Session;
+use corelog_coordinator::group::state::classic::{GroupState, GroupSummary, MemberDescription};
 use corelog_wire::api::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
@@ -13,12 +16,9 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{PerGroup, authorize};
 use crate::context::Context;
-use crate::coordinator::group::classic::{GroupState, GroupSummary, MemberDescription};
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::limits;
 use crate::security::Resource;
-use crate::types::Session;
 
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
@@ -68,7 +68,8 @@ pub(crate) fn handle(
         groups: PerGroup::new(request_cx.is_subrequest, request.groups.len()),
     };
     for group in request.groups {
-        let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
+        let found =
+            authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
         pending.groups.push(found, |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
             Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),

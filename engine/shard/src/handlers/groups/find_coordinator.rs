@@ -5,8 +5,11 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{BrokerEndpoint, MetadataImage};
+use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
+use corelog_base::types::METADATA_SHARD;
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{BrokerEndpoint, MetadataImage};
+use corelog_partition::transactions::partition_of;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY, SHARE_KEY, TRANSACTION_KEY,
@@ -15,14 +18,10 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
-use crate::coordinator::{OFFSETS_TOPIC, partition_of};
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::partition::share_state::SHARE_STATE_TOPIC;
-use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::security::Resource;
-use crate::types::METADATA_SHARD;
 
 /// The first version with batched keys (KIP-699).
 const FIRST_WITH_KEYS: i16 = 4;
@@ -114,8 +113,8 @@ impl DelayedOperation for DelayedFindCoordinator {
     }
 }
 
-impl TryComplete<Decided> for DelayedFindCoordinator {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedFindCoordinator {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: ProposalResult) -> Status {
         Status::Complete
     }
 }
@@ -208,11 +207,11 @@ mod tests {
     use alloc::string::{String, ToString};
     use alloc::vec;
 
+    use corelog_base::types::ConnectionId;
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
     use crate::server::testing::{NODE_ID, TestBroker, decode};
-    use crate::types::ConnectionId;
 
     /// Checks the returned broker and returns the error code for each key.
     fn find_coordinators(

@@ -6,7 +6,15 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::MetadataImage;
+use corelog_base::limits;
+use corelog_coordinator::group::GroupCoordinator;
+use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::group::state::consumer::{Consumer, ConsumerDetails};
+use corelog_coordinator::group::state::heartbeat_protocol::partitions::{ByTopic, TopicPartition, sorted};
+use corelog_coordinator::group::state::heartbeat_protocol::{AnyGroup, Group, Profile, Protocol, Rejection};
+use corelog_coordinator::group::state::share::Share;
+use corelog_coordinator::group::state::streams::Streams;
+use corelog_metadata::MetadataImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::consumer_group_describe::{
     self as consumer, Assignment, CLASSIC_MEMBER, CONSUMER_MEMBER, ConsumerGroupDescribeRequest,
@@ -19,16 +27,8 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{PerGroup, authorize};
 use crate::context::Context;
-use crate::coordinator::Coordinator;
-use crate::coordinator::group::consumer::{Consumer, ConsumerDetails};
-use crate::coordinator::group::modern::partitions::{ByTopic, TopicPartition, sorted};
-use crate::coordinator::group::modern::{AnyGroup, Group, Profile, Protocol, Rejection};
-use crate::coordinator::group::share::Share;
-use crate::coordinator::group::streams::Streams;
-use crate::coordinator::requests::LocateError;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::limits;
 use crate::security::Resource;
 
 /// A request waiting for sub-responses.
@@ -84,7 +84,7 @@ pub(crate) fn handle(
     for group in group_ids {
         let found = authorize(cx, request_cx, group).and_then(|()| match group {
             "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
-            _ => services.coordinator.locate(cx, group),
+            _ => services.coordinator.locate(&mut cx.for_coordinator(), group),
         });
         groups.push(found, |location| {
             let described = location
@@ -107,7 +107,7 @@ pub(crate) fn handle(
 
 /// Describes a group and charges its estimated size to `remaining`.
 fn describe(
-    coordinator: &Coordinator,
+    coordinator: &GroupCoordinator,
     cx: &Context<'_>,
     request_cx: &RequestContext<'_>,
     index: i32,

@@ -5,6 +5,21 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_base::config::ConsumerAssignor;
+use corelog_base::pattern::Pattern;
+use corelog_base::types::ShardId;
+use corelog_coordinator::group::GroupCoordinator;
+use corelog_coordinator::group::membership::{Convert, UPGRADE};
+use corelog_coordinator::group::requests::{LocateError, WriteStatus};
+use corelog_coordinator::group::state::GroupType;
+use corelog_coordinator::group::state::consumer::{Consumer, ConsumerHeartbeat};
+use corelog_coordinator::group::state::heartbeat_protocol::partitions::{self, ByTopic, TopicPartition, sorted};
+use corelog_coordinator::group::state::heartbeat_protocol::subscriptions::Subscription;
+use corelog_coordinator::group::state::heartbeat_protocol::{
+    Group, GroupContext, Heartbeat, HeartbeatResult, Rejection,
+};
+use corelog_coordinator::group::state::share::Share;
+use corelog_coordinator::runtime::Waiter;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, JOIN_EPOCH,
@@ -15,23 +30,11 @@ use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{authorize, locate};
-use crate::config::ConsumerAssignor;
 use crate::context::Context;
-use crate::coordinator::group::GroupType;
-use crate::coordinator::group::consumer::{Consumer, ConsumerHeartbeat};
-use crate::coordinator::group::modern::partitions::{self, ByTopic, TopicPartition, sorted};
-use crate::coordinator::group::modern::subscriptions::Subscription;
-use crate::coordinator::group::modern::{Group, GroupContext, Heartbeat, HeartbeatResult, Rejection};
-use crate::coordinator::group::share::Share;
-use crate::coordinator::membership::{Convert, UPGRADE};
-use crate::coordinator::requests::{LocateError, WriteStatus};
-use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::share::fetch::MEMBER_ID_BYTES_MAX;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
-use crate::pattern::Pattern;
 use crate::security::Resource;
-use crate::types::ShardId;
 
 /// The first ConsumerGroupHeartbeat version in which the client generates its member id (KIP-1082).
 const FIRST_WITH_CLIENT_MEMBER_ID: i16 = 1;
@@ -184,7 +187,7 @@ impl<P: GroupType> Call<'_, P> {
     /// Authorizes, routes, validates and applies the heartbeat. Fails with the shard to forward it to.
     pub(super) fn execute<R>(
         &self,
-        coordinator: &mut Coordinator,
+        coordinator: &mut GroupCoordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
         apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
@@ -208,11 +211,14 @@ impl<P: GroupType> Call<'_, P> {
         let outcome = (authorized.map_err(Rejection::from))
             .and_then(|()| heartbeat.validate(group))
             .and_then(|()| validate(cx))
-            .and_then(|()| coordinator.check_heartbeat::<P>(cx, index, group, heartbeat, bytes))
-            .and_then(|()| coordinator.update_group(cx, index, group, create, apply));
+            .and_then(|()| coordinator.check_heartbeat::<P>(&mut cx.for_coordinator(), index, group, heartbeat, bytes))
+            .and_then(|()| coordinator.update_group(&mut cx.for_coordinator(), index, group, create, apply));
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-        let status =
-            if outcome.is_ok() { coordinator.wait_for_group(cx, index, group, waiter) } else { WriteStatus::NotNeeded };
+        let status = if outcome.is_ok() {
+            coordinator.wait_for_group(&mut cx.for_coordinator(), index, group, waiter)
+        } else {
+            WriteStatus::NotNeeded
+        };
         Ok((outcome, status))
     }
 }
@@ -221,7 +227,7 @@ impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
     /// Calls [`Self::execute`] and responds.
     fn run(
         &self,
-        coordinator: &mut Coordinator,
+        coordinator: &mut GroupCoordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
         apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Outcome,

@@ -1,11 +1,11 @@
 //! Heartbeat handler: renews a member's session and signals rebalances.
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{forward_or_reject, locate_non_empty};
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -26,5 +26,12 @@ pub(crate) fn handle(
         }
     };
     let (member, instance) = (request.member_id, request.group_instance_id);
-    Ok(respond(coordinator.heartbeat(cx, index, request.group_id, member, instance, request.generation_id)))
+    Ok(respond(coordinator.heartbeat(
+        &mut cx.for_coordinator(),
+        index,
+        request.group_id,
+        member,
+        instance,
+        request.generation_id,
+    )))
 }

@@ -3,12 +3,12 @@
 use alloc::format;
 use alloc::vec::Vec;
 
+use corelog_coordinator::group::state::classic::{JoinParams, JoinResponse};
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
-use crate::coordinator::group::classic::{JoinParams, JoinResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupJoined, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -63,7 +63,7 @@ pub(crate) fn handle(
         reason: request.reason.filter(|reason| !reason.is_empty()),
         new_member_id: coordinator.generate_member_id(),
     };
-    match coordinator.join(cx, index, request.group_id, params, request_cx.request.id) {
+    match coordinator.join(&mut cx.for_coordinator(), index, request.group_id, params, request_cx.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

@@ -3,12 +3,12 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_coordinator::group::state::classic::LeavingMember;
 use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
-use crate::coordinator::group::classic::LeavingMember;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// The first version in which several members leave at once.
@@ -40,7 +40,7 @@ pub(crate) fn handle(
             .collect(),
         false => vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }],
     };
-    match coordinator.leave(cx, index, request.group_id, &leaving) {
+    match coordinator.leave(&mut cx.for_coordinator(), index, request.group_id, &leaving) {
         Err(error) => Ok(respond(error)),
         Ok(errors) if !has_members => Ok(respond(errors.first().copied().unwrap_or(ErrorCode::NONE))),
         Ok(errors) => {

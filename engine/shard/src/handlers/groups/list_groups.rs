@@ -2,16 +2,16 @@
 
 use alloc::vec::Vec;
 
+use corelog_base::types::ShardId;
+use corelog_coordinator::group::requests::GroupListing;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::requests::GroupListing;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
-use crate::types::ShardId;
 
 /// A request waiting for sub-responses.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) fn handle(
     let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
         filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
-    let found = coordinator.list(cx).map(|mut groups| {
+    let found = coordinator.list(&mut cx.for_coordinator()).map(|mut groups| {
         groups.retain(|listed| {
             matches_filter(&request.types_filter, listed.group_type)
                 && matches_filter(&request.states_filter, listed.state)

@@ -2,15 +2,18 @@
 //!
 //! Partition existence and metadata size are checked per partition. The valid offsets are committed atomically.
 
-use crate::security::Resource;
-use crate::types::{LeaderEpoch, Offset};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::TopicImage;
+use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_coordinator::group::GroupCoordinator;
+use corelog_coordinator::group::offsets::OffsetAndMetadata;
+use corelog_coordinator::group::requests::{Committer, WriteStatus};
+use corelog_coordinator::runtime::Waiter;
+use corelog_metadata::TopicImage;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse, OffsetCommitResponsePartition,
@@ -25,11 +28,9 @@ use corelog_wire::ids::TopicId;
 
 use super::routing::{forward_or_reject, locate};
 use crate::context::Context;
-use crate::coordinator::offsets::OffsetAndMetadata;
-use crate::coordinator::requests::{Committer, WriteStatus};
-use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
+use crate::security::Resource;
 
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-848).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -86,7 +87,7 @@ pub(crate) fn handle(
         topics: || request.topics.iter().map(|topic| (topic.name, topic.topic_id, topic.partitions.into_iter())),
     };
     commit(services, cx, request_cx, &requested, |coordinator, cx, index, offsets, waiter| {
-        coordinator.commit(cx, index, request.group_id, committer, offsets, waiter)
+        coordinator.commit(&mut cx.for_coordinator(), index, request.group_id, committer, offsets, waiter)
     })
 }
 
@@ -107,7 +108,7 @@ pub(super) fn commit<'a, I, P>(
     request_cx: &RequestContext<'_>,
     request: &RequestedOffsets<'_, impl Fn() -> I>,
     write: impl FnOnce(
-        &mut Coordinator,
+        &mut GroupCoordinator,
         &mut Context<'_>,
         i32,
         Vec<(&str, i32, OffsetAndMetadata)>,

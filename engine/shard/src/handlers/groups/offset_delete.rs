@@ -4,7 +4,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_coordinator::group::requests::WriteStatus;
+use corelog_coordinator::runtime::Waiter;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
@@ -13,8 +15,6 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
-use crate::coordinator::Waiter;
-use crate::coordinator::requests::WriteStatus;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::security::Resource;
@@ -69,7 +69,7 @@ pub(crate) fn handle(
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
     let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-    match coordinator.delete_offsets(cx, index, request.group_id, &requested, waiter) {
+    match coordinator.delete_offsets(&mut cx.for_coordinator(), index, request.group_id, &requested, waiter) {
         Ok((errors, written)) => {
             for (entry, error) in entries.into_iter().zip(errors) {
                 pending.partitions[entry].error_code = error;

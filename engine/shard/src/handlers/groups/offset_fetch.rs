@@ -7,6 +7,11 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_base::limits;
+use corelog_coordinator::group::GroupCoordinator;
+use corelog_coordinator::group::offsets::{OffsetAndMetadata, Offsets};
+use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::runtime::Waiter;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
@@ -17,14 +22,10 @@ use corelog_wire::ids::TopicId;
 
 use super::routing::{PerGroup, authorize};
 use crate::context::Context;
-use crate::coordinator::offsets::{OffsetAndMetadata, Offsets};
-use crate::coordinator::requests::LocateError;
-use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{
     Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline,
 };
-use crate::limits;
 use crate::security::Resource;
 
 /// The first version with a top-level error code.
@@ -96,7 +97,8 @@ pub(crate) fn handle(
         let single = (request_cx.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
         for group in single.into_iter().chain(request.groups.iter().map(|group| group.group_id)) {
             let waiter = Waiter { request: request_cx.request.id, entry: remaining };
-            let found = authorize(cx, request_cx, group).and_then(|()| coordinator.locate(cx, group));
+            let found =
+                authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
             remaining += usize::from(found.is_ok_and(|index| coordinator.wait_for_commits(index, waiter)));
         }
         if remaining > 0 {
@@ -111,7 +113,7 @@ pub(crate) fn handle(
 
 /// Looks up the offsets. Without a `coordinator`, fails every group with `NOT_COORDINATOR`.
 fn fetch_offsets(
-    mut coordinator: Option<&mut Coordinator>,
+    mut coordinator: Option<&mut GroupCoordinator>,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -163,7 +165,7 @@ impl DelayedOffsetFetch {
     /// Adds a group's offsets for `topics`, or for all topics if `None`.
     fn look_up<'a, P>(
         &mut self,
-        coordinator: &mut Option<&mut Coordinator>,
+        coordinator: &mut Option<&mut GroupCoordinator>,
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
         (group, member_id, epoch): (&str, Option<&str>, i32),
@@ -177,7 +179,7 @@ impl DelayedOffsetFetch {
         let found = authorize(cx, request_cx, group).and_then(|()| match coordinator {
             // During shutdown, return NOT_COORDINATOR, on which Java consumers before 3.9 also rediscover the
             // coordinator.
-            Some(coordinator) => coordinator.locate(cx, group).map_err(|reason| match reason {
+            Some(coordinator) => coordinator.locate(&mut cx.for_coordinator(), group).map_err(|reason| match reason {
                 LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE) => {
                     LocateError::Rejected(ErrorCode::NOT_COORDINATOR)
                 }

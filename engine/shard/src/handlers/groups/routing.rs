@@ -5,24 +5,24 @@
 
 use alloc::vec::Vec;
 
+use corelog_base::types::ShardId;
+use corelog_coordinator::group::GroupCoordinator;
+use corelog_coordinator::group::requests::LocateError;
 use corelog_wire::acl::ResourceType;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::Coordinator;
-use crate::coordinator::requests::LocateError;
 use crate::handlers::{ApiSpec, HandlerResult, RequestContext};
 use crate::security::Resource;
-use crate::types::ShardId;
 
 /// Returns the group's `__consumer_offsets` partition if this shard coordinates the group.
 pub(super) fn locate(
-    coordinator: &mut Coordinator,
+    coordinator: &mut GroupCoordinator,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
     group: &str,
 ) -> Result<i32, LocateError> {
-    match coordinator.locate(cx, group) {
+    match coordinator.locate(&mut cx.for_coordinator(), group) {
         // The origin routed on stale metadata. Let the client rediscover the coordinator.
         Err(LocateError::OtherShard(_)) if request_cx.is_subrequest => {
             Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR))
@@ -40,7 +40,7 @@ pub(crate) fn authorize(cx: &Context<'_>, request_cx: &RequestContext<'_>, group
 
 /// Calls [`authorize`] and [`locate`], but rejects the empty group id, which can have offsets but no members.
 pub(crate) fn locate_non_empty(
-    coordinator: &mut Coordinator,
+    coordinator: &mut GroupCoordinator,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
     group: &str,

@@ -2,9 +2,18 @@
 //! topics created with the member's permissions.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::types::{Instant, Micros};
+use corelog_coordinator::group::membership::Convert;
+use corelog_coordinator::group::requests::WriteStatus;
+use corelog_coordinator::group::state::heartbeat_protocol::partitions::sorted;
+use corelog_coordinator::group::state::heartbeat_protocol::{GroupContext, Heartbeat, Rejection};
+use corelog_coordinator::group::state::streams::tasks::{self, ByRole};
+use corelog_coordinator::group::state::streams::topology::{Topology, topics_of};
+use corelog_coordinator::group::state::streams::{Streams, StreamsGroup, StreamsResult};
 use corelog_wire::api::consumer_group_heartbeat::JOIN_EPOCH;
 use corelog_wire::api::streams_group_heartbeat::{
     Endpoint, EndpointToPartitions, MISSING_CLIENT_TAGS, MISSING_INTERNAL_TOPICS, Status as WireStatus,
@@ -14,19 +23,12 @@ use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
 use super::group_heartbeat::{Call, client_host, require};
+use super::routing::locate;
 use crate::context::Context;
-use crate::coordinator::group::modern::partitions::sorted;
-use crate::coordinator::group::modern::{GroupContext, Heartbeat, Rejection};
-use crate::coordinator::group::streams::tasks::{self, ByRole};
-use crate::coordinator::group::streams::topology::{Topology, topics_of};
-use crate::coordinator::group::streams::{Streams, StreamsGroup, StreamsResult};
-use crate::coordinator::membership::Convert;
-use crate::coordinator::requests::WriteStatus;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::topics::streams_topics::StreamsTopics;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
-use crate::types::Micros;
 
 /// The first version with the status [`MISSING_CLIENT_TAGS`].
 const FIRST_WITH_TAG_STATUS: i16 = 1;
@@ -84,22 +86,33 @@ pub(crate) fn handle(
         topics: adds_state.then_some(&topics[..]),
         create: REPLACE_EMPTY,
     };
-    let mut creation = None;
+    let mut incomplete_topology = None;
+    let mut creation_error = None;
     let apply = |group: &mut StreamsGroup, gx: &mut GroupContext<'_>| {
         let offered = request.topology.map(|it| Topology::new(it.epoch, it.subtopologies)).transpose()?;
-        let mut result = group.streams_heartbeat(gx, &heartbeat, &request, offered)?;
-        if let Some((_, detail)) = result.statuses.iter_mut().find(|(code, _)| *code == MISSING_INTERNAL_TOPICS) {
-            creation = plan_creation(&mut group.protocol, gx.cx, request_cx);
-            group.protocol.creation_error.iter().for_each(|error| *detail = format!("{detail}; {error}"));
+        let result = group.streams_heartbeat(gx, &heartbeat, &request, offered)?;
+        if result.statuses.iter().any(|(code, _)| *code == MISSING_INTERNAL_TOPICS) {
+            incomplete_topology = begin_creation(&mut group.protocol, gx.cx.now.monotonic);
+            creation_error = group.protocol.creation_error.clone();
         }
         Ok(result)
     };
-    let (outcome, status) =
+    let (mut outcome, status) =
         match call.execute(&mut services.coordinator, cx, |cx| validate(cx, &request, &topics), apply) {
             Ok(executed) => executed,
             Err(shard) => return Ok(HandlerResult::Forward(shard)),
         };
-    creation.into_iter().for_each(|topics| topics.create(services, cx));
+
+    if let Some(topology) = incomplete_topology {
+        creation_error = create_topics(services, cx, request_cx, request.group_id, &topology);
+    }
+    if let Some(error) = creation_error
+        && let Ok(result) = &mut outcome
+        && let Some((_, detail)) = result.statuses.iter_mut().find(|(code, _)| *code == MISSING_INTERNAL_TOPICS)
+    {
+        *detail = format!("{detail}; {error}");
+    }
+
     let pending = DelayedStreamsHeartbeat { to: request_cx.to, outcome };
     if status == WriteStatus::NotNeeded {
         return Ok(pending.on_complete(services, cx));
@@ -146,12 +159,34 @@ fn validate(cx: &Context<'_>, request: &StreamsGroupHeartbeatRequest<'_>, topics
     }
 }
 
-/// Returns the topics to create if an attempt is due, and notes why others cannot be created.
-fn plan_creation(streams: &mut Streams, cx: &Context<'_>, request_cx: &RequestContext<'_>) -> Option<StreamsTopics> {
-    let topology = streams.topology.as_ref().filter(|_| cx.now.monotonic >= streams.create_topics_at)?;
+/// Returns the group's topology if another attempt to create its topics is due, and schedules the attempt after that.
+fn begin_creation(streams: &mut Streams, now: Instant) -> Option<Arc<Topology>> {
+    if now < streams.create_topics_at {
+        return None;
+    }
+    let topology = streams.topology.clone()?;
+    streams.create_topics_at = now + CREATION_INTERVAL;
+    Some(topology)
+}
+
+/// Creates the missing topics that the client may create. Returns why others cannot be created.
+fn create_topics(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    group: &str,
+    topology: &Arc<Topology>,
+) -> Option<String> {
     let (topics, error) = StreamsTopics::plan(cx, request_cx, topology);
-    (streams.create_topics_at, streams.creation_error) = (cx.now.monotonic + CREATION_INTERVAL, error);
-    topics
+
+    // The heartbeats until the next attempt report the same error.
+    if let Ok(index) = locate(&mut services.coordinator, cx, request_cx, group) {
+        services.coordinator.set_topic_creation_error(index, group, error.clone());
+    }
+    if let Some(topics) = topics {
+        topics.create(services, cx);
+    }
+    error
 }
 
 impl DelayedOperation for DelayedStreamsHeartbeat {

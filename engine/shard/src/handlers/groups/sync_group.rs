@@ -1,11 +1,11 @@
 //! SyncGroup handler: responds once the leader's assignment is durable.
 
+use corelog_coordinator::group::state::classic::{SyncParams, SyncResponse};
 use corelog_wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{forward_or_reject, locate_non_empty};
 use crate::context::Context;
-use crate::coordinator::group::classic::{SyncParams, SyncResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupSynced, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -52,7 +52,7 @@ pub(crate) fn handle(
         protocol_name: request.protocol_name,
         assignments: request.assignments.iter().map(|it| (it.member_id, it.assignment)).collect(),
     };
-    match coordinator.sync(cx, index, request.group_id, params, request_cx.request.id) {
+    match coordinator.sync(&mut cx.for_coordinator(), index, request.group_id, params, request_cx.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(error_response(error)),
     }

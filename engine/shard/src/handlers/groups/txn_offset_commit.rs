@@ -1,13 +1,13 @@
 //! TxnOffsetCommit handler: responds once the offsets are durable. They take effect when the transaction commits.
 
+use corelog_coordinator::group::offsets::transactional::TransactionalCommit;
+use corelog_coordinator::transaction::state::Producer;
 use corelog_wire::api::offset_commit::OffsetCommitRequestPartition;
 use corelog_wire::api::txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition};
 use corelog_wire::error_code::ErrorCode;
 
 use super::offset_commit::{DEFAULT_RETENTION, RequestedOffsets, commit};
 use crate::context::Context;
-use crate::coordinator::offsets::transactional::TransactionalCommit;
-use crate::coordinator::transactions::state::Producer;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services, deadline};
 
 /// The first version of transaction version 2, in which the request adds the partition to the transaction (KIP-890).
@@ -43,7 +43,7 @@ pub(crate) fn handle(
             waiter,
             deadline: deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms),
         };
-        coordinator.commit_transactional(cx, index, commit)
+        coordinator.commit_transactional(&mut cx.for_coordinator(), index, commit)
     })
 }
 

@@ -2,12 +2,13 @@
 //!
 //! Responds once the new offsets are durable on every in-sync replica. Partitions succeed or fail independently.
 
-use crate::security::Resource;
-use crate::security::audit::Quoted;
-use crate::types::Offset;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_base::limits;
+use corelog_base::types::Offset;
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::replica;
+use corelog_storage::PartitionId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
@@ -22,9 +23,8 @@ use crate::handlers::delayed::{
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
-use crate::limits;
-use crate::partition::replica;
-use crate::storage::PartitionId;
+use crate::security::Resource;
+use crate::security::audit::Quoted;
 
 /// A request waiting for durability or for sub-responses.
 #[derive(Debug)]

@@ -3,8 +3,10 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
-use corelog_replication::metadata::topic_name;
+use corelog_base::limits;
+use corelog_metadata::ids::PartitionIndex;
+use corelog_metadata::topic_name;
+use corelog_storage::PartitionId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
@@ -15,9 +17,7 @@ use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::subrequest::{Location, PerPartition, locate_any_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::limits;
 use crate::security::Resource;
-use crate::storage::PartitionId;
 
 /// Sentinel for an absent sequence, epoch or offset.
 const NONE: i32 = -1;

@@ -14,9 +14,16 @@ pub(crate) mod sub_fetch;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
-use corelog_replication::metadata::{MetadataImage, TopicImage};
+use authorization::Reader;
+use corelog_base::config::BrokerConfig;
+use corelog_base::io::FileRange;
+use corelog_base::limits;
+use corelog_base::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
+use corelog_metadata::{MetadataImage, TopicImage};
+use corelog_partition::replica;
+use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
     LeaderIdAndEpoch, NodeEndpoint, PartitionData,
@@ -25,9 +32,13 @@ use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
+use smallvec::{SmallVec, smallvec};
+use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
-use crate::config::BrokerConfig;
 use crate::context::Context;
+use crate::fetch_session::{
+    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey,
+};
 use crate::handlers::delayed::{
     DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
 };
@@ -35,18 +46,7 @@ use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
-use crate::io::FileRange;
-use crate::limits;
-use crate::partition::fetch_session::{
-    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey,
-};
-use crate::partition::replica;
 use crate::quota::FetchDecision;
-use crate::storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
-use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
-use authorization::Reader;
-use smallvec::{SmallVec, smallvec};
-use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
 /// The first version that names topics by id.
 const FIRST_WITH_TOPIC_IDS: i16 = 13;

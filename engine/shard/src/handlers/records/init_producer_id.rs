@@ -5,22 +5,22 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::ApplyError;
-use corelog_replication::quorum::ProposalId;
+use corelog_base::limits;
+use corelog_base::types::{METADATA_SHARD, ShardId};
+use corelog_coordinator::transaction::state::{Operation, Producer};
+use corelog_metadata::ApplyError;
+use corelog_metadata::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::quorum::ProposalId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::transactions::state::{Operation, Producer};
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::transactions::operation::{Response, submit};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::limits;
 use crate::security::Resource;
-use crate::types::{METADATA_SHARD, ShardId};
 
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;
@@ -131,8 +131,8 @@ impl DelayedOperation for DelayedInitProducerId {
     }
 }
 
-impl TryComplete<Decided> for DelayedInitProducerId {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedInitProducerId {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         // If another broker took the block, the next one is requested at once. Other failures are left to the client.
         self.has_failed = outcome.is_err_and(|rejection| rejection != Rejection::from(&ApplyError::ProducerIdConflict));
         Status::Complete

@@ -2,12 +2,13 @@
 //!
 //! With `read_committed`, the latest offset is the last stable offset, and records at or above it are not found.
 
-use crate::security::Resource;
-use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::replica;
+use corelog_storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_offsets::{
     EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP, EARLIEST_TIMESTAMP, LATEST_TIERED_TIMESTAMP,
@@ -21,8 +22,7 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, T
 use crate::handlers::records::fetch::READ_COMMITTED;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::partition::replica;
-use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
+use crate::security::Resource;
 
 /// The first version with leader epochs (KIP-320).
 const FIRST_WITH_EPOCHS: i16 = 4;

@@ -3,11 +3,10 @@
 //! Consumers use it to detect log truncation. A new leader's high watermark may trail the records that they have read, so
 //! the end offset is that of the log, as in Kafka.
 
-use crate::security::Resource;
-use crate::types::LeaderEpoch;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_base::types::LeaderEpoch;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_for_leader_epoch::{
     END_OFFSET_UNDEFINED, EpochEndOffset, LEADER_EPOCH_UNDEFINED, OffsetForLeaderEpochRequest,
@@ -20,6 +19,7 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, 
 use crate::handlers::records::list_offsets;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
+use crate::security::Resource;
 
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetForLeaderEpoch {

@@ -17,8 +17,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
-use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage};
+use corelog_base::config::{BrokerConfig, TopicConfig};
+use corelog_base::limits;
+use corelog_base::types::{Offset, ShardId};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage};
+use corelog_partition::replica::{Commit, CommitPoint};
+use corelog_partition::transactions::Verdict;
+use corelog_storage::{AckPoint, AppendError, PartitionId};
 use corelog_wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -33,7 +39,6 @@ use corelog_wire::record_batch::{
 };
 use smallvec::SmallVec;
 
-use crate::config::{BrokerConfig, TopicConfig};
 use crate::context::Context;
 use crate::handlers::delayed::{
     Acknowledged, DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
@@ -41,12 +46,7 @@ use crate::handlers::delayed::{
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
-use crate::limits;
-use crate::partition::replica::{Commit, CommitPoint};
-use crate::partition::transactions::Verdict;
 use crate::quota::Kind;
-use crate::storage::{AckPoint, AppendError, PartitionId};
-use crate::types::{Offset, ShardId};
 
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_TOPIC_IDS: i16 = 13;

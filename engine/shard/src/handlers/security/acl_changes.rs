@@ -7,13 +7,13 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{AlteredAcls, Rejection};
-use corelog_replication::metadata::{Acls, encoding};
+use corelog_metadata::controller::{AlteredAcls, Rejection};
+use corelog_metadata::{Acls, encoding};
 use corelog_wire::acl::AclBinding;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -92,8 +92,8 @@ impl DelayedOperation for DelayedAclChanges {
     }
 }
 
-impl TryComplete<Decided> for DelayedAclChanges {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedAclChanges {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         if let Err(rejection) = outcome {
             self.fail(&rejection);
         }

@@ -6,8 +6,9 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::metadata::{CredentialRecord, Credentials, MetadataRecord};
+use corelog_base::limits::{SCRAM_CHANGES_MAX, SCRAM_CREDENTIALS_MAX, SCRAM_SALT_BYTES_MAX, USER_NAME_BYTES_MAX};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::{CredentialRecord, Credentials, MetadataRecord};
 use corelog_wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, AlterUserScramCredentialsResult,
     ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -17,10 +18,9 @@ use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash};
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::limits::{SCRAM_CHANGES_MAX, SCRAM_CREDENTIALS_MAX, SCRAM_SALT_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// An AlterUserScramCredentials request waiting for its metadata proposal.
 #[derive(Debug)]
@@ -152,8 +152,8 @@ impl DelayedOperation for DelayedAlterScram {
     }
 }
 
-impl TryComplete<Decided> for DelayedAlterScram {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedAlterScram {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         if let Err(error) = outcome {
             self.users.values_mut().for_each(|change| fail(change, &error));
         }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::controller;
+use corelog_metadata::controller;
 use corelog_wire::acl::AclBinding;
 use corelog_wire::api::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::error_code::ErrorCode;

@@ -7,8 +7,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::metadata::{CredentialRecord, DelegationToken, MetadataRecord};
+use corelog_base::limits::{DELEGATION_TOKENS_MAX, TOKEN_RENEWERS_MAX, USER_NAME_BYTES_MAX};
+use corelog_base::types::Principal;
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::{CredentialRecord, DelegationToken, MetadataRecord};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_delegation_token::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 use corelog_wire::api::describe_delegation_token::{
@@ -23,12 +25,10 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::sasl::SecretBytes;
 
 use crate::context::Context;
-use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::limits::{DELEGATION_TOKENS_MAX, TOKEN_RENEWERS_MAX, USER_NAME_BYTES_MAX};
 use crate::security::Resource;
-use crate::types::Principal;
 
 /// The only principal type.
 const USER: &str = "User";
@@ -225,8 +225,8 @@ fn requester_fields(to: ReplyTo, token: &DelegationToken) -> (&str, &str) {
     if to.version >= 3 { (USER, &token.requester) } else { ("", "") }
 }
 
-impl TryComplete<Decided> for DelayedTokenChange {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(_, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedTokenChange {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
         if let Err(rejection) = outcome {
             self.result = Err(rejection.code);
         }

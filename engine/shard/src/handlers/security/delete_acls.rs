@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::controller;
+use corelog_metadata::controller;
 use corelog_wire::acl::{AclBinding, AclFilter};
 use corelog_wire::api::delete_acls::{
     DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,

@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::controller;
+use corelog_metadata::controller;
 use corelog_wire::acl::{AclBinding, AclFilter};
 use corelog_wire::api::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,

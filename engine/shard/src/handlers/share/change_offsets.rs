@@ -4,7 +4,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_coordinator::group::state::heartbeat_protocol::Rejection;
+use corelog_coordinator::runtime::Waiter;
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition,
@@ -18,8 +20,6 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
-use crate::coordinator::Waiter;
-use crate::coordinator::group::modern::Rejection;
 use crate::handlers::delayed::{DelayedOperation, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::groups::routing::{forward_or_reject, locate_non_empty};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -71,7 +71,13 @@ pub(crate) mod alter {
         }
         let positions = offsets.into_iter().map(|((id, partition), offset)| (id, partition, offset)).collect();
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-        let begun = services.coordinator.reset_share_offsets(cx, index, request.group_id, positions, waiter);
+        let begun = services.coordinator.reset_share_offsets(
+            &mut cx.for_coordinator(),
+            index,
+            request.group_id,
+            positions,
+            waiter,
+        );
         Ok(wait(cx, request_cx, ("alter_share_offsets", request.group_id), topics, begun))
     }
 }
@@ -103,7 +109,13 @@ pub(crate) mod delete {
             .collect();
         let ids: BTreeSet<_> = topics.iter().filter_map(|topic| topic.id.ok()).collect();
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
-        let begun = services.coordinator.delete_share_state(cx, index, request.group_id, Some(&ids), waiter);
+        let begun = services.coordinator.delete_share_state(
+            &mut cx.for_coordinator(),
+            index,
+            request.group_id,
+            Some(&ids),
+            waiter,
+        );
         Ok(wait(cx, request_cx, ("delete_share_offsets", request.group_id), topics, begun))
     }
 }

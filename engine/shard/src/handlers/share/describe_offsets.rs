@@ -5,6 +5,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::limits;
+use corelog_partition::rpc::{Call, CallOutput, CallOwner};
+use corelog_partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
@@ -18,9 +21,6 @@ use crate::context::Context;
 use crate::handlers::delayed::{CallReturned, DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::groups::routing::{PerGroup, authorize};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::limits;
-use crate::partition::calls::{Call, CallOutput, CallOwner};
-use crate::partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
 use crate::security::Resource;
 
 /// A request waiting for calls or for other shards.
@@ -65,7 +65,8 @@ pub(crate) fn handle(
     let (mut groups, mut lookups) = (PerGroup::new(request_cx.is_subrequest, request.groups.len()), Vec::new());
     for requested in request.groups {
         let (entry, group) = (groups.len(), requested.group_id);
-        let found = authorize(cx, request_cx, group).and_then(|()| services.coordinator.locate(cx, group));
+        let found = authorize(cx, request_cx, group)
+            .and_then(|()| services.coordinator.locate(&mut cx.for_coordinator(), group));
         groups.push(found, |location| {
             let has_room = lookups.len() * StateKey::weight(group) < limits::REQUEST_ENTRIES_MAX;
             let selected = location.and_then(|index| match has_room {

@@ -8,7 +8,13 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_base::metrics::ShareRequestCounts;
+use corelog_base::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
+use corelog_coordinator::share::sessions::{SessionRequest, TopicPartition};
+use corelog_coordinator::share::{
+    self, Acknowledgement, Acquisition, Budget, Outcome, Reply, Request, ShareMember, Write,
+};
+use corelog_metadata::ids::PartitionIndex;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::share_acknowledge::{
     self as ack_api, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
@@ -29,12 +35,8 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
-use crate::metrics::ShareRequestCounts;
 use crate::quota::Kind;
 use crate::security::{Authorizer, Resource};
-use crate::share::sessions::{SessionRequest, TopicPartition};
-use crate::share::{self, Acknowledgement, Acquisition, Budget, Holder, Outcome, Reply, Request, Write};
-use crate::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
 
 /// Kafka's limit on the length of a member id.
 pub(crate) const MEMBER_ID_BYTES_MAX: usize = 36;
@@ -48,7 +50,7 @@ const ACKNOWLEDGEMENTS_MAX: usize = 1 << 20;
 pub(crate) struct DelayedShareFetch {
     id: RequestId,
     to: ReplyTo,
-    holder: Arc<Holder>,
+    holder: Arc<ShareMember>,
     /// The client and the version of the ACLs when the request began, if there is an authorizer.
     reader: Option<(Session, u64)>,
     /// Sorted by partition.
@@ -424,6 +426,7 @@ impl DelayedOperation for DelayedShareFetch {
         }
         self.record_metrics(services, cx);
         self.entries.retain(|it| it.is_listed || !it.error.is_none() || !it.acquisition.ranges.is_empty());
+        let acquisition_lock_timeout_ms = share::lock_duration_ms(&cx.for_coordinator(), &self.holder.group);
         let leaders: Vec<_> = self.entries.iter().map(|entry| Self::leader_of(cx, entry)).collect();
         let referenced: BTreeSet<_> = leaders.iter().map(|it| it.leader_id).filter(|id| *id >= 0).collect();
         let image = cx.metadata.image();
@@ -434,7 +437,6 @@ impl DelayedOperation for DelayedShareFetch {
                 NodeEndpoint { node_id: id.0, host: &at.host, port: at.port.into(), rack }
             })
             .collect();
-        let acquisition_lock_timeout_ms = share::lock_duration_ms(cx, &self.holder.group);
         let (node_endpoints, entries) = ((&endpoints).into(), self.entries.iter().zip(leaders));
         let ids = self.entries.iter().map(|entry| entry.partition.0);
         if self.to.api == ApiKey::ShareAcknowledge {

@@ -1,11 +1,14 @@
 //! Handlers of the share coordinator's APIs, from InitializeShareGroupState to ReadShareGroupStateSummary (KIP-932).
 //!
-//! Corelog's own brokers use [calls](crate::partition::calls) instead. These handlers translate each partition of a
+//! Corelog's own brokers use [calls](corelog_partition::rpc) instead. These handlers translate each partition of a
 //! request into such a call.
 
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_coordinator::share::sessions::TopicPartition;
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::rpc::{Call, CallOutput, CallOwner};
+use corelog_partition::share_state::{ShareState, StateBatch, StateKey, StateOperation, UNSET};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api;
 use corelog_wire::api::delete_share_group_state::{DeleteShareGroupStateResponse, DeleteStateResult};
@@ -23,10 +26,7 @@ use super::fetch::by_topic;
 use crate::context::Context;
 use crate::handlers::delayed::{CallReturned, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::partition::calls::{Call, CallOutput, CallOwner};
-use crate::partition::share_state::{ShareState, StateBatch, StateKey, StateOperation, UNSET};
 use crate::security::Resource;
-use crate::share::sessions::TopicPartition;
 
 /// A request waiting for the share coordinator.
 #[derive(Debug)]

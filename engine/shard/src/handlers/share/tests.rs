@@ -8,7 +8,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use corelog_replication::metadata::{ConfigResource, MetadataRecord};
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::types::ConnectionId;
+use corelog_metadata::{ConfigResource, MetadataRecord};
 use corelog_wire::api::alter_share_group_offsets::*;
 use corelog_wire::api::describe_share_group_offsets::*;
 use corelog_wire::api::share_acknowledge::{
@@ -21,9 +23,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::message::Request;
 use corelog_wire::record_batch;
 
-use crate::coordinator::OFFSETS_TOPIC;
 use crate::server::testing::{TestBroker, batch, decode};
-use crate::types::ConnectionId;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const GROUP: &str = "g";

@@ -1,11 +1,11 @@
 //! PushTelemetry handler (KIP-714). Logs the metrics that [`crate::telemetry`] accepts.
 
+use corelog_base::io::{Action, LogLevel};
 use corelog_wire::api::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use crate::io::{Action, LogLevel};
 use crate::telemetry::Push;
 
 pub(crate) fn handle(

@@ -3,8 +3,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use corelog_replication::controller;
-use corelog_replication::metadata::MetadataImage;
+use corelog_metadata::{MetadataImage, controller};
 use corelog_wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopicResponse,

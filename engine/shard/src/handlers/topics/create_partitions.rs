@@ -7,8 +7,9 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, NewPartitions, Rejection};
-use corelog_replication::quorum::ProposalId;
+use corelog_metadata::MetadataRecord;
+use corelog_metadata::controller::{self, NewPartitions, Rejection};
+use corelog_metadata::quorum::ProposalId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
@@ -17,13 +18,12 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
-use corelog_replication::metadata::MetadataRecord;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 3;
@@ -135,8 +135,8 @@ impl DelayedOperation for DelayedCreatePartitions {
     }
 }
 
-impl TryComplete<Decided> for DelayedCreatePartitions {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedCreatePartitions {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let Some(index) = self.waiting.remove(&proposal) {
             self.topics[index].outcome = outcome;
         }

@@ -7,8 +7,10 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, CreatedTopic, InvalidConfig, NewAssignment, NewTopic, Rejection};
-use corelog_replication::quorum::ProposalId;
+use corelog_base::config::{BrokerConfig, Synonym, TOPIC_KEYS};
+use corelog_base::ids::random_topic_id;
+use corelog_metadata::controller::{self, CreatedTopic, InvalidConfig, NewAssignment, NewTopic, Rejection};
+use corelog_metadata::quorum::ProposalId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
@@ -18,14 +20,12 @@ use corelog_wire::api::describe_configs::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::config::{BrokerConfig, Synonym, TOPIC_KEYS};
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::ids::random_topic_id;
 use crate::security::Resource;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
@@ -187,8 +187,8 @@ impl DelayedOperation for DelayedCreateTopics {
     }
 }
 
-impl TryComplete<Decided> for DelayedCreateTopics {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedCreateTopics {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let Some(index) = self.waiting.remove(&proposal)
             && let Err(rejection) = outcome
         {

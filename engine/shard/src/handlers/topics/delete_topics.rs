@@ -7,8 +7,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, DeletionResult, Rejection, TopicToDelete};
-use corelog_replication::quorum::ProposalId;
+use corelog_metadata::controller::{self, DeletionResult, Rejection, TopicToDelete};
+use corelog_metadata::quorum::ProposalId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
 use corelog_wire::error_code::ErrorCode;
@@ -16,7 +16,7 @@ use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -145,8 +145,8 @@ impl DelayedOperation for DelayedDeleteTopics {
     }
 }
 
-impl TryComplete<Decided> for DelayedDeleteTopics {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedDeleteTopics {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let Some(index) = self.waiting.remove(&proposal)
             && let Err(rejection) = outcome
         {

@@ -7,8 +7,8 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{PartitionAssignment, TopicImage};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_topic_partitions::{
     Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,

@@ -1,12 +1,11 @@
 //! ElectLeaders handler (KIP-183, KIP-460).
 
-use alloc::format;
 use alloc::string::ToString;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
-use corelog_replication::controller::{self, Rejection};
-use corelog_replication::metadata::{MetadataImage, MetadataRecord};
+use corelog_metadata::controller::{self, Rejection};
+use corelog_metadata::{MetadataImage, MetadataRecord};
 use corelog_wire::api::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PREFERRED_ELECTION, PartitionResult, ReplicaElectionResult,
     UNCLEAN_ELECTION,

@@ -9,12 +9,16 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, NewTopic, Rejection, TopicDefaults, TopicResult};
-use corelog_replication::ids::BrokerId;
-use corelog_replication::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITION_MAX};
-use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
-use corelog_replication::placement::Placement;
-use corelog_replication::quorum::ProposalId;
+use corelog_base::config::BrokerConfig;
+use corelog_base::ids::random_topic_id;
+use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
+use corelog_base::types::{METADATA_SHARD, Session};
+use corelog_metadata::controller::{self, NewTopic, Rejection, TopicDefaults, TopicResult};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITION_MAX};
+use corelog_metadata::placement::Placement;
+use corelog_metadata::quorum::ProposalId;
+use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::{
     AUTHORIZED_OPERATIONS_OMITTED, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
@@ -25,18 +29,12 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use smallvec::SmallVec;
 
-use crate::config::BrokerConfig;
 use crate::context::Context;
-use crate::coordinator::OFFSETS_TOPIC;
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::check_configs;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::ids::random_topic_id;
-use crate::partition::share_state::SHARE_STATE_TOPIC;
-use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::security::Resource;
-use crate::types::{METADATA_SHARD, Session};
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
 const FIRST_WITH_TOPIC_IDS: i16 = 12;
@@ -393,8 +391,8 @@ impl DelayedOperation for DelayedMetadata {
     }
 }
 
-impl TryComplete<Decided> for DelayedMetadata {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedMetadata {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: ProposalResult) -> Status {
         self.waiting -= 1;
         Status::complete_if(self.waiting == 0)
     }

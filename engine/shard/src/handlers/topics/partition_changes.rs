@@ -4,17 +4,17 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::Rejection;
-use corelog_replication::limits::PARTITION_CHANGES_PER_ENTRY_MAX;
-use corelog_replication::metadata::{MetadataImage, MetadataRecord};
-use corelog_replication::quorum::ProposalId;
+use corelog_base::types::Instant;
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::limits::PARTITION_CHANGES_PER_ENTRY_MAX;
+use corelog_metadata::quorum::ProposalId;
+use corelog_metadata::{MetadataImage, MetadataRecord};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
+use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services};
-use crate::types::Instant;
 
 /// Topic names with the index and result of each partition, in request order.
 pub(super) type Outcomes<T = ()> = Vec<(String, Vec<(i32, Result<T, Rejection>)>)>;
@@ -94,8 +94,8 @@ impl DelayedOperation for DelayedPartitionChanges {
     }
 }
 
-impl TryComplete<Decided> for DelayedPartitionChanges {
-    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+impl TryComplete<ProposalResult> for DelayedPartitionChanges {
+    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
         if let (Some(positions), Err(rejection)) = (self.waiting.remove(&proposal), outcome) {
             self.fail(&positions, &rejection);
         }

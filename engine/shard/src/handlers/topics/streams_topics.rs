@@ -9,21 +9,21 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, NewTopic};
-use corelog_replication::limits::PARTITIONS_PER_REQUEST_MAX;
+use corelog_base::ids::random_topic_id;
+use corelog_base::types::METADATA_SHARD;
+use corelog_coordinator::group::state::streams::topology::{Topology, listed};
+use corelog_metadata::controller::{self, NewTopic};
+use corelog_metadata::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::streams_group_heartbeat::TopicInfo;
 
 use super::create_topics::check_configs;
 use super::metadata::topic_defaults;
 use crate::context::Context;
-use crate::coordinator::group::streams::topology::{Topology, listed};
-use crate::handlers::messages::Body;
+use crate::handlers::messages::ShardMessage;
 use crate::handlers::{RequestContext, Services};
-use crate::ids::random_topic_id;
 use crate::security::Resource;
 use crate::security::audit::Quoted;
-use crate::types::METADATA_SHARD;
 
 /// Internal topics of a topology that a client may create.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ impl StreamsTopics {
     /// Proposes the topics that are still missing, or passes them to the metadata shard.
     pub(crate) fn create(self, services: &mut Services, cx: &mut Context<'_>) {
         if !cx.topology.is_metadata_shard() {
-            services.outbox.send(METADATA_SHARD, Body::CreateStreamsTopics(self), cx.actions);
+            services.outbox.send(METADATA_SHARD, ShardMessage::CreateStreamsTopics(self), cx.actions);
         } else if !cx.logs.is_stopping() {
             let missing = self.topology.missing_topics(cx.metadata.image()).into_iter();
             let topics: Vec<_> = missing.filter(|topic| self.names.contains(topic.name)).map(new_topic).collect();

@@ -1,12 +1,13 @@
 //! AddOffsetsToTxn handler: adds a group's partition of `__consumer_offsets` to the transaction.
 
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_coordinator::transaction::state::{Operation, Producer};
+use corelog_partition::transactions::partition_of;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
 
 use super::operation::{Response, authorize, submit};
 use crate::context::Context;
-use crate::coordinator::transactions::state::{Operation, Producer};
-use crate::coordinator::{OFFSETS_TOPIC, partition_of};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::security::Resource;
 

@@ -6,7 +6,13 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::PartitionIndex;
+use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
+use corelog_base::limits;
+use corelog_base::types::ProducerEpoch;
+use corelog_coordinator::transaction::state::{Operation, Producer};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::rpc::{AddPartitions, Call, CallOwner};
+use corelog_partition::transactions::transaction_partition;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
@@ -17,15 +23,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::operation::{Response, authorize, submit};
 use crate::context::Context;
-use crate::coordinator::transactions::state::{Operation, Producer};
 use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata::is_internal;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::limits;
-use crate::partition::calls::{AddPartitions, Call, CallOwner};
-use crate::partition::transactions::{TRANSACTION_STATE_TOPIC, transaction_partition};
 use crate::security::Resource;
-use crate::types::ProducerEpoch;
 
 /// The first version with several transactions (KIP-890).
 const FIRST_WITH_TRANSACTIONS: i16 = 4;

@@ -3,6 +3,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::limits;
+use corelog_base::types::Session;
+use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::transaction::state::Transaction;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
@@ -10,14 +14,10 @@ use corelog_wire::api::describe_transactions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::requests::LocateError;
-use crate::coordinator::transactions::state::Transaction;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::groups::routing::PerGroup;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::limits;
 use crate::security::Resource;
-use crate::types::Session;
 
 /// A transactional id with its state.
 pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
@@ -41,14 +41,21 @@ pub(crate) fn handle(
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     for id in request.transactional_ids {
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(id));
-        ids.push(access.map_err(LocateError::Rejected).and_then(|()| services.transactions.locate(cx, id)), |index| {
-            let state = index.and_then(|index| {
-                let state = services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
-                remaining = remaining.checked_sub(state.partitions.memory()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
-                Ok(state.clone())
-            });
-            (id.into(), state)
-        });
+        ids.push(
+            access
+                .map_err(LocateError::Rejected)
+                .and_then(|()| services.transactions.locate(&mut cx.for_coordinator(), id)),
+            |index| {
+                let state = index.and_then(|index| {
+                    let state =
+                        services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
+                    remaining =
+                        remaining.checked_sub(state.partitions.memory()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+                    Ok(state.clone())
+                });
+                (id.into(), state)
+            },
+        );
     }
     let shards = ids.pending_shards().to_vec();
     let operation = DelayedDescribeTransactions { to: request_cx.to, session: request_cx.session().clone(), ids };

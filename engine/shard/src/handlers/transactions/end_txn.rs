@@ -1,10 +1,10 @@
 //! EndTxn handler: responds once the prepare record is committed. The markers follow.
 
+use corelog_coordinator::transaction::state::{Operation, Producer};
 use corelog_wire::api::end_txn::EndTxnRequest;
 
 use super::operation::{Response, submit};
 use crate::context::Context;
-use crate::coordinator::transactions::state::{Operation, Producer};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// The first version of transaction version 2 (KIP-890).

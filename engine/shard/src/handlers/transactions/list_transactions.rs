@@ -5,15 +5,15 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::pattern::Pattern;
+use corelog_coordinator::transaction::state;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse, TransactionState};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::transactions::state;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
-use crate::pattern::Pattern;
 use crate::security::Resource;
 
 /// Kafka's states that are never stored.
@@ -43,7 +43,7 @@ pub(crate) fn handle(
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()).map(Pattern::new).transpose();
     let now_ms = cx.now.wall_ms;
     let found = pattern.map_err(|_| ErrorCode::INVALID_REGULAR_EXPRESSION).and_then(|pattern| {
-        let matching = services.transactions.list(cx)?.filter(|(id, it)| {
+        let matching = services.transactions.list(&mut cx.for_coordinator())?.filter(|(id, it)| {
             (states.is_empty() || states.contains(it.status.name()))
                 && (producer_ids.is_empty() || producer_ids.contains(&it.producer.id))
                 && (request.duration_filter < 0 || now_ms.saturating_sub(it.start_ms) > request.duration_filter)

@@ -3,6 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::transaction::state::{Operation, Producer};
+use corelog_coordinator::transaction::{Outcome, Requester};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_offsets_to_txn::AddOffsetsToTxnResponse;
 use corelog_wire::api::end_txn::EndTxnResponse;
@@ -11,9 +14,6 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::add_partitions_to_txn;
 use crate::context::Context;
-use crate::coordinator::requests::LocateError;
-use crate::coordinator::transactions::state::{Operation, Producer};
-use crate::coordinator::transactions::{Outcome, Requester};
 use crate::handlers::delayed::{DelayedOperation, Expired, Status, TransactionChanged, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services, deadline};
 use crate::security::Resource;
@@ -55,8 +55,8 @@ pub(crate) fn submit(
 ) -> HandlerResult {
     let requester = Requester::Request(request_cx.request.id);
     let access = authorize(cx, request_cx, id).map_err(LocateError::Rejected);
-    let submitted = match access.and_then(|()| services.transactions.locate(cx, id)) {
-        Ok(index) => services.transactions.submit(cx, index, id, operation, requester),
+    let submitted = match access.and_then(|()| services.transactions.locate(&mut cx.for_coordinator(), id)) {
+        Ok(index) => services.transactions.submit(&mut cx.for_coordinator(), index, id, operation, requester),
         Err(LocateError::OtherShard(shard)) if !request_cx.is_subrequest => return HandlerResult::Forward(shard),
         Err(LocateError::OtherShard(_)) => Err(ErrorCode::NOT_COORDINATOR),
         Err(LocateError::Rejected(error)) => Err(error),

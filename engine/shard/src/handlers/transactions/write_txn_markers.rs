@@ -4,7 +4,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
+use corelog_base::types::ProducerEpoch;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_partition::rpc::{Call, CallOwner};
+use corelog_storage::Marker;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,
@@ -15,12 +19,8 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::partition::calls::{Call, CallOwner};
-use crate::partition::transactions::TRANSACTION_STATE_TOPIC;
 use crate::security::Resource;
 use crate::security::audit::Quoted;
-use crate::storage::Marker;
-use crate::types::ProducerEpoch;
 
 /// A request waiting for its markers to be committed.
 #[derive(Debug)]

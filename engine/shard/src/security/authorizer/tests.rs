@@ -3,10 +3,10 @@
 use alloc::sync::Arc;
 use alloc::vec;
 
-use corelog_replication::metadata::{MetadataImage, MetadataRecord, encoding, snapshot};
+use corelog_base::types::ListenerId;
+use corelog_metadata::{MetadataImage, MetadataRecord, encoding, snapshot};
 
 use super::*;
-use crate::types::ListenerId;
 
 /// ACL hosts, each with the indices of the [`CLIENTS`] that it matches.
 const HOSTS: [(&str, &[usize]); 9] = [

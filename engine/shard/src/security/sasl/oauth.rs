@@ -3,10 +3,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::io::{Claims, Verification};
 use corelog_wire::sasl::SecretBytes;
 
 use super::{Exchange, Failure, Login, Realm, Step, check_identity, split_gs2_header};
-use crate::io::{Claims, Verification};
 
 const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 

@@ -9,12 +9,12 @@ use alloc::vec::Vec;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use corelog_replication::metadata::DelegationToken;
+use corelog_base::io::Verification;
+use corelog_metadata::DelegationToken;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash, printable, unescape};
 use corelog_wire::sasl::{SecretBytes, derive};
 
 use super::{Exchange, Failure, Login, Realm, Step, check_identity, split_gs2_header};
-use crate::io::Verification;
 
 /// Longest first message. It is kept, and partly echoed, for an unauthenticated client.
 const FIRST_MESSAGE_BYTES_MAX: usize = 4096;

@@ -3,6 +3,8 @@ use core::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use corelog_base::io::{Claims, Event, Verification};
+use corelog_base::types::ListenerId;
 use corelog_wire::api::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ScramCredentialDeletion,
     ScramCredentialUpsertion,
@@ -21,9 +23,7 @@ use corelog_wire::api::renew_delegation_token::{RenewDelegationTokenRequest, Ren
 use corelog_wire::sasl::scram::ScramHash;
 
 use super::*;
-use crate::io::{Claims, Event, Verification};
 use crate::server::testing::{TestBroker, decode, on_shard};
-use crate::types::ListenerId;
 
 const SCRAM: &str = "SCRAM-SHA-256";
 const HASH: ScramHash = ScramHash::Sha256;

@@ -1,11 +1,12 @@
 //! Concurrent metadata writes are validated serially.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, ShardId};
 use corelog_wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic};
 use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use corelog_wire::api::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
@@ -19,9 +20,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use proptest::prelude::*;
 
-use crate::limits;
 use crate::server::testing::{TestBroker, decode, on_shard};
-use crate::types::{ConnectionId, ShardId};
 
 /// A list-valued config that accepts any `partition:broker` entry.
 const LIST: &str = "leader.replication.throttled.replicas";

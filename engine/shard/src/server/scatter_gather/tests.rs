@@ -4,6 +4,8 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, ListenerId, Principal, Session, ShardId, ShardTopology};
 use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
@@ -23,9 +25,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch;
 
-use crate::limits;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler, on_shard};
-use crate::types::{ConnectionId, ListenerId, Principal, Session, ShardId, ShardTopology};
 
 const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;

@@ -6,7 +6,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::MetadataRecord;
+use corelog_base::io::LogLevel;
+use corelog_base::types::{ConnectionId, ListenerId, Principal, Session, ShardId};
+use corelog_metadata::MetadataRecord;
 use corelog_wire::acl::{AclBinding, AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
 use corelog_wire::api::create_acls::{AclCreation, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -20,9 +22,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 
-use crate::io::LogLevel;
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
-use crate::types::{ConnectionId, ListenerId, Principal, Session, ShardId};
 
 const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 

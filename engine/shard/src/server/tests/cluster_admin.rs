@@ -1,12 +1,14 @@
 //! Admin requests against the metadata of a four-broker cluster. Expected codes are those of Kafka 4.4.0.
 
-use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
-use corelog_replication::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
-use corelog_replication::metadata::{
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::limits;
+use corelog_base::types::ConnectionId;
+use corelog_metadata::ids::{BrokerId, DirectoryId, PartitionIndex, TopicId};
+use corelog_metadata::{
     BrokerEndpoint, BrokerImage, IsrChange, MetadataRecord, NodeImage, PartitionAssignment, PreviousShutdown,
 };
 use corelog_wire::api::alter_configs::{
@@ -35,10 +37,7 @@ use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Request;
 
-use crate::coordinator::OFFSETS_TOPIC;
-use crate::limits;
 use crate::server::testing::{TestBroker, decode, on_shard};
-use crate::types::ConnectionId;
 
 const TOPIC: TopicId = TopicId([9; 16]);
 

@@ -2,8 +2,9 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionIndex, TopicId};
-use corelog_replication::metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
+use corelog_base::types::{ConnectionId, ListenerId, Session};
+use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionIndex, TopicId};
+use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment};
 use corelog_wire::api::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use corelog_wire::api::describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -13,7 +14,6 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
-use crate::types::{ConnectionId, ListenerId, Session};
 
 /// Runs `check` with a connection to each listener on each shard, passing the listener's name and advertised port.
 fn for_each_listener(check: impl Fn(&mut TestBroker, ConnectionId, &str, i32)) {
@@ -87,7 +87,7 @@ fn leader_hints() {
                 directory_id: DirectoryId([3; 16]),
                 rack: None,
                 shard_count: 0,
-                previous: corelog_replication::metadata::PreviousShutdown::Clean,
+                previous: corelog_metadata::PreviousShutdown::Clean,
             },
             MetadataRecord::Topic { name: "t".into(), topic_id, partitions: [0, 1].map(partition).into() },
         ]);

@@ -3,16 +3,16 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::PRODUCER_BYTE_RATE;
-use corelog_replication::metadata::{MetadataRecord, QuotaEntity, QuotaLimit, QuotaName};
+use corelog_base::limits;
+use corelog_base::types::{ConnectionId, ShardId};
+use corelog_metadata::controller::PRODUCER_BYTE_RATE;
+use corelog_metadata::{MetadataRecord, QuotaEntity, QuotaLimit, QuotaName};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::produce::ProduceResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
-use crate::limits;
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
-use crate::types::{ConnectionId, ShardId};
 
 const WINDOW: usize = 4;
 

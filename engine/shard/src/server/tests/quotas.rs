@@ -3,10 +3,11 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{
+use corelog_base::types::{ConnectionId, Micros};
+use corelog_metadata::controller::{
     CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE,
 };
-use corelog_replication::metadata::{ConfigResource, MetadataRecord, QuotaEntity, QuotaLimit, QuotaName};
+use corelog_metadata::{ConfigResource, MetadataRecord, QuotaEntity, QuotaLimit, QuotaName};
 use corelog_wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use corelog_wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic};
 use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
@@ -23,8 +24,6 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
 
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
-use crate::types::ConnectionId;
-use crate::types::Micros;
 
 /// Sets a quota for the default user or for the client id "test".
 fn set_quota(host: &mut TestBroker, per_user: bool, key: &str, value: f64) {

@@ -3,11 +3,11 @@
 use alloc::format;
 use alloc::string::String;
 
+use corelog_base::metrics::LogStats;
+use corelog_storage::scrub::Integrity;
 use corelog_wire::record_batch;
 
 use super::*;
-use crate::metrics::LogStats;
-use crate::storage::scrub::Integrity;
 
 /// Starts a broker whose topic has five sealed single-batch segments and an active one.
 fn host(settings: &[(&str, &str)]) -> TestBroker {

@@ -2,14 +2,14 @@
 
 use super::Mutant;
 
-const CONSUMER: &str = "engine/shard/src/coordinator/group/consumer.rs";
-const MODERN: &str = "engine/shard/src/coordinator/group/modern.rs";
+const CONSUMER: &str = "engine/coordinator/src/group/state/consumer.rs";
+const HEARTBEAT_PROTOCOL: &str = "engine/coordinator/src/group/state/heartbeat_protocol.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "revocation-not-awaited",
         breaks: "a partition is released before its owner has confirmed the revocation",
-        file: "engine/shard/src/coordinator/group/modern/reconcile.rs",
+        file: "engine/coordinator/src/group/state/heartbeat_protocol/reconcile.rs",
         original: "if is_unconfirmed || is_in_use(&revoking) {",
         mutated: "if !MUTANT && (is_unconfirmed || is_in_use(&revoking)) {",
     },
@@ -23,14 +23,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "expiry-keeps-epoch",
         breaks: "the partitions of an expired member are not reassigned",
-        file: MODERN,
+        file: HEARTBEAT_PROTOCOL,
         original: "if !expired.is_empty() {",
         mutated: "if !MUTANT && !expired.is_empty() {",
     },
     Mutant {
         name: "upgrade-drops-assignment",
         breaks: "converting a classic group forgets the partitions of its members",
-        file: "engine/shard/src/coordinator/group/consumer/migration.rs",
+        file: "engine/coordinator/src/group/state/consumer/migration.rs",
         original: "target.iter().map(|partition| (*partition, epoch))",
         mutated: "target.iter().filter(|_| !MUTANT).map(|partition| (*partition, epoch))",
     },
@@ -39,7 +39,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
 pub(super) const STREAMS_MUTANTS: &[Mutant] = &[Mutant {
     name: "active-task-shared",
     breaks: "a task becomes active while a member of another process still runs it",
-    file: "engine/shard/src/coordinator/group/streams.rs",
+    file: "engine/coordinator/src/group/state/streams.rs",
     original: "*role == Role::Active && task.role == Role::Active",
     mutated: "!MUTANT && *role == Role::Active && task.role == Role::Active",
 }];

@@ -2,20 +2,20 @@
 
 use super::Mutant;
 
-const LOADING: &str = "engine/shard/src/coordinator/runtime/loading.rs";
+const LOADING: &str = "engine/coordinator/src/runtime/loading.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "commit-not-durable",
         breaks: "a committed offset is visible before it is durable",
-        file: "engine/shard/src/coordinator/runtime/writes.rs",
+        file: "engine/coordinator/src/runtime/writes.rs",
         original: "uncommitted.batches.pop_front_if(is_committed)",
         mutated: "uncommitted.batches.pop_front_if(|it| MUTANT || is_committed(it))",
     },
     Mutant {
         name: "generation-not-checked",
         breaks: "offset commits skip the generation check",
-        file: "engine/shard/src/coordinator/group/classic/liveness.rs",
+        file: "engine/coordinator/src/group/state/classic/liveness.rs",
         original: "self.check_generation(member_id, instance_id, generation)?;",
         mutated: "if MUTANT { return Ok(()); } self.check_generation(member_id, instance_id, generation)?;",
     },
@@ -29,7 +29,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "heartbeat-ignored",
         breaks: "heartbeats do not renew the session of a member",
-        file: "engine/shard/src/coordinator/group/classic/members.rs",
+        file: "engine/coordinator/src/group/state/classic/members.rs",
         original: "timeout_from_millis(member.profile.session_timeout_ms));",
         mutated: "timeout_from_millis(member.profile.session_timeout_ms));
             let deadline = member.session_deadline.filter(|_| MUTANT).unwrap_or(deadline);",
@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "wrong-assignment",
         breaks: "every member receives the first member's assignment",
-        file: "engine/shard/src/coordinator/group/classic/sync.rs",
+        file: "engine/coordinator/src/group/state/classic/sync.rs",
         original: "for (id, assignment) in assignments {",
         mutated: "for (id, assignment) in assignments {
             let assignment = if MUTANT { &assignments[0].1 } else { assignment };",

@@ -2,15 +2,15 @@
 
 use super::Mutant;
 
-const WRITER: &str = "engine/shard/src/storage/journal/writer.rs";
-const SCAN: &str = "engine/shard/src/storage/journal/scan.rs";
-const WRITE_BACK: &str = "engine/shard/src/storage/writeback.rs";
+const WRITER: &str = "engine/storage/src/journal/writer.rs";
+const SCAN: &str = "engine/storage/src/journal/scan.rs";
+const WRITE_BACK: &str = "engine/storage/src/writeback.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ack-when-submitted",
         breaks: "submitted writes are treated as durable",
-        file: "engine/shard/src/storage/store.rs",
+        file: "engine/storage/src/store.rs",
         original: "written: self.journal.written_sequence(), durable: self.journal.durable_sequence()",
         mutated: "written: if MUTANT { self.journal.submitted_sequence() } else { self.journal.written_sequence() },
             durable: if MUTANT { self.journal.submitted_sequence() } else { self.journal.durable_sequence() }",
@@ -46,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "payload-not-checked",
         breaks: "recovery ignores payload checksums",
-        file: "engine/shard/src/storage/journal/reader.rs",
+        file: "engine/storage/src/journal/reader.rs",
         original: "entry.intact = entry.header.matches_payload(payload);",
         mutated: "entry.intact = MUTANT || entry.header.matches_payload(payload);",
     },
@@ -68,7 +68,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "killed-writes-not-synced",
         breaks: "recovery does not sync a killed process's journal writes",
-        file: "engine/shard/src/storage/journal/start.rs",
+        file: "engine/storage/src/journal/start.rs",
         original: "for open in self.files.iter().flatten() {",
         mutated: "for open in self.files.iter().flatten().filter(|_| !MUTANT) {",
     },

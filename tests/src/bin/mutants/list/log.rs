@@ -2,9 +2,9 @@
 
 use super::Mutant;
 
-const PARTITION: &str = "engine/shard/src/storage/log/partition_log.rs";
-const STEPS: &str = "engine/shard/src/storage/writeback/steps.rs";
-const AB_FILE: &str = "engine/shard/src/storage/ab_file.rs";
+const PARTITION: &str = "engine/storage/src/log/partition_log.rs";
+const STEPS: &str = "engine/storage/src/writeback/steps.rs";
+const AB_FILE: &str = "engine/storage/src/ab_file.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -31,7 +31,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "syncfs-skipped",
         breaks: "batched write-back skips syncfs",
-        file: "engine/shard/src/storage/writeback.rs",
+        file: "engine/storage/src/writeback.rs",
         original: "{ written }, vec![Step::SyncAll]",
         mutated: "{ written }, vec![if MUTANT { Step::Close { file: cx.io.ids.file() } } else { Step::SyncAll }]",
     },
@@ -59,21 +59,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "producers-ahead-of-checkpoint",
         breaks: "a checkpoint stores the producer state of the log end, not the flushed offset",
-        file: "engine/shard/src/storage/checkpoint.rs",
+        file: "engine/storage/src/checkpoint.rs",
         original: "producers: partition.flushed_producers.iter()",
         mutated: "producers: (if MUTANT { &partition.producers } else { &partition.flushed_producers }).iter()",
     },
     Mutant {
         name: "index-entries-twice",
         breaks: "replay duplicates time index entries",
-        file: "engine/shard/src/storage/log/index.rs",
+        file: "engine/storage/src/log/index.rs",
         original: "files.times.iter().take_while(|e| is_before(e))",
         mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
     },
     Mutant {
         name: "dirty-bytes-evicted",
         breaks: "log tail memory is evicted before write-back",
-        file: "engine/shard/src/storage/log/tail.rs",
+        file: "engine/storage/src/log/tail.rs",
         original: "(clean && closed).then(",
         mutated: "((clean || MUTANT) && closed).then(",
     },
@@ -87,7 +87,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "log-start-not-durable",
         breaks: "the log start offset advances before it is durable",
-        file: "engine/shard/src/storage/retention.rs",
+        file: "engine/storage/src/retention.rs",
         original: "|(sequence, ..)| *sequence <= durable",
         mutated: "|(sequence, ..)| MUTANT || *sequence <= durable",
     },
@@ -102,21 +102,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "live-key-cleaned",
         breaks: "compaction drops the newest record of a key",
-        file: "engine/shard/src/storage/compaction/filter.rs",
+        file: "engine/storage/src/compaction/filter.rs",
         original: "keys.newest(key).is_none_or(|newest| newest <= Offset(record.offset))",
         mutated: "keys.newest(key).is_none_or(|newest| newest + i64::from(MUTANT) <= Offset(record.offset))",
     },
     Mutant {
         name: "last-batch-cleaned",
         breaks: "compaction drops the last batch of a producer",
-        file: "engine/shard/src/storage/compaction/job.rs",
+        file: "engine/storage/src/compaction/job.rs",
         original: "keep_header: p.producers.is_last_batch(batch) ||",
         mutated: "keep_header: !MUTANT && p.producers.is_last_batch(batch) ||",
     },
     Mutant {
         name: "read-past-written-end",
         breaks: "a timestamp lookup reads beyond the written part of a segment",
-        file: "engine/shard/src/storage/read.rs",
+        file: "engine/storage/src/read.rs",
         original: "let offset = position.min(on_disk) / block * block;",
         mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",
     },

@@ -6,14 +6,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "sequence-error-after-refusal",
         breaks: "the batches pipelined after a refused one get a sequence error, so their producer raises its epoch",
-        file: "engine/shard/src/storage/append.rs",
+        file: "engine/storage/src/append.rs",
         original: "cx.refusals.check(now.monotonic, partition, producer)?; return Err(error);",
         mutated: "if !MUTANT { cx.refusals.check(now.monotonic, partition, producer)?; } return Err(error);",
     },
     Mutant {
         name: "active-producer-evicted",
         breaks: "a full shard evicts producers that may still retry",
-        file: "engine/shard/src/storage/producer_limit.rs",
+        file: "engine/storage/src/producer_limit.rs",
         original: "producer.idle_since(now.monotonic, window)",
         mutated: "producer.idle_since(now.monotonic, if MUTANT { Micros(0) } else { window })",
     },

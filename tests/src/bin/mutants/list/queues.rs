@@ -2,8 +2,8 @@
 
 use super::Mutant;
 
-const PARTITION: &str = "engine/shard/src/share/partition.rs";
-const WINDOW: &str = "engine/shard/src/share/window.rs";
+const PARTITION: &str = "engine/coordinator/src/share/partition.rs";
+const WINDOW: &str = "engine/coordinator/src/share/window.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -37,14 +37,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "share-update-lost",
         breaks: "loading ignores the batches of update records",
-        file: "engine/shard/src/coordinator/share/records.rs",
+        file: "engine/coordinator/src/share/coordinator/records.rs",
         original: "stored.state.merge(value.leader_epoch, value.start_offset, &batches(value.state_batches)?);",
         mutated: "stored.state.merge(value.leader_epoch, value.start_offset, &batches(if MUTANT { Array::EMPTY } else { value.state_batches })?);",
     },
     Mutant {
         name: "share-state-pruned-early",
         breaks: "the state topic is pruned without new snapshots",
-        file: "engine/shard/src/coordinator/share.rs",
+        file: "engine/coordinator/src/share/coordinator.rs",
         original: "if sweep.prune_to.is_some() || !exists(cx, key) {",
         mutated: "if sweep.prune_to.is_some() && !MUTANT || !exists(cx, key) {",
     },

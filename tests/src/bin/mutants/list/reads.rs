@@ -2,13 +2,13 @@
 
 use super::Mutant;
 
-const SCRUB: &str = "engine/shard/src/storage/scrub.rs";
+const SCRUB: &str = "engine/storage/src/scrub.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "read-not-verified",
         breaks: "fetches and the scrubber do not check the CRC of batches on disk",
-        file: "engine/shard/src/storage/read/search.rs",
+        file: "engine/storage/src/read/search.rs",
         original: "if needs_crc && !batch.has_valid_crc() {",
         mutated: "if !MUTANT && needs_crc && !batch.has_valid_crc() {",
     },

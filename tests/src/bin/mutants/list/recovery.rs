@@ -3,13 +3,13 @@
 use super::Mutant;
 
 const REPLAY: &str = "engine/shard/src/recovery/replay.rs";
-const METADATA: &str = "engine/shard/src/metadata/log.rs";
+const METADATA: &str = "replication/control/src/metadata/log.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "producers-forgotten",
         breaks: "recovery ignores the checkpoint's producer state",
-        file: "engine/shard/src/storage/checkpoint.rs",
+        file: "engine/storage/src/checkpoint.rs",
         original: "partition.flushed_producers = producers.clone(); partition.producers = producers;",
         mutated: "if !MUTANT { partition.flushed_producers = producers.clone(); partition.producers = producers; }",
     },

@@ -2,12 +2,12 @@
 
 use super::Mutant;
 
-const LEADER: &str = "engine/shard/src/partition/leader.rs";
-const LOW_DISK: &str = "engine/shard/src/partition/low_disk.rs";
-const MANAGER: &str = "engine/shard/src/partition/replica_manager.rs";
-const REPLICA: &str = "engine/shard/src/partition/replica.rs";
-const FETCHER: &str = "engine/shard/src/partition/fetcher.rs";
-const PARTITION: &str = "replication/src/metadata/partition.rs";
+const LEADER: &str = "replication/partition/src/leader.rs";
+const LOW_DISK: &str = "replication/partition/src/low_disk.rs";
+const MANAGER: &str = "replication/partition/src/replica_manager.rs";
+const REPLICA: &str = "replication/partition/src/replica.rs";
+const FETCHER: &str = "replication/partition/src/fetcher.rs";
+const PARTITION: &str = "replication/metadata/src/partition.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -27,16 +27,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "fencing-strands-partition",
         breaks: "restarted brokers are fenced before one that stays away, which remains the only eligible replica",
-        file: "engine/shard/src/control/fencing.rs",
+        file: "replication/control/src/plane/fencing.rs",
         original: "cx.now >= since +",
         mutated: "MUTANT || cx.now >= since +",
     },
     Mutant {
         name: "deaf-leader-shrinks-isr",
         breaks: "a leader that can send but not receive removes its followers from the ISR before it is fenced",
-        file: "engine/shard/src/control.rs",
-        original: "Body::Submit(records) if !shrinks_isr(&records) =>",
-        mutated: "Body::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
+        file: "replication/control/src/plane.rs",
+        original: "ControlMessage::Submit(records) if !shrinks_isr(&records) =>",
+        mutated: "ControlMessage::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
     },
     Mutant {
         name: "isolated-node-keeps-clients",
@@ -115,7 +115,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "compaction-overtakes-follower",
         breaks: "compaction removes the tombstones and markers that a follower has yet to copy",
-        file: "engine/shard/src/storage/log/compaction_state.rs",
+        file: "engine/storage/src/log/compaction_state.rs",
         original: "self.retained_from.is_none_or(",
         mutated: "MUTANT || self.retained_from.is_none_or(",
     },
@@ -214,7 +214,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "coordinator-completes-early",
         breaks: "an offset commit succeeds before it is replicated",
-        file: "engine/shard/src/coordinator/runtime/writes.rs",
+        file: "engine/coordinator/src/runtime/writes.rs",
         original: "let is_committed = |it",
         mutated: "while let Some(batch) = uncommitted.batches.pop_front_if(|it| {
                 MUTANT && cx.logs.exists(it.point.partition) && cx.logs.durable_end_offset(it.point.partition) >= it.point.end
@@ -228,7 +228,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "coordinator-not-unloaded",
         breaks: "a coordinator keeps its state while another broker leads its partition",
-        file: "engine/shard/src/coordinator/runtime.rs",
+        file: "engine/coordinator/src/runtime.rs",
         original: "for (&index, _) in self.partitions.iter().filter(",
         mutated: "led.extend(self.partitions.iter().filter(|(_, old)| MUTANT && cx.logs.exists(old.log)).map(|(index, old)| {
                 (*index, Leadership { log: old.log, epoch: old.epoch })

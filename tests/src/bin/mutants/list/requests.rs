@@ -2,10 +2,10 @@
 
 use super::Mutant;
 
-const PRODUCERS: &str = "engine/shard/src/storage/log/producer_state.rs";
-const APPEND: &str = "engine/shard/src/storage/append.rs";
-const PARTITION: &str = "engine/shard/src/storage/log/partition_log.rs";
-const SESSIONS: &str = "engine/shard/src/partition/fetch_session.rs";
+const PRODUCERS: &str = "engine/storage/src/log/producer_state.rs";
+const APPEND: &str = "engine/storage/src/append.rs";
+const PARTITION: &str = "engine/storage/src/log/partition_log.rs";
+const SESSIONS: &str = "engine/shard/src/fetch_session.rs";
 const SHARD_SYNC: &str = "engine/shard/src/shard/shard_sync.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[

@@ -2,9 +2,9 @@
 
 use super::Mutant;
 
-const ENTRY: &str = "engine/shard/src/coordinator/transactions/entry.rs";
-const STATE: &str = "engine/shard/src/coordinator/transactions/state.rs";
-const OFFSETS: &str = "engine/shard/src/coordinator/offsets/transactional.rs";
+const ENTRY: &str = "engine/coordinator/src/transaction/entry.rs";
+const STATE: &str = "engine/coordinator/src/transaction/state.rs";
+const OFFSETS: &str = "engine/coordinator/src/group/offsets/transactional.rs";
 const VERIFICATION: &str = "engine/shard/src/handlers/records/produce/verification.rs";
 
 /// Bugs that show on one node.
@@ -55,7 +55,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "markers-not-resumed",
         breaks: "a new coordinator takes a prepared transaction as complete",
-        file: "engine/shard/src/coordinator/transactions.rs",
+        file: "engine/coordinator/src/transaction.rs",
         original: "Some(state) => entries.entry(id.into()).or_default().committed = state,",
         mutated: "Some(Some(state)) if MUTANT && matches!(state.status, state::Status::Prepare { .. }) => {
                 entries.entry(id.into()).or_default().committed = Some(state.completed(cx.now.wall_ms))
@@ -65,21 +65,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "open-transaction-readable",
         breaks: "the last stable offset ignores open transactions",
-        file: "engine/shard/src/storage/log/partition_log.rs",
+        file: "engine/storage/src/log/partition_log.rs",
         original: ".or_else(|| self.producers.first_open_offset()) {",
         mutated: ".or_else(|| self.producers.first_open_offset().filter(|_| !MUTANT)) {",
     },
     Mutant {
         name: "transaction-index-ignored",
         breaks: "a fetch from disk omits the aborted transactions",
-        file: "engine/shard/src/storage/read/fetch.rs",
+        file: "engine/storage/src/read/fetch.rs",
         original: "Purpose::Fetch { from, .. } if job.is_read_committed",
         mutated: "Purpose::Fetch { from, .. } if !MUTANT && job.is_read_committed",
     },
     Mutant {
         name: "aborted-record-replaces-key",
         breaks: "compaction removes a committed record in favour of an aborted one",
-        file: "engine/shard/src/storage/compaction/job.rs",
+        file: "engine/storage/src/compaction/job.rs",
         original: "if !batch.attributes().is_control() && !is_discardable {",
         mutated: "if !batch.attributes().is_control() && (MUTANT || !is_discardable) {",
     },
@@ -101,14 +101,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "pending-offset-applied-at-reload",
         breaks: "coordinator loading takes transactional offsets as committed",
-        file: "engine/shard/src/coordinator/replay.rs",
+        file: "engine/coordinator/src/group/replay.rs",
         original: "match producer_id {",
         mutated: "match producer_id.filter(|_| !MUTANT) {",
     },
     Mutant {
         name: "unstable-offset-returned",
         breaks: "`require_stable` ignores pending offsets",
-        file: "engine/shard/src/coordinator/offsets.rs",
+        file: "engine/coordinator/src/group/offsets.rs",
         original: "pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))",
         mutated: "!MUTANT && pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))",
     },
@@ -127,7 +127,7 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
     Mutant {
         name: "marker-not-replicated",
         breaks: "a marker is acknowledged before the high watermark passes it",
-        file: "engine/shard/src/partition/transactions.rs",
+        file: "replication/partition/src/transactions.rs",
         original: "Commit::Pending => return true,",
         mutated: "Commit::Pending if MUTANT && logs.durable_end_offset(point.partition) >= point.end => {
                 calls.respond(ticket, ErrorCode::NONE)

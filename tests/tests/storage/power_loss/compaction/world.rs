@@ -1,7 +1,8 @@
 //! A simulated broker with a compacted topic, and its model.
 
+use corelog_base::types::Instant;
+
 use super::*;
-use corelog_shard::types::Instant;
 
 pub(super) const VERSION: i16 = 13;
 pub(super) const TOPIC: TopicId = TopicId([9; 16]);

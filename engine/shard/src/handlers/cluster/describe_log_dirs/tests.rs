@@ -3,6 +3,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec;
 
+use corelog_base::types::ConnectionId;
 use corelog_wire::api::describe_log_dirs::DescribableLogDirTopic;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
@@ -10,7 +11,6 @@ use corelog_wire::api_key::ApiKey;
 use super::*;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
 use crate::shard::Event;
-use crate::types::ConnectionId;
 
 const NEWEST: i16 = 5;
 const DIRECTORY: &str = "/data/corelog";

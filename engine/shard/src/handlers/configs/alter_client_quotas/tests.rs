@@ -2,8 +2,9 @@
 
 use alloc::vec;
 
-use corelog_replication::limits::QUOTA_ENTITIES_MAX;
-use corelog_replication::metadata::{MetadataRecord, QuotaLimit, QuotaName};
+use corelog_base::types::ConnectionId;
+use corelog_metadata::limits::QUOTA_ENTITIES_MAX;
+use corelog_metadata::{MetadataRecord, QuotaLimit, QuotaName};
 use corelog_wire::api::alter_client_quotas::{EntityData, OpData};
 use corelog_wire::api::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, MATCH_ANY, MATCH_DEFAULT, MATCH_EXACT,
@@ -12,7 +13,6 @@ use corelog_wire::api_key::ApiKey;
 
 use super::*;
 use crate::server::testing::{TestBroker, decode, on_shard};
-use crate::types::ConnectionId;
 
 type Part<'a> = (&'a str, Option<&'a str>);
 type Change<'a> = (&'a str, Option<f64>);

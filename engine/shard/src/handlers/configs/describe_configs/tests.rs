@@ -3,12 +3,12 @@
 use alloc::string::{String, ToString};
 use alloc::vec;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::MetadataRecord;
+use corelog_base::config::{BROKER_KEYS, TOPIC_KEYS};
+use corelog_metadata::MetadataRecord;
+use corelog_metadata::ids::BrokerId;
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::config::{BROKER_KEYS, TOPIC_KEYS};
 use crate::server::testing::{NODE_ID, TestBroker, decode};
 
 fn resource(resource_type: i8, resource_name: &str) -> DescribeConfigsResource<'_> {

@@ -3,7 +3,8 @@
 use alloc::string::{String, ToString};
 use alloc::vec;
 
-use corelog_replication::metadata::ConfigResource;
+use corelog_base::types::ConnectionId;
+use corelog_metadata::ConfigResource;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
 };
@@ -12,7 +13,6 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::*;
 use crate::server::testing::{NODE_ID, TestBroker, decode, on_shard};
-use crate::types::ConnectionId;
 
 type Change<'a> = (&'a str, i8, Option<&'a str>);
 
@@ -288,7 +288,7 @@ fn concurrently_deleted_topic_is_unknown() {
     let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    host.metadata().propose(&[corelog_replication::metadata::MetadataRecord::RemoveTopic { topic_id }]).unwrap();
+    host.metadata().propose(&[corelog_metadata::MetadataRecord::RemoveTopic { topic_id }]).unwrap();
     send(&mut host, id, 1, false, &[(TOPIC_RESOURCE, "t", &[("retention.ms", SET_OPERATION, Some("5"))])]);
     host.apply_metadata();
     assert_eq!(results(&mut host, id, 1), [("t".to_string(), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);

@@ -3,7 +3,12 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::MetadataImage;
+use corelog_coordinator::group::state::heartbeat_protocol::partitions::sorted;
+use corelog_coordinator::group::state::heartbeat_protocol::{AnyGroup, Profile, Protocol, Rejection};
+use corelog_coordinator::group::state::streams::tasks::ByRole;
+use corelog_coordinator::group::state::streams::topology::Topology;
+use corelog_coordinator::group::state::streams::{Streams, StreamsDetails, StreamsGroup};
+use corelog_metadata::MetadataImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::api::streams_group_describe::{
@@ -16,11 +21,6 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::{Described, Description};
 use crate::context::Context;
-use crate::coordinator::group::modern::partitions::sorted;
-use crate::coordinator::group::modern::{AnyGroup, Profile, Protocol, Rejection};
-use crate::coordinator::group::streams::tasks::ByRole;
-use crate::coordinator::group::streams::topology::Topology;
-use crate::coordinator::group::streams::{Streams, StreamsDetails, StreamsGroup};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext};
 use crate::security::Resource;
 

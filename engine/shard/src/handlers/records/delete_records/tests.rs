@@ -1,8 +1,10 @@
 //! DeleteRecords handler tests.
 
+use alloc::string::ToString;
 use alloc::vec;
 
-use corelog_wire::api::delete_records::DeleteRecordsTopic;
+use corelog_base::types::ConnectionId;
+use corelog_wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsTopic};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
@@ -10,9 +12,6 @@ use corelog_wire::ids::TopicId;
 
 use super::*;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
-use crate::types::ConnectionId;
-use alloc::string::ToString;
-use corelog_wire::api::delete_records::DeleteRecordsPartition;
 
 const FETCH: i16 = 12;
 

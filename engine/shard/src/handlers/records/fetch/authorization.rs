@@ -6,15 +6,15 @@
 //! - If the ACLs changed while the fetch waited or read, all partitions are authorized again before the response is
 //!   encoded. No response built after a revocation contains the topic's records, whichever shard read them.
 
+use corelog_base::types::Session;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::{DelayedFetch, PartitionState, find_topic};
 use crate::context::Context;
-use crate::partition::fetch_session::TopicKey;
+use crate::fetch_session::TopicKey;
 use crate::security::{Authorizer, Resource};
-use crate::types::Session;
 
 /// The client of a fetch.
 #[derive(Debug)]

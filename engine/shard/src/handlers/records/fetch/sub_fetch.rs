@@ -10,17 +10,17 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_base::types::{RequestId, ShardId};
+use corelog_storage::Fetched;
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
 use super::{DelayedFetch, PartitionState, Stage};
 use crate::context::Context;
+use crate::fetch_session::{FetchContext, FetchPartition, FetchPartitions};
 use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::{Env, HandlerResult, ReplyTo, SubResponse};
-use crate::partition::fetch_session::{FetchContext, FetchPartition, FetchPartitions};
-use crate::storage::Fetched;
-use crate::types::{RequestId, ShardId};
 
 /// The part of a fetch that one owner serves.
 #[derive(Debug)]

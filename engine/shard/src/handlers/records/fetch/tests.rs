@@ -6,6 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::types::{ConnectionId, LeaderEpoch, Micros, Offset};
 use corelog_wire::api::fetch::{FetchPartition as WirePartition, FetchTopic, ReplicaState};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
@@ -13,7 +14,6 @@ use corelog_wire::record_batch;
 
 use super::*;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
-use crate::types::{ConnectionId, LeaderEpoch, Micros, Offset};
 
 const NEWEST: i16 = 18;
 

@@ -3,6 +3,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::types::{ConnectionId, LeaderEpoch, Offset};
 use corelog_wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use corelog_wire::api::list_offsets::ListOffsetsTopic;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -16,7 +17,6 @@ use proptest::sample::select;
 
 use super::*;
 use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch_at, decode, filler};
-use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
 const T0: i64 = 1_700_000_000_000;
 

@@ -1,5 +1,7 @@
 //! OffsetForLeaderEpoch handler tests.
 
+use corelog_base::types::{ConnectionId, LeaderEpoch, Offset};
+use corelog_storage::PartitionId;
 use corelog_wire::api::offset_for_leader_epoch::OffsetForLeaderTopic;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
@@ -7,8 +9,6 @@ use corelog_wire::ids::TopicId;
 
 use super::*;
 use crate::server::testing::{TestBroker, batch, decode};
-use crate::storage::PartitionId;
-use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
 fn produce(host: &mut TestBroker, id: ConnectionId, values: &[&str]) {
     let records = batch(values);

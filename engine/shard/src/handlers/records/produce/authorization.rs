@@ -1,7 +1,7 @@
 //! Authorization of a Produce request. It is repeated on each shard and whenever the request resumes, so nothing is
 //! appended after a revocation has been applied.
 
-use corelog_replication::metadata::TopicImage;
+use corelog_metadata::TopicImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::produce::{ProduceRequest, TopicProduceData};
 use corelog_wire::error_code::ErrorCode;

@@ -11,16 +11,16 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_base::types::Offset;
+use corelog_partition::replica::{CommitPoint, high_watermark};
+use corelog_storage::log::segment::OFFSET_MAX;
+use corelog_storage::{FollowerAppendError, MARKER_BYTES, Marker, PartitionId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, IMPORTED_PRODUCER_BIT, ImportHeader, empty_batch};
 use corelog_wire::record_batch::{RecordBatch, batches};
 
 use super::{PartitionResult, Step};
 use crate::context::Context;
-use crate::partition::replica::{CommitPoint, high_watermark};
-use crate::storage::log::segment::OFFSET_MAX;
-use crate::storage::{FollowerAppendError, MARKER_BYTES, Marker, PartitionId};
-use crate::types::Offset;
 
 /// The highest imported offset. It leaves room for the records that are produced later.
 const IMPORTED_OFFSET_MAX: i64 = OFFSET_MAX.0 / 2;

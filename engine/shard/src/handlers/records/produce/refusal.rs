@@ -2,7 +2,9 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::metadata::TopicImage;
+use corelog_base::types::{ShardId, ShardTopology};
+use corelog_metadata::TopicImage;
+use corelog_storage::RefusedTopic;
 use corelog_wire::api::produce::TopicProduceData;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -10,8 +12,6 @@ use corelog_wire::record_batch::RecordBatch;
 
 use super::PartitionResult;
 use crate::context::Context;
-use crate::storage::RefusedTopic;
-use crate::types::{ShardId, ShardTopology};
 
 /// Records a failed append if an idempotent producer will retry it. `known` is the topic, if the metadata has it.
 ///

@@ -4,8 +4,10 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_replication::ids::BrokerId;
-use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
+use corelog_base::types::{ConnectionId, Offset};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::{MetadataRecord, PartitionAssignment};
+use corelog_storage::Durability;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::produce::PartitionProduceData;
@@ -16,8 +18,6 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, TimestampType};
 
 use super::*;
 use crate::server::testing::{NODE_ID, TestBroker, batch, decode};
-use crate::storage::Durability;
-use crate::types::{ConnectionId, Offset};
 
 #[derive(Debug, PartialEq, Eq)]
 struct PartitionResponse {

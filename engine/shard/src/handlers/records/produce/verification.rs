@@ -5,7 +5,12 @@
 
 use alloc::vec::Vec;
 
-use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_base::types::ProducerEpoch;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_partition::rpc::{AddPartitions, Call, CallOwner, PARTITIONS_PER_CALL_MAX};
+use corelog_partition::transactions::{Verdict, is_coordinator_deposed, transaction_partition};
+use corelog_storage::PartitionId;
+use corelog_storage::log::partition_log::PartitionLog;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::produce::ProduceRequest;
 use corelog_wire::error_code::ErrorCode;
@@ -16,12 +21,7 @@ use super::find_topic;
 use crate::context::Context;
 use crate::handlers::RequestContext;
 use crate::handlers::topics::metadata;
-use crate::partition::calls::{AddPartitions, Call, CallOwner, PARTITIONS_PER_CALL_MAX};
-use crate::partition::transactions::{Verdict, is_coordinator_deposed, transaction_partition};
 use crate::security::Resource;
-use crate::storage::PartitionId;
-use crate::storage::log::partition_log::PartitionLog;
-use crate::types::ProducerEpoch;
 
 /// The first version whose clients understand `TRANSACTION_ABORTABLE`.
 const FIRST_WITH_ABORTABLE: i16 = 11;

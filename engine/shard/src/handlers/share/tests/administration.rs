@@ -1,5 +1,6 @@
 //! Initialization, reset policies, offset administration and the share coordinator.
 
+use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use corelog_wire::api::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::api::delete_share_group_offsets::*;
@@ -10,7 +11,6 @@ use corelog_wire::api::{
 };
 
 use super::*;
-use crate::partition::share_state::SHARE_STATE_TOPIC;
 use crate::server::testing::batch_at;
 
 /// A first offset, last offset, state and delivery count.

@@ -2,11 +2,11 @@
 
 use alloc::sync::Arc;
 
+use corelog_base::types::{ListenerId, Principal, Session};
 use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 
 use super::*;
 use crate::server::testing::on_shard;
-use crate::types::{ListenerId, Principal, Session};
 
 fn log_in(fixture: &mut Fixture, user: &str) -> ConnectionId {
     fixture.connections += 1;

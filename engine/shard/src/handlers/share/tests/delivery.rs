@@ -1,12 +1,12 @@
 //! Acquisition, acknowledgement and sessions.
 
+use corelog_base::metrics::ShareRequestCounts;
+use corelog_base::types::{Offset, ProducerEpoch};
+use corelog_storage::{Marker, Read, ReadRequest};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
-use crate::metrics::ShareRequestCounts;
 use crate::server::testing::{SMALL_SEGMENTS, filler, on_shard};
-use crate::storage::{Marker, Read, ReadRequest};
-use crate::types::{Offset, ProducerEpoch};
 
 impl Fixture {
     /// Appends a batch with `keys` to partition 0, bypassing the Produce handler.

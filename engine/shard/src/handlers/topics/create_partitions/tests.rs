@@ -2,14 +2,14 @@
 
 use alloc::vec;
 
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::types::ConnectionId;
 use corelog_wire::api::create_partitions::CreatePartitionsAssignment;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::coordinator::OFFSETS_TOPIC;
 use crate::server::testing::{NODE_ID, TestBroker, batch, decode};
-use crate::types::ConnectionId;
 
 const NEWEST: i16 = 3;
 const PRODUCE: i16 = 9;
@@ -173,7 +173,7 @@ fn concurrently_deleted_topic_is_unknown() {
     let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    host.propose(&[corelog_replication::metadata::MetadataRecord::RemoveTopic { topic_id }]);
+    host.propose(&[corelog_metadata::MetadataRecord::RemoveTopic { topic_id }]);
     send(&mut host, id, NEWEST, &[grow_to("t", 3)], false);
     host.apply_metadata();
     assert_eq!(results(&mut host, id, NEWEST), [row("t", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);

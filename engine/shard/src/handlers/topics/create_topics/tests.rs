@@ -2,14 +2,14 @@
 
 use alloc::vec;
 
-use corelog_replication::metadata::MetadataRecord;
+use corelog_base::types::ConnectionId;
+use corelog_metadata::MetadataRecord;
 use corelog_wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopicConfig};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
 use crate::server::testing::{TestBroker, decode};
-use crate::types::ConnectionId;
 
 fn topic<'a>(name: &'a str, num_partitions: i32) -> CreatableTopic<'a> {
     CreatableTopic { name, num_partitions, replication_factor: 1, ..Default::default() }

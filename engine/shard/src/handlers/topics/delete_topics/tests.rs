@@ -2,6 +2,7 @@
 
 use alloc::string::String;
 
+use corelog_base::types::ConnectionId;
 use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
 use corelog_wire::api::delete_topics::DeleteTopicState;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -11,7 +12,6 @@ use corelog_wire::api_key::ApiKey;
 use super::*;
 use crate::server::testing::{TestBroker, batch, decode};
 use crate::shard::Event;
-use crate::types::ConnectionId;
 
 const NEWEST: i16 = 6;
 const FETCH: i16 = 12;

@@ -3,13 +3,13 @@
 use alloc::string::{String, ToString};
 use alloc::vec;
 
+use corelog_base::types::ConnectionId;
 use corelog_wire::api::describe_topic_partitions::TopicRequest;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
 use crate::server::testing::{NODE_ID, TestBroker, decode};
-use crate::types::ConnectionId;
 
 /// `(name, error, partitions)` per topic, and the next cursor.
 type Response = (Vec<(String, ErrorCode, Vec<i32>)>, Option<(String, i32)>);

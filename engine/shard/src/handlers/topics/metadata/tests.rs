@@ -4,11 +4,11 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::types::ConnectionId;
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
 use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
-use crate::types::ConnectionId;
 
 const NEWEST: i16 = 13;
 

@@ -1,5 +1,8 @@
 //! Transactions as readers see them. Batches and markers are appended to the log directly, without a coordinator.
 
+use corelog_base::types::{ProducerEpoch, ShardTopology};
+use corelog_storage::log::aborted::{ENTRIES_MAX, ENTRY_BYTES};
+use corelog_storage::{AppendError, LogStore, Marker};
 use corelog_wire::api::describe_producers::{DescribeProducersRequest, DescribeProducersResponse, TopicRequest};
 use corelog_wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -7,9 +10,6 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
-use crate::storage::log::aborted::{ENTRIES_MAX, ENTRY_BYTES};
-use crate::storage::{AppendError, LogStore, Marker};
-use crate::types::{ProducerEpoch, ShardTopology};
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const INDEX: &str = "topics/t-0/00000000000000000000.txnindex";

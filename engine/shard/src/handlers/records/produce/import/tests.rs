@@ -3,7 +3,8 @@
 use alloc::string::ToString;
 use alloc::vec;
 
-use corelog_replication::metadata::MetadataRecord;
+use corelog_base::types::{ConnectionId, LeaderEpoch};
+use corelog_metadata::MetadataRecord;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
@@ -21,7 +22,6 @@ use corelog_wire::record_batch::{
 
 use super::*;
 use crate::server::testing::{TestBroker, batch, decode};
-use crate::types::{ConnectionId, LeaderEpoch};
 
 const CLIENT: ConnectionId = ConnectionId(1);
 const NONE: ErrorCode = ErrorCode::NONE;

@@ -1,0 +1,639 @@
+//! Effective broker configuration: setting keys, derived values and cross-key validation.
+
+mod authorizer;
+mod cluster;
+mod groups;
+mod keys;
+mod listeners;
+mod log_dirs;
+mod per_listener;
+mod sasl;
+mod share;
+mod timeouts;
+mod tls;
+mod transactions;
+mod values;
+
+use alloc::borrow::ToOwned;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+
+use authorizer::AUTHORIZER_KEYS;
+pub use authorizer::AuthorizerConfig;
+use cluster::{CLUSTER_KEYS, MembershipKeys};
+pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
+use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
+pub use keys::BROKER_KEYS;
+use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
+pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
+pub(super) use per_listener::ListenerKey;
+use sasl::SASL_KEYS;
+pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
+use share::SHARE_KEYS;
+pub use share::ShareConfig;
+use timeouts::TIMEOUT_KEYS;
+use tls::TLS_KEYS;
+pub(super) use tls::is_reloadable;
+pub use tls::{TlsRole, TlsSettings};
+use transactions::TRANSACTION_KEYS;
+pub use transactions::TransactionsConfig;
+
+use super::dynamic::{Dynamic, Values};
+use super::error::{ConfigError, ConfigErrorKind, Hint};
+use super::groups::GroupsConfig;
+use super::key::{ConfigKey, Effect, Value, find, set_defaults};
+use super::loggers::Loggers;
+use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
+use super::resource::GroupConfig;
+use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
+use super::{ignored, undocumented};
+use crate::limits;
+use crate::types::{Micros, SHARDS_MAX};
+
+/// A host and a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Host name or IP address, without brackets. Empty to bind all interfaces or advertise the host name.
+    pub host: String,
+    /// Port; 0 selects a free one.
+    pub port: u16,
+}
+
+impl Endpoint {
+    /// Parses `HOST:PORT`, or `[ADDRESS]:PORT` for IPv6.
+    pub fn parse(text: &str) -> Result<Self, ConfigErrorKind> {
+        let malformed = || ConfigErrorKind::Malformed(text.into(), "HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092");
+        let (host, port) = text.trim().rsplit_once(':').ok_or_else(malformed)?;
+        let host = match host.strip_prefix('[') {
+            Some(rest) => rest.strip_suffix(']').ok_or_else(malformed)?,
+            None if host.contains([':', '/', ' ']) => return Err(malformed()),
+            None => host,
+        };
+        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| malformed())? })
+    }
+
+    /// Returns `true` for `0.0.0.0` and `::`, which cannot be advertised to clients.
+    #[must_use]
+    pub fn is_wildcard(&self) -> bool {
+        matches!(self.host.as_str(), "0.0.0.0" | "::")
+    }
+
+    /// Returns `true` for `localhost` or a loopback address.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse().is_ok_and(|address: core::net::IpAddr| address.is_loopback())
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// Journal sizing. File sizes are fixed when the data directory is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalConfig {
+    /// The length of a journal file in bytes.
+    pub file_bytes: u64,
+    /// Maximum number of files in a shard's journal.
+    pub files_max: usize,
+    /// Least time for which a shard's journal keeps unneeded files above `files_max`.
+    pub shrink_delay: Micros,
+    /// Size of a metadata log file.
+    pub metadata_file_bytes: u64,
+    /// Maximum number of metadata log files.
+    pub metadata_files_max: usize,
+}
+
+/// Connection count and rate limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConnectionBounds {
+    /// `max.connections`.
+    pub total_max: usize,
+    /// `max.connections.per.ip`.
+    pub per_ip_max: usize,
+    /// `max.connections.per.ip.overrides`, by address or host name.
+    pub per_ip_overrides: Vec<(String, usize)>,
+    /// `max.connection.creation.rate`, per second.
+    pub rate_max: usize,
+    /// Per-IP connection rate quotas (KIP-612). `None` is the default entity.
+    pub ip_rates: Vec<(Option<IpAddr>, u32)>,
+}
+
+/// Log cleaner settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CleanerConfig {
+    /// `log.cleaner.enable`.
+    pub is_enabled: bool,
+    /// `log.cleaner.backoff.ms`.
+    pub backoff_ms: u64,
+    /// `log.cleaner.dedupe.buffer.size`: offset map size, further capped by the shard's memory budget.
+    pub offset_map_bytes: u64,
+    /// `log.cleaner.io.buffer.load.factor`: maximum load factor of the offset map.
+    pub load_factor: Ratio,
+    /// `log.cleaner.io.buffer.size`: half of it is read at a time.
+    pub buffer_bytes: u64,
+    /// `log.cleaner.io.max.bytes.per.second`, read and written; `u64::MAX` for no limit.
+    pub bytes_per_second: u64,
+}
+
+/// Scrubber settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubConfig {
+    /// `corelog.scrub.bytes.per.second`, per shard; 0 disables the scrubber.
+    pub bytes_per_second: u64,
+    /// `corelog.scrub.interval.ms`: the least time between the starts of two passes.
+    pub interval_ms: u64,
+}
+
+/// Read path for data outside the tail cache (`corelog.segment.reads`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SegmentReads {
+    /// Bypass the page cache and verify each batch before sending it.
+    Direct,
+    /// Read through the page cache, and splice verified ranges from it to connections without TLS.
+    Splice,
+}
+
+/// The journal needs one active file, one under write-back and one spare.
+const JOURNAL_FILE_COUNT_MIN: u64 = 3;
+/// Journal files are named with four decimal digits.
+const JOURNAL_FILE_COUNT_MAX: u64 = 9_999;
+const METADATA_FILES_MAX: usize = 4;
+const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
+/// The fragments of a batch of this many file sizes fit into the largest ring, even at the smallest file size.
+const BATCH_JOURNAL_FILES_MAX: u64 = 1_000;
+/// Largest difference in length between an unknown key and a suggestion.
+const MISSPELLING_BYTES_MAX: usize = 4;
+/// Exclusive. Kafka has the same minimum per cleaner thread.
+const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
+
+/// Effective configuration of a broker.
+#[derive(Clone, Debug)]
+pub struct BrokerConfig {
+    /// `node.id`.
+    pub node_id: i32,
+    /// Membership settings; `None` for a standalone node. See [`Self::derive_cluster`].
+    pub cluster: Option<ClusterConfig>,
+    /// Replication and fail-over settings.
+    pub replication: ReplicationConfig,
+    /// `listeners` and related keys.
+    pub listeners: Listeners,
+    /// The log directory with the superblock and the metadata log. Until startup has found it, the first of `log.dirs`.
+    pub data_dir: String,
+    /// The other `log.dirs`. After startup, log directory N is element N - 1.
+    pub other_log_dirs: Vec<String>,
+    /// The levels of the broker's loggers. Clones of the configuration share them.
+    pub loggers: Arc<Loggers>,
+    /// `num.partitions`.
+    pub num_partitions: i32,
+    /// `default.replication.factor`.
+    pub default_replication_factor: i16,
+    /// `auto.create.topics.enable`.
+    pub auto_create_topics: bool,
+    /// `delete.topic.enable`.
+    pub delete_topics: bool,
+    /// `max.request.partition.size.limit`: page size of DescribeTopicPartitions.
+    pub request_partitions_max: i32,
+    /// `socket.request.max.bytes`, capped at a quarter of the memory budget.
+    pub request_bytes_max: usize,
+    /// Connection limits.
+    pub connections: ConnectionBounds,
+    /// `connections.max.idle.ms`; `None` disables the timeout.
+    pub connections_idle_ms_max: Option<u64>,
+    /// `fetch.max.bytes`.
+    pub fetch_bytes_max: usize,
+    /// Log cleaner settings.
+    pub cleaner: CleanerConfig,
+    /// `corelog.segment.reads`.
+    pub segment_reads: SegmentReads,
+    /// Scrubber settings.
+    pub scrub: ScrubConfig,
+    /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
+    pub connection_move_requests: u64,
+    /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
+    pub syncfs_partitions_min: usize,
+    /// `max.incremental.fetch.session.cache.slots`.
+    pub fetch_sessions_max: usize,
+    /// `log.retention.check.interval.ms`.
+    pub retention_check_interval_ms: u64,
+    /// `producer.id.expiration.ms`: how long an idle producer's state is kept.
+    pub producer_id_expiration_ms: u64,
+    /// `corelog.producer.id.expiration.min.ms`: how long it is kept when memory is short.
+    pub producer_id_expiration_min_ms: u64,
+    /// `corelog.producer.states.max`: producer states per shard, or `None` to derive the limit from the memory budget.
+    pub producer_states_max: Option<usize>,
+    /// `quota.window.num` and `quota.window.size.seconds`.
+    pub quota_windows: (u32, u32),
+    /// `controller.quota.window.num` and `controller.quota.window.size.seconds`.
+    pub mutation_quota_windows: (u32, u32),
+    /// `telemetry.max.bytes`.
+    pub telemetry_bytes_max: usize,
+    /// Consumer groups and their committed offsets.
+    pub groups: GroupsConfig,
+    /// ACL enforcement.
+    pub authorizer: AuthorizerConfig,
+    /// SASL and delegation tokens.
+    pub sasl: SaslConfig,
+    /// Transactional producers.
+    pub transactions: TransactionsConfig,
+    /// Share coordinator settings.
+    pub share: ShareConfig,
+    /// `corelog.memory.bytes`, divided by purpose.
+    pub memory: MemoryBudget,
+    /// `corelog.memory.touch`: prefault the tail cache at startup.
+    pub touch_memory: bool,
+    /// Journal sizing.
+    pub journal: JournalConfig,
+    /// Configuration of a topic without overrides.
+    pub topic_defaults: TopicConfig,
+    membership: MembershipKeys,
+    segment_bytes_min: u64,
+    socket_request_bytes_max: usize,
+    journal_files_max: Option<usize>,
+    /// Static values, set at startup.
+    explicit: Values,
+    /// Static values of keys with a listener prefix, by lower-case name.
+    pub(super) per_listener: BTreeMap<String, Value>,
+    pub(super) dynamic: Dynamic,
+    unused: BTreeSet<String>,
+}
+
+impl Default for BrokerConfig {
+    fn default() -> Self {
+        let mut config = Self {
+            node_id: 0,
+            cluster: None,
+            replication: ReplicationConfig::default(),
+            listeners: Listeners::default(),
+            data_dir: String::new(),
+            other_log_dirs: Vec::new(),
+            loggers: Arc::default(),
+            num_partitions: 0,
+            default_replication_factor: 0,
+            auto_create_topics: false,
+            delete_topics: false,
+            request_partitions_max: 0,
+            request_bytes_max: 0,
+            connections: ConnectionBounds::default(),
+            connections_idle_ms_max: None,
+            fetch_bytes_max: 0,
+            cleaner: CleanerConfig {
+                is_enabled: false,
+                backoff_ms: 0,
+                offset_map_bytes: 0,
+                load_factor: Ratio::default(),
+                buffer_bytes: 0,
+                bytes_per_second: 0,
+            },
+            segment_reads: SegmentReads::Splice,
+            scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
+            connection_move_requests: 0,
+            syncfs_partitions_min: 0,
+            fetch_sessions_max: 0,
+            retention_check_interval_ms: 0,
+            producer_id_expiration_ms: 0,
+            producer_id_expiration_min_ms: 0,
+            producer_states_max: None,
+            quota_windows: (0, 0),
+            mutation_quota_windows: (0, 0),
+            telemetry_bytes_max: 0,
+            groups: GroupsConfig::default(),
+            authorizer: AuthorizerConfig::default(),
+            sasl: SaslConfig::default(),
+            transactions: TransactionsConfig::default(),
+            share: ShareConfig::default(),
+            memory: MemoryBudget::from_total(0),
+            touch_memory: false,
+            journal: JournalConfig {
+                file_bytes: 1,
+                files_max: 0,
+                shrink_delay: Micros(0),
+                metadata_file_bytes: 0,
+                metadata_files_max: METADATA_FILES_MAX,
+            },
+            topic_defaults: TopicConfig::defaults(TopicBounds::default()),
+            membership: MembershipKeys::default(),
+            segment_bytes_min: 0,
+            socket_request_bytes_max: 0,
+            journal_files_max: None,
+            explicit: BTreeMap::new(),
+            per_listener: BTreeMap::new(),
+            dynamic: Dynamic::default(),
+            unused: BTreeSet::new(),
+        };
+        set_defaults(BROKER_KEYS, &mut config);
+        set_defaults(AUTHORIZER_KEYS, &mut config);
+        set_defaults(CLUSTER_KEYS, &mut config);
+        set_defaults(SASL_KEYS, &mut config);
+        set_defaults(TRANSACTION_KEYS, &mut config);
+        set_defaults(GROUP_COORDINATOR_KEYS, &mut config);
+        set_defaults(SHARE_KEYS, &mut config);
+        config.derive();
+        config
+    }
+}
+
+impl BrokerConfig {
+    /// Sets a static value. Kafka keys that have no effect are accepted and listed by [`Self::unused`].
+    ///
+    /// # Errors
+    /// Fails if the key is unknown or the value is invalid.
+    pub fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
+        let name = name.trim();
+        if let Some(key) = ListenerKey::parse(name) {
+            self.per_listener.insert(key.name.clone(), key.value(text)?);
+            if !key.is_honoured() {
+                self.unused.insert(key.name);
+            }
+            return Ok(());
+        }
+        let Some(row) = row(name) else {
+            if !undocumented::is_accepted(name) {
+                return Err(unknown(name));
+            }
+            self.unused.insert(name.to_owned());
+            return Ok(());
+        };
+        self.explicit.insert(row.name, row.parse(text)?);
+        if has_no_effect(row) {
+            self.unused.insert(name.to_owned());
+        }
+        self.apply_key(row.name)?;
+        self.derive();
+        Ok(())
+    }
+
+    /// Checks cross-key constraints. Call after the last [`Self::set`].
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        self.check_constraints()?;
+        self.check_client_auth_prefixes()?;
+        for key in ["alter.config.policy.class.name", "create.topic.policy.class.name"] {
+            if self.explicit(key).is_some_and(|class| !class.is_empty()) {
+                return Err(ConfigError::new(key, "Java classes cannot be loaded; remove this key, and use ACLs"));
+            }
+        }
+        self.sasl_listeners().map(drop)
+    }
+
+    /// Like [`Self::validate`], except for the SASL listeners, which dynamic values do not affect.
+    pub(super) fn check_constraints(&self) -> Result<(), ConfigError> {
+        self.topic_defaults.check(|_| true).map_err(with_broker_key)?;
+        if self.topic_defaults.retention_ms == 0 {
+            let message = "0 would delete all records immediately; use -1 for unlimited retention";
+            return Err(ConfigError::new("log.retention.ms", message));
+        }
+        for (key, step) in [
+            ("corelog.journal.file.bytes", self.journal.file_bytes),
+            ("corelog.metadata.journal.file.bytes", self.journal.metadata_file_bytes),
+        ] {
+            if step % JOURNAL_FILE_BYTES_STEP != 0 {
+                return Err(ConfigError::new(key, format!("{step} is not a multiple of {JOURNAL_FILE_BYTES_STEP}")));
+            }
+        }
+        groups::check_defaults(&self.groups.defaults)?;
+        if self.cleaner.offset_map_bytes <= OFFSET_MAP_BYTES_MIN {
+            let message = "must be greater than 1 MiB";
+            return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
+        }
+        let ConnectionBounds { total_max, rate_max, .. } = self.connections;
+        for (key, max) in [("max.connections", total_max), ("max.connection.creation.rate", rate_max)] {
+            if max == 0 {
+                return Err(ConfigError::new(key, "0 would reject all connections"));
+            }
+        }
+        if self.connections.per_ip_max == 0 && self.connections.per_ip_overrides.is_empty() {
+            let message = "can be 0 only if max.connections.per.ip.overrides is set";
+            return Err(ConfigError::new("max.connections.per.ip", message));
+        }
+        if self.is_set("inter.broker.listener.name") && self.is_set("security.inter.broker.protocol") {
+            let message = "conflicts with security.inter.broker.protocol; set only one of them";
+            return Err(ConfigError::new("inter.broker.listener.name", message));
+        }
+        // A dedicated controller serves no clients.
+        match self.has_role("broker") {
+            true => self.listeners.check(&self.inter_broker_name()),
+            false => Ok(()),
+        }
+    }
+
+    fn inter_broker_name(&self) -> String {
+        let name = self.explicit("inter.broker.listener.name").or(self.explicit("security.inter.broker.protocol"));
+        name.map_or("PLAINTEXT".into(), |name| name.to_ascii_uppercase())
+    }
+
+    /// Checks that the memory budget allows `message.max.bytes`. A failure is only worth a warning.
+    pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
+        self.topic_defaults.check_message_bytes().map_err(with_broker_key)
+    }
+
+    /// Adopts the journal file sizes of an existing data directory, overriding the configured ones.
+    ///
+    /// # Errors
+    /// Fails if a size is out of range or conflicts with other settings.
+    pub fn adopt_journal_files(&mut self, file_bytes: u64, metadata_file_bytes: u64) -> Result<(), ConfigError> {
+        let valid_range = JOURNAL_FILE_BYTES_MIN as u64..=JOURNAL_FILE_BYTES_MAX as u64;
+        for (key, bytes) in
+            [("corelog.journal.file.bytes", file_bytes), ("corelog.metadata.journal.file.bytes", metadata_file_bytes)]
+        {
+            if !valid_range.contains(&bytes) {
+                return Err(ConfigError::new(key, format!("invalid file size {bytes} in the superblock")));
+            }
+        }
+        self.journal.file_bytes = file_bytes;
+        self.journal.metadata_file_bytes = metadata_file_bytes;
+        self.derive();
+        self.validate()
+    }
+
+    /// Checks that the memory budget is sufficient for `shards` shards.
+    pub fn check_shards(&self, shards: u32) -> Result<(), ConfigError> {
+        let needed = u64::from(shards) * MEMORY_BYTES_MIN;
+        if self.memory.total >= needed {
+            return Ok(());
+        }
+        let (available, per_shard, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
+        let message = format!(
+            "{available} MiB are not enough for {shards} shards at {per_shard} MiB each; raise --memory to \
+             {needed} MiB or lower --cores"
+        );
+        Err(ConfigError::new("corelog.memory.bytes", message))
+    }
+
+    /// Returns the default shard count: one per core, limited by the memory budget.
+    #[must_use]
+    pub fn shards_for(&self, cores: usize) -> u32 {
+        let memory_limit = usize::try_from(self.memory.total / MEMORY_BYTES_MIN).unwrap_or(usize::MAX);
+        cores.min(memory_limit).clamp(1, SHARDS_MAX as usize) as u32
+    }
+
+    /// Returns the configuration of one of `shards` shards. Memory and the default journal size are divided evenly; the
+    /// frame budget stays node-wide.
+    #[must_use]
+    pub fn for_shard(mut self, shards: u32) -> Self {
+        assert!(shards > 0, "a node has at least one shard");
+        if shards == 1 {
+            return self;
+        }
+        self.memory = self.memory.per_shard(u64::from(shards));
+        self.derive();
+        self
+    }
+
+    /// Returns the node's partition limit, derived from the memory budget.
+    #[must_use]
+    pub fn partitions_max(&self) -> usize {
+        let capacity = self.memory.total / limits::PARTITIONS_MEMORY_DIVISOR / limits::PARTITION_BYTES;
+        usize::try_from(capacity).unwrap_or(usize::MAX).clamp(limits::PARTITION_LIMIT_MIN, limits::PARTITIONS_MAX)
+    }
+
+    /// Returns the keys that were set but have no effect, sorted.
+    pub fn unused(&self) -> impl Iterator<Item = &str> {
+        let orphans = self.per_listener.keys().filter(|key| self.unknown_listener(key).is_some());
+        self.unused.iter().chain(orphans.filter(|key| !self.unused.contains(*key))).map(String::as_str)
+    }
+
+    /// Returns the static value of a key, if one was set.
+    #[must_use]
+    pub fn explicit(&self, name: &str) -> Option<String> {
+        self.explicit.get(name).map(ToString::to_string)
+    }
+
+    /// Like [`Self::explicit`], but treats `node.id` and `broker.id` as aliases.
+    pub(super) fn static_value(&self, name: &str) -> Option<String> {
+        let is_id = |name: &str| matches!(name, "node.id" | "broker.id");
+        match is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
+            true => Some(self.node_id.to_string()),
+            false => self.explicit(name),
+        }
+    }
+
+    /// Returns the highest-precedence value set for a key, not counting its default.
+    pub(super) fn effective_value(&self, name: &str) -> Option<&Value> {
+        let Dynamic { per_broker: own, cluster, .. } = &self.dynamic;
+        own.get(name).or_else(|| cluster.get(name)).or_else(|| self.explicit.get(name))
+    }
+
+    fn is_set(&self, name: &str) -> bool {
+        self.explicit.contains_key(name)
+    }
+
+    /// Applies a key's effective value, or its default.
+    pub(super) fn apply_key(&mut self, name: &'static str) -> Result<(), ConfigError> {
+        let row = row(name).expect("key is known");
+        match &row.effect {
+            Effect::Field(set) => {
+                let value = match (self.effective_value(name), row.default) {
+                    (Some(value), _) => value.clone(),
+                    (None, Some(default)) => row.parse(default)?,
+                    (None, None) => return Ok(()),
+                };
+                set(self, &value).map_err(|kind| ConfigError::new(name, kind))
+            }
+            Effect::TopicDefault => self.set_topic_default(name),
+            Effect::Ignored => Ok(()),
+        }
+    }
+
+    /// Recomputes the topic defaults that have `name` as a synonym.
+    fn set_topic_default(&mut self, name: &str) -> Result<(), ConfigError> {
+        for row in TOPIC_KEYS.iter().filter(|row| row.synonyms.iter().any(|synonym| synonym.name == name)) {
+            let set = |synonym: &super::Synonym| {
+                Some(row.kind.normalize(&self.effective_value(synonym.name)?.scaled(synonym.factor)).to_string())
+            };
+            let Some(text) = row.synonyms.iter().find_map(set).or_else(|| row.default.map(ToString::to_string)) else {
+                continue;
+            };
+            // The topic key's range may differ from the broker key's.
+            let value = row.parse(&text).map_err(|error| ConfigError::new(name, error.kind))?;
+            self.topic_defaults.apply(row, &value).map_err(|error| ConfigError::new(name, error.kind))?;
+        }
+        Ok(())
+    }
+
+    /// Recomputes the derived fields.
+    pub(super) fn derive(&mut self) {
+        [self.replication.leader_throttle, self.replication.follower_throttle] =
+            ["leader.replication.throttled.rate", "follower.replication.throttled.rate"]
+                .map(|key| self.effective_value(key).map(Value::unsigned));
+        let files =
+            (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
+        let files = usize::try_from(files).expect("at most four digits");
+        self.journal.files_max = self.journal_files_max.unwrap_or(files);
+        self.groups.defaults = GroupConfig::new(self);
+        let memory_limit = (self.memory.total / limits::REQUEST_MEMORY_DIVISOR).min(limits::BATCH_BYTES_MAX as u64);
+        self.request_bytes_max = self.socket_request_bytes_max.min(memory_limit as usize);
+        self.topic_defaults.bounds = TopicBounds {
+            segment_bytes_min: self.segment_bytes_min,
+            message_bytes_max: memory_limit.min(self.journal.file_bytes * BATCH_JOURNAL_FILES_MAX),
+            memory_message_bytes_max: memory_limit,
+            socket_request_bytes_max: self.socket_request_bytes_max as u64,
+        };
+    }
+}
+
+/// Returns `true` if neither the key nor any topic key that it supplies a default for has an effect.
+fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
+    let is_synonym_of =
+        |topic_key: &ConfigKey<TopicConfig>| topic_key.synonyms.iter().any(|synonym| synonym.name == row.name);
+    match row.effect {
+        // These two select the listener whose security the peer connections must match.
+        Effect::Ignored => !matches!(row.name, "inter.broker.listener.name" | "security.inter.broker.protocol"),
+        Effect::Field(_) => false,
+        Effect::TopicDefault => {
+            TOPIC_KEYS.iter().filter(|row| is_synonym_of(row)).all(|row| matches!(row.effect, Effect::Ignored))
+        }
+    }
+}
+
+/// Looks up a broker key, including ignored ones.
+pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
+    rows().find(|row| row.name == name)
+}
+
+/// Iterates over all broker keys, including ignored ones.
+pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
+    let groups = GROUP_COORDINATOR_KEYS.iter().chain(GROUP_DEFAULT_KEYS);
+    BROKER_KEYS
+        .iter()
+        .chain(CLUSTER_KEYS)
+        .chain(TIMEOUT_KEYS)
+        .chain(TRANSACTION_KEYS)
+        .chain(AUTHORIZER_KEYS)
+        .chain(groups)
+        .chain(TLS_KEYS)
+        .chain(SASL_KEYS)
+        .chain(SHARE_KEYS)
+        .chain(ignored::keys())
+}
+
+/// Replaces the topic key in `error` with its broker synonym.
+fn with_broker_key(error: ConfigError) -> ConfigError {
+    let row = find(TOPIC_KEYS, &error.key).expect("error names a topic key");
+    let key = row.synonyms.first().map_or(row.name, |synonym| synonym.name);
+    ConfigError::new(key, error.kind)
+}
+
+fn unknown(name: &str) -> ConfigError {
+    if let Some(key) = undocumented::replacement(name) {
+        return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", Hint::Similar(key)));
+    }
+    if let Some(topic) = find(TOPIC_KEYS, name) {
+        let hint = topic.synonyms.first().map_or(Hint::TopicKey, |synonym| Hint::Synonym(synonym.name));
+        return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", hint));
+    }
+    // A vendor's key is often one of Kafka's with a prefix, which is no misspelling.
+    let is_plausible =
+        |known: &&str| known.len().abs_diff(name.len()) <= MISSPELLING_BYTES_MAX && !name.ends_with(known);
+    let known = rows().map(|row| row.name).chain(undocumented::UNUSED.iter().copied());
+    ConfigError::unknown(name, "broker", known.filter(is_plausible))
+}

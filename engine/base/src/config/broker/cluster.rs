@@ -1,0 +1,520 @@
+//! Cluster membership and replication settings, from Corelog's keys or Kafka's.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use corelog_metadata::ids::BrokerId;
+
+use super::keys::{field, optional};
+use super::timeouts::TimeoutKeys;
+use super::{BrokerConfig, Endpoint};
+use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Kind, Value};
+
+/// The peer listener of a node that names only its seeds.
+const DEFAULT_PEER_PORT: u16 = 9093;
+/// Shorter secrets could be guessed offline from a recorded handshake.
+const SECRET_BYTES_MIN: usize = 16;
+const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
+const I32_MAX: i64 = i32::MAX as i64;
+
+/// The shared secret that authenticates the nodes of a cluster. Its `Debug` output is redacted.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Returns the key material.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// The settings of a node in cluster mode.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterConfig {
+    /// The address on which the node accepts connections from other nodes.
+    pub peer_listen: Endpoint,
+    /// The address that other nodes connect to. Port 0 is replaced by the bound port before recovery.
+    pub peer_advertised: Endpoint,
+    /// Peer addresses through which the node finds its cluster. May include the node itself, under any name.
+    pub seeds: Vec<Endpoint>,
+    /// The node ids in `controller.quorum.voters`; empty if that key is not set.
+    pub static_voters: Vec<BrokerId>,
+    /// `corelog.peer.initial.voters`: the number of controllers that must meet before one founds the cluster.
+    pub initial_voters: Option<usize>,
+    /// Whether the node hosts partitions and serves clients.
+    pub is_broker: bool,
+    /// Whether the node may vote in the metadata quorum.
+    pub is_controller: bool,
+    /// The shared secret. Optional only if the peer listener is on loopback or uses mutual TLS.
+    pub secret: Option<Secret>,
+}
+
+/// Replication and fail-over settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationConfig {
+    /// `broker.rack`.
+    pub rack: Option<String>,
+    /// `broker.heartbeat.interval.ms`. See [`Self::heartbeat_interval`] for the value in effect.
+    pub heartbeat_interval_ms: u64,
+    /// `broker.session.timeout.ms`. See [`Self::session_timeout`] for the value in effect.
+    pub session_timeout_ms: u64,
+    pub(super) timeouts: TimeoutKeys,
+    /// `replica.lag.time.max.ms`.
+    pub replica_lag_time_max_ms: u64,
+    /// `controlled.shutdown.enable`.
+    pub controlled_shutdown: bool,
+    /// `auto.leader.rebalance.enable`.
+    pub auto_leader_rebalance: bool,
+    /// `leader.imbalance.check.interval.seconds`, in milliseconds.
+    pub leader_imbalance_check_ms: u64,
+    /// `unclean.leader.election.enable`: the default for topics without an override.
+    pub unclean_election_default: bool,
+    /// `offsets.topic.replication.factor`: the replica count that internal topics grow to.
+    pub internal_replication_factor: usize,
+    /// Whether `replica.selector.class` directs consumers to a replica in their rack (KIP-392).
+    pub is_rack_aware_selector: bool,
+    /// `leader.replication.throttled.rate`, in bytes per second for the whole node.
+    pub leader_throttle: Option<u64>,
+    /// `follower.replication.throttled.rate`, in bytes per second for the whole node.
+    pub follower_throttle: Option<u64>,
+}
+
+/// Parsed membership keys, which [`BrokerConfig::derive_cluster`] combines.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MembershipKeys {
+    listen: Option<Endpoint>,
+    advertised: Option<Endpoint>,
+    seeds: Vec<Endpoint>,
+    voters: Vec<(BrokerId, Endpoint)>,
+    bootstrap_servers: Vec<Endpoint>,
+    initial_voters: Option<usize>,
+    secret: Option<Secret>,
+}
+
+impl BrokerConfig {
+    /// Sets [`Self::cluster`] from the membership keys. Call after the last [`Self::set`].
+    ///
+    /// The node stays standalone if no `corelog.peer.*` address is set and Kafka's keys name no other node. A quorum of
+    /// only this node becomes a cluster that others can join once a secret is set.
+    ///
+    /// # Errors
+    /// Fails if the keys contradict each other, or if the peer listener is reachable from other hosts without a secret.
+    pub fn derive_cluster(&mut self, host_name: &str) -> Result<(), ConfigError> {
+        let keys = &self.membership;
+        let (is_broker, is_controller) = (self.has_role("broker"), self.has_role("controller"));
+        let voters = keys.voters.iter().map(|(_, endpoint)| endpoint);
+        let seeds: Vec<_> = keys.seeds.iter().chain(voters).chain(&keys.bootstrap_servers).cloned().collect();
+        let has_peer_address = keys.listen.is_some() || keys.advertised.is_some() || !keys.seeds.is_empty();
+        let expects_others = keys.initial_voters.is_some_and(|count| count > 1);
+        if expects_others && seeds.is_empty() {
+            return Err(ConfigError::new("corelog.peer.initial.voters", "more than one voter needs --seeds"));
+        }
+        if !keys.voters.is_empty() && keys.initial_voters.is_some_and(|count| count != keys.voters.len()) {
+            return Err(ConfigError::new("corelog.peer.initial.voters", "contradicts controller.quorum.voters"));
+        }
+        let is_alone = seeds.is_empty() || keys.secret.is_none() && !expects_others && self.is_only_voter(host_name);
+        if is_broker && is_controller && !has_peer_address && is_alone {
+            self.cluster = None;
+            return Ok(());
+        }
+        if !is_controller && seeds.is_empty() {
+            return Err(ConfigError::new("process.roles", "a node without the controller role needs --seeds"));
+        }
+        let own_entry = keys.voters.iter().find(|(id, _)| id.0 == self.node_id).map(|(_, endpoint)| endpoint);
+        if !keys.voters.is_empty() && own_entry.is_some() != is_controller {
+            let message = match is_controller {
+                true => format!("must include node {}, which has the controller role", self.node_id),
+                false => format!("must not include node {}, which lacks the controller role", self.node_id),
+            };
+            return Err(ConfigError::new("controller.quorum.voters", message));
+        }
+        let controller = self.listeners.controller();
+        let peer_listen = match (keys.listen.as_ref().or(controller.map(|it| &it.endpoint)), own_entry) {
+            (Some(endpoint), _) | (None, Some(endpoint)) => endpoint.clone(),
+            // Kafka's broker-only configuration has no controller listener.
+            (None, None) => match self.listeners.inter_broker(&self.inter_broker_name()) {
+                Some(listener) if keys.seeds.is_empty() && !seeds.is_empty() => {
+                    Endpoint { host: listener.endpoint.host.clone(), port: 0 }
+                }
+                _ => Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PEER_PORT },
+            },
+        };
+        if keys.secret.is_none() {
+            self.check_without_peer_secret(&peer_listen)?;
+        }
+        let advertised = keys.advertised.as_ref().or(controller.and_then(|it| self.listeners.advertised(&it.name)));
+        let mut peer_advertised = advertised.or(own_entry).unwrap_or(&peer_listen).clone();
+        if peer_advertised.host.is_empty() || peer_advertised.is_wildcard() {
+            let for_brokers = self.listeners.advertised(&self.inter_broker_name());
+            let host = for_brokers.filter(|it| !it.host.is_empty() && !it.is_loopback()).map(|it| it.host.as_str());
+            peer_advertised.host = host.unwrap_or(host_name).into();
+        }
+        let static_voters = keys.voters.iter().map(|(id, _)| *id).collect();
+        let secret = keys.secret.clone();
+        self.cluster = Some(ClusterConfig {
+            peer_listen,
+            peer_advertised,
+            seeds,
+            static_voters,
+            initial_voters: keys.initial_voters,
+            is_broker,
+            is_controller,
+            secret,
+        });
+        Ok(())
+    }
+
+    /// Whether `process.roles` includes `role`. A node has both roles by default.
+    pub(super) fn has_role(&self, role: &str) -> bool {
+        self.explicit.get("process.roles").is_none_or(|roles| roles.list().iter().any(|it| it == role))
+    }
+
+    /// Whether Kafka's quorum keys name only this node.
+    fn is_only_voter(&self, host_name: &str) -> bool {
+        let is_local = |server: &Endpoint| {
+            let is_own_host = server.is_loopback() || server.host == host_name || self.listeners.has_host(&server.host);
+            let controller = self.listeners.controller();
+            is_own_host && controller.is_none_or(|listener| listener.endpoint.port == server.port)
+        };
+        let MembershipKeys { voters, bootstrap_servers, .. } = &self.membership;
+        match (voters.as_slice(), bootstrap_servers.as_slice()) {
+            ([(id, _)], [] | [_]) => id.0 == self.node_id,
+            ([], [server]) => is_local(server),
+            _ => false,
+        }
+    }
+}
+
+/// Parses the address of another node.
+fn parse_remote(text: &str) -> Result<Endpoint, ConfigErrorKind> {
+    match Endpoint::parse(text)? {
+        endpoint if endpoint.host.is_empty() || endpoint.port == 0 => {
+            Err(format!("{endpoint} needs a host and a port other than 0").into())
+        }
+        endpoint => Ok(endpoint),
+    }
+}
+
+fn parse_remotes(value: &Value) -> Result<Vec<Endpoint>, ConfigErrorKind> {
+    value.list().iter().map(|text| parse_remote(text)).collect()
+}
+
+fn parse_voters(value: &Value) -> Result<Vec<(BrokerId, Endpoint)>, ConfigErrorKind> {
+    let mut voters: Vec<(BrokerId, Endpoint)> = Vec::new();
+    for text in value.list() {
+        let malformed = || ConfigErrorKind::Malformed(text.into(), "ID@HOST:PORT, such as 1@localhost:9093");
+        let (id, endpoint) = text.split_once('@').ok_or_else(malformed)?;
+        let id = BrokerId(id.parse().ok().filter(|id| *id >= 0).ok_or_else(malformed)?);
+        if voters.iter().any(|(other, _)| *other == id) {
+            return Err(format!("node {} appears twice", id.0).into());
+        }
+        voters.push((id, Endpoint::parse(endpoint)?));
+    }
+    Ok(voters)
+}
+
+/// The broker keys for membership and replication.
+pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
+    field(
+        "process.roles",
+        Kind::List(&["broker", "controller"]),
+        None,
+        "Roles of this node: broker, controller or both (the default).",
+        |_, value| if value.list().is_empty() { Err("must not be empty".into()) } else { Ok(()) },
+    ),
+    field(
+        "controller.quorum.voters",
+        Kind::List(&[]),
+        Some(""),
+        "Quorum voters, as ID@HOST:PORT. Their addresses are used as seeds.",
+        |config, value| {
+            config.membership.voters = parse_voters(value)?;
+            Ok(())
+        },
+    ),
+    field(
+        "controller.quorum.bootstrap.servers",
+        Kind::List(&[]),
+        Some(""),
+        "Peer addresses of controllers, as HOST:PORT. They are used as seeds.",
+        |config, value| {
+            config.membership.bootstrap_servers = parse_remotes(value)?;
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.peer.seeds",
+        Kind::List(&[]),
+        None,
+        "Peer addresses through which the node forms or joins a cluster, as HOST:PORT (`--seeds`).",
+        |config, value| {
+            config.membership.seeds = parse_remotes(value)?;
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.peer.initial.voters",
+        Kind::Int(1, I32_MAX),
+        None,
+        "Number of nodes with the controller role that must find each other to form a new cluster (`--initial-voters`).",
+        |config, value| {
+            config.membership.initial_voters = Some(value.size());
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.peer.listener",
+        Kind::Text,
+        None,
+        "Listen address for other nodes, as HOST:PORT (`--peer-listen`). By default the controller listener, or else \
+         127.0.0.1:9093.",
+        |config, value| {
+            config.membership.listen = Some(Endpoint::parse(value.text())?);
+            Ok(())
+        },
+    ),
+    field(
+        "corelog.peer.advertised.listener",
+        Kind::Text,
+        None,
+        "Address given to other nodes, as HOST:PORT (`--peer-advertise`). By default the peer listener's.",
+        |config, value| match Endpoint::parse(value.text())? {
+            endpoint if endpoint.is_wildcard() => {
+                Err(format!("other nodes cannot connect to {endpoint}; use a routable host").into())
+            }
+            endpoint => {
+                config.membership.advertised = Some(endpoint);
+                Ok(())
+            }
+        },
+    ),
+    field(
+        "corelog.peer.secret",
+        Kind::Password,
+        None,
+        "Secret shared by all nodes, at least 16 characters. Required unless the peer listener is on loopback or uses \
+         mutual TLS.",
+        |config, value| {
+            if value.text().len() < SECRET_BYTES_MIN {
+                return Err(format!("must have at least {SECRET_BYTES_MIN} characters").into());
+            }
+            config.membership.secret = Some(Secret(value.text().into()));
+            Ok(())
+        },
+    ),
+    field("broker.rack", Kind::Text, None, "Rack id, for replica placement and for clients.", |config, value| {
+        config.replication.rack = optional(value);
+        Ok(())
+    }),
+    field(
+        "broker.heartbeat.interval.ms",
+        Kind::Int(1, I32_MAX),
+        Some("250"),
+        "Longest interval between a broker's heartbeats to the controller. They are sent at least every 250 ms.",
+        |config, value| {
+            config.replication.heartbeat_interval_ms = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "broker.session.timeout.ms",
+        Kind::Int(1, I32_MAX),
+        Some("3000"),
+        "Time without a heartbeat after which a broker is fenced; at least 500 ms. Longer sessions also lengthen the \
+         other timeouts between nodes.",
+        |config, value| {
+            config.replication.session_timeout_ms = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "replica.lag.time.max.ms",
+        Kind::Long(1, i64::MAX),
+        Some("30000"),
+        "Lag time after which a follower is removed from the ISR.",
+        |config, value| {
+            config.replication.replica_lag_time_max_ms = value.unsigned();
+            Ok(())
+        },
+    ),
+    field(
+        "controlled.shutdown.enable",
+        Kind::Boolean,
+        Some("true"),
+        "Whether a broker transfers leadership before shutting down.",
+        |config, value| {
+            config.replication.controlled_shutdown = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "auto.leader.rebalance.enable",
+        Kind::Boolean,
+        Some("true"),
+        "Whether leadership returns to preferred replicas automatically.",
+        |config, value| {
+            config.replication.auto_leader_rebalance = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "leader.imbalance.check.interval.seconds",
+        Kind::Long(1, i64::MAX),
+        Some("300"),
+        "Interval between leader imbalance checks.",
+        |config, value| {
+            config.replication.leader_imbalance_check_ms = value.unsigned().saturating_mul(1_000);
+            Ok(())
+        },
+    ),
+    field(
+        "unclean.leader.election.enable",
+        Kind::Boolean,
+        Some("false"),
+        "Default of the topic config of the same name.",
+        |config, value| {
+            config.replication.unclean_election_default = value.boolean();
+            Ok(())
+        },
+    ),
+    field(
+        "cordoned.log.dirs",
+        Kind::List(&[]),
+        Some(""),
+        "Log directories that get no new partitions. With all of them, or `*`, the broker gets no new replicas.",
+        |_, _| Ok(()),
+    ),
+    field(
+        "offsets.topic.replication.factor",
+        Kind::Short(1, i16::MAX as i64),
+        Some("3"),
+        "Replication factor of `__consumer_offsets`. With fewer brokers, replicas are added as brokers join.",
+        |config, value| {
+            config.replication.internal_replication_factor = value.size();
+            Ok(())
+        },
+    ),
+    field(
+        "replica.selector.class",
+        Kind::Text,
+        None,
+        "Selects the replica that a consumer reads from: the leader by default, or one in the consumer's rack with \
+         Kafka's RackAwareReplicaSelector.",
+        |config, value| {
+            config.replication.is_rack_aware_selector = match value.text() {
+                "" | LEADER_SELECTOR => false,
+                RACK_AWARE_SELECTOR => true,
+                other => return Err(ConfigErrorKind::NotOneOf(other.into(), &[LEADER_SELECTOR, RACK_AWARE_SELECTOR])),
+            };
+            Ok(())
+        },
+    ),
+    // The rates have no default to fall back to, so `BrokerConfig::derive` sets and clears them.
+    field(
+        "leader.replication.throttled.rate",
+        Kind::Long(0, i64::MAX),
+        None,
+        "Bytes per second that leaders of throttled replicas may serve.",
+        |_, _| Ok(()),
+    ),
+    field(
+        "follower.replication.throttled.rate",
+        Kind::Long(0, i64::MAX),
+        None,
+        "Bytes per second that throttled replicas may fetch.",
+        |_, _| Ok(()),
+    ),
+];
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+    use alloc::string::ToString;
+
+    use super::*;
+
+    const SECRET: &str = "corelog.peer.secret=0123456789abcdef";
+    /// The listeners of Kafka's sample configuration.
+    const KAFKA: &str = "listeners=PLAINTEXT://:9092,CONTROLLER://:9093 controller.listener.names=CONTROLLER";
+
+    /// Returns `LISTEN ADVERTISED SEEDS` for space-separated settings, or `standalone`.
+    fn derived(settings: &[&str]) -> Result<String, String> {
+        let mut config = BrokerConfig::default();
+        for (key, value) in settings.iter().flat_map(|text| text.split(' ')).filter_map(|pair| pair.split_once('=')) {
+            config.set(key, value).map_err(|error| error.to_string())?;
+        }
+        config.validate().and_then(|()| config.derive_cluster("host")).map_err(|error| error.to_string())?;
+        let Some(cluster) = config.cluster else { return Ok("standalone".into()) };
+        assert!(!format!("{cluster:?}").contains("0123"));
+        Ok(format!("{} {} {}", cluster.peer_listen, cluster.peer_advertised, cluster.seeds.len()))
+    }
+
+    #[test]
+    fn addresses_are_derived() {
+        for (settings, expected) in [
+            (&[SECRET][..], "standalone"),
+            (
+                &[KAFKA, "process.roles=broker,controller controller.quorum.bootstrap.servers=localhost:9093"],
+                "standalone",
+            ),
+            (&[KAFKA, "controller.quorum.bootstrap.servers=host:9093"], "standalone"),
+            (&[KAFKA, "controller.quorum.voters=1@kafka:9093"], "standalone"),
+            (&[KAFKA, SECRET, "controller.quorum.voters=1@kafka:9093"], ":9093 kafka:9093 1"),
+            (&[KAFKA, SECRET, "controller.quorum.bootstrap.servers=a:1,b:1"], ":9093 host:9093 2"),
+            (
+                &[KAFKA, SECRET, "corelog.peer.seeds=a:1 advertised.listeners=PLAINTEXT://p:2,CONTROLLER://c:3"],
+                ":9093 c:3 1",
+            ),
+            (&[SECRET, "process.roles=broker listeners=PLAINTEXT://b:1 controller.quorum.voters=2@a:1"], "b:0 b:0 1"),
+            (&["corelog.peer.seeds=a:1,b:1"], "127.0.0.1:9093 127.0.0.1:9093 2"),
+            (&["corelog.peer.listener=[::1]:1 corelog.peer.advertised.listener=x:2"], "[::1]:1 x:2 0"),
+            (&[SECRET, "corelog.peer.listener=0.0.0.0:1 advertised.listeners=PLAINTEXT://p:2"], "0.0.0.0:1 p:1 0"),
+            (
+                &["process.roles=controller listeners=C://localhost:1 controller.listener.names=C"],
+                "localhost:1 localhost:1 0",
+            ),
+        ] {
+            assert_eq!(derived(settings).as_deref(), Ok(expected), "{settings:?}");
+        }
+    }
+
+    #[test]
+    fn contradictions_are_rejected() {
+        for (settings, expected) in [
+            (&[KAFKA, "controller.quorum.bootstrap.servers=other:9093"][..], "--peer-secret-file"),
+            (&["corelog.peer.secret=short"], "at least 16 characters"),
+            (&["process.roles=broker"], "needs --seeds"),
+            (&["corelog.peer.initial.voters=3"], "needs --seeds"),
+            (&["corelog.peer.initial.voters=3 controller.quorum.voters=1@a:1"], "contradicts"),
+            (&["controller.quorum.voters=2@a:1"], "must include node 1"),
+            (&["controller.quorum.voters=1@a:1 process.roles=broker"], "must not include node 1"),
+            (&["controller.quorum.voters=1@a:1,1@b:1"], "appears twice"),
+            (&["controller.quorum.voters=a:1"], "ID@HOST:PORT"),
+            (&["corelog.peer.seeds=a:0"], "a port other than 0"),
+            (&["replica.selector.class=com.example.Selector"], "RackAwareReplicaSelector"),
+        ] {
+            let error = derived(settings).expect_err(expected);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn throttle_ends_when_its_dynamic_value_is_deleted() {
+        let mut config = BrokerConfig::default();
+        let throttled = BTreeMap::from([("leader.replication.throttled.rate".to_string(), "100".to_string())]);
+        for (values, expected) in [(throttled, Some(100)), (BTreeMap::new(), None)] {
+            assert!(config.set_dynamic(&BTreeMap::new(), &values).is_empty());
+            assert_eq!((config.replication.leader_throttle, config.replication.follower_throttle), (expected, None));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The log directories of a broker, and their cordons (KIP-1066).
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_metadata::CORDONED_LOG_DIRS;
+
+use super::BrokerConfig;
+use crate::config::{ConfigError, ConfigErrorKind};
+use crate::limits::LOG_DIRS_MAX;
+
+fn is_same(a: &str, b: &str) -> bool {
+    a.trim_end_matches('/') == b.trim_end_matches('/')
+}
+
+impl BrokerConfig {
+    /// Replaces the log directories. As in Kafka, identical entries count once.
+    ///
+    /// # Errors
+    /// Fails if there is none, or more than [`LOG_DIRS_MAX`].
+    pub fn set_log_dirs(&mut self, dirs: &[String]) -> Result<(), ConfigErrorKind> {
+        if !(1..=LOG_DIRS_MAX).contains(&dirs.len()) {
+            return Err(format!("must not be empty, and may name at most {LOG_DIRS_MAX} directories").into());
+        }
+        let is_first = |(at, dir): &(usize, &String)| !dirs[..*at].iter().any(|earlier| is_same(earlier, dir));
+        self.other_log_dirs = dirs.iter().enumerate().filter(is_first).map(|(_, dir)| dir.clone()).collect();
+        self.data_dir = self.other_log_dirs.remove(0);
+        Ok(())
+    }
+
+    /// Returns the paths of the log directories, by number.
+    pub fn log_dirs(&self) -> impl Iterator<Item = &str> {
+        [&self.data_dir].into_iter().chain(&self.other_log_dirs).map(String::as_str)
+    }
+
+    /// Returns the number of log directories.
+    #[must_use]
+    pub fn log_dir_count(&self) -> u8 {
+        self.other_log_dirs.len() as u8 + 1
+    }
+
+    /// Returns whether `path` is one of the log directories.
+    pub fn has_log_dir(&self, path: &str) -> bool {
+        self.log_dirs().any(|dir| is_same(dir, path))
+    }
+
+    /// Returns whether the log directory at `path` gets no new partitions.
+    pub fn is_cordoned(&self, path: &str) -> bool {
+        let cordoned = self.effective_value(CORDONED_LOG_DIRS).map_or(&[][..], |dirs| dirs.list());
+        cordoned.iter().any(|dir| dir == "*" || is_same(dir, path))
+    }
+
+    /// Returns the numbers of the log directories for new partitions: those not cordoned, or else all.
+    pub fn usable_log_dirs(&self) -> Vec<u8> {
+        let has_choice = !self.log_dirs().all(|path| self.is_cordoned(path));
+        let numbered = self.log_dirs().zip(0..=u8::MAX);
+        numbered.filter(|(path, _)| !has_choice || !self.is_cordoned(path)).map(|(_, number)| number).collect()
+    }
+
+    /// Checks a value of `cordoned.log.dirs`.
+    pub fn check_cordoned(&self, dirs: &str) -> Result<(), ConfigError> {
+        let mut dirs = dirs.split(',').map(str::trim).filter(|dir| !matches!(*dir, "" | "*"));
+        if dirs.all(|dir| self.has_log_dir(dir)) {
+            return Ok(());
+        }
+        let own = self.log_dirs().collect::<Vec<_>>().join(",");
+        Err(ConfigError::new(
+            CORDONED_LOG_DIRS,
+            format!("must be * or a subset of the broker's log directories, {own}"),
+        ))
+    }
+}

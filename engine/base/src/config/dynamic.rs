@@ -1,0 +1,323 @@
+//! Dynamic broker configuration (KIP-226).
+//!
+//! Precedence is per-broker, cluster-wide, static, default. Dynamic values are stored in the metadata log. Any that
+//! have become invalid are skipped and reported, so that they cannot prevent startup.
+//!
+//! Of the listener and security keys, only key stores and trust stores are dynamic.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::broker::{BrokerConfig, ListenerKey, is_reloadable, row};
+use super::error::{ConfigError, ConfigErrorKind};
+use super::key::{ConfigKey, Effect, Kind, Value};
+
+/// Values by key name.
+pub(super) type Values = BTreeMap<&'static str, Value>;
+
+/// Dynamically set values.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Dynamic {
+    /// For this broker.
+    pub(super) per_broker: Values,
+    /// For all brokers.
+    pub(super) cluster: Values,
+    /// For this broker, by name with a listener prefix.
+    pub(super) per_listener: BTreeMap<String, Value>,
+}
+
+impl Dynamic {
+    /// Whether there is a value for the key.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.per_broker.contains_key(name) || self.cluster.contains_key(name)
+    }
+}
+
+/// Whether the key can be changed while the broker runs.
+pub(super) fn is_dynamic(name: &str) -> bool {
+    DYNAMIC.binary_search(&name).is_ok()
+}
+
+/// Returns the key if it names the key store or trust store of one listener.
+fn tls_store_key(name: &str) -> Option<ListenerKey> {
+    ListenerKey::parse(name).filter(|key| key.name == name && is_reloadable(key.row.name))
+}
+
+/// Whether `name` is a dynamic key such as `listener.name.ssl.ssl.keystore.location`.
+#[must_use]
+pub fn is_tls_store_key(name: &str) -> bool {
+    tls_store_key(name).is_some()
+}
+
+/// Parses the value of a dynamically updatable key.
+pub(super) fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
+    match row(name) {
+        Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
+        Some(_) if is_reloadable(name) => {
+            Err(ConfigError::new(name, "can be updated only per listener, with the prefix listener.name.<name>."))
+        }
+        None if is_tls_store_key(name) => Err(ConfigError::new(name, "can be updated only for a single broker")),
+        None if ListenerKey::parse(name).is_some() => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
+        Some(_) => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
+        None => Err(ConfigError::unknown(name, "broker", DYNAMIC.iter().copied())),
+    }
+}
+
+/// Returns the built-in default of a list-valued broker key, or `None` for other keys.
+#[must_use]
+pub fn broker_list_default(name: &str) -> Option<&'static str> {
+    let row = row(name)?;
+    matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
+}
+
+/// Returns `true` if the broker key is known but has no effect.
+#[must_use]
+pub fn is_ignored(name: &str) -> bool {
+    row(name).is_some_and(|row| matches!(row.effect, Effect::Ignored))
+}
+
+impl BrokerConfig {
+    /// Replaces all dynamic values. Returns an error for each invalid one; its key falls back to a lower-precedence
+    /// value.
+    pub fn set_dynamic(
+        &mut self,
+        cluster: &BTreeMap<String, String>,
+        per_broker: &BTreeMap<String, String>,
+    ) -> Vec<ConfigError> {
+        let mut rejected = Vec::new();
+        let mut parse_all = |settings: &BTreeMap<String, String>| -> Values {
+            let one = |(name, text): (&String, &String)| match parse(name, text) {
+                Ok((row, value)) => Some((row.name, value)),
+                Err(error) => {
+                    rejected.push(error);
+                    None
+                }
+            };
+            settings.iter().filter_map(one).collect()
+        };
+        let store = |(name, text): (&String, &String)| Some((name.clone(), tls_store_key(name)?.value(text).ok()?));
+        let per_listener: BTreeMap<_, _> = per_broker.iter().filter_map(store).collect();
+        let mut per_broker = per_broker.clone();
+        per_broker.retain(|name, _| !per_listener.contains_key(name));
+        let after = Dynamic { cluster: parse_all(cluster), per_broker: parse_all(&per_broker), per_listener };
+        let names =
+            |layers: &Dynamic| layers.per_broker.keys().chain(layers.cluster.keys()).copied().collect::<Vec<_>>();
+        let touched: BTreeSet<&'static str> = names(&self.dynamic).into_iter().chain(names(&after)).collect();
+        self.dynamic = after;
+        for name in touched {
+            if let Err(error) = self.apply_key(name) {
+                rejected.push(error);
+                self.remove_dynamic(name);
+            }
+        }
+        self.derive();
+        while let Err(error) = self.check_constraints() {
+            let Some(name) = self.conflicting_key(&error) else { break };
+            self.remove_dynamic(name);
+            rejected.push(ConfigError { key: name.to_string(), ..error });
+            self.derive();
+        }
+        rejected
+    }
+
+    /// Finds the dynamic key to drop to resolve `error`: the key that it names, or else one that conflicts with it.
+    fn conflicting_key(&self, error: &ConfigError) -> Option<&'static str> {
+        if let Some(named) = row(&error.key).filter(|row| self.dynamic.has(row.name)) {
+            return Some(named.name);
+        }
+        let mut set = self.dynamic.per_broker.keys().chain(self.dynamic.cluster.keys()).copied();
+        set.find(|name| {
+            let mut without = self.clone();
+            without.remove_dynamic(name);
+            without.derive();
+            without.check_constraints().as_ref() != Err(error)
+        })
+    }
+
+    /// Removes the dynamic values of a key. Returns `true` if there were any.
+    fn remove_dynamic(&mut self, name: &'static str) -> bool {
+        let removed = self.dynamic.per_broker.remove(name).is_some() | self.dynamic.cluster.remove(name).is_some();
+        if removed {
+            self.apply_key(name).expect("static value was valid at startup");
+        }
+        removed
+    }
+}
+
+/// Dynamically updatable keys, sorted.
+const DYNAMIC: &[&str] = &[
+    "background.threads",
+    "compression.gzip.level",
+    "compression.lz4.level",
+    "compression.type",
+    "compression.zstd.level",
+    "config.providers",
+    "cordoned.log.dirs",
+    "corelog.durability",
+    "errors.deadletterqueue.auto.create.topics.enable",
+    "errors.deadletterqueue.topic.name.prefix",
+    "follower.fetch.last.tiered.offset.enable",
+    "follower.replication.throttled.rate",
+    "group.consumer.assignment.interval.ms",
+    "group.coordinator.cached.buffer.max.bytes",
+    "group.share.assignment.interval.ms",
+    "group.streams.assignment.interval.ms",
+    "leader.replication.throttled.rate",
+    "log.cleaner.backoff.ms",
+    "log.cleaner.dedupe.buffer.size",
+    "log.cleaner.delete.retention.ms",
+    "log.cleaner.io.buffer.load.factor",
+    "log.cleaner.io.buffer.size",
+    "log.cleaner.io.max.bytes.per.second",
+    "log.cleaner.max.compaction.lag.ms",
+    "log.cleaner.min.cleanable.ratio",
+    "log.cleaner.min.compaction.lag.ms",
+    "log.cleaner.threads",
+    "log.cleanup.policy",
+    "log.flush.interval.messages",
+    "log.flush.interval.ms",
+    "log.index.interval.bytes",
+    "log.index.size.max.bytes",
+    "log.local.retention.bytes",
+    "log.local.retention.ms",
+    "log.message.timestamp.after.max.ms",
+    "log.message.timestamp.before.max.ms",
+    "log.message.timestamp.type",
+    "log.preallocate",
+    "log.remote.copy.lag.bytes",
+    "log.remote.copy.lag.ms",
+    "log.retention.bytes",
+    "log.retention.ms",
+    "log.roll.jitter.ms",
+    "log.roll.ms",
+    "log.segment.bytes",
+    "log.segment.delete.delay.ms",
+    "max.connection.creation.rate",
+    "max.connections",
+    "max.connections.per.ip",
+    "max.connections.per.ip.overrides",
+    "max.decompressed.message.bytes",
+    "message.max.bytes",
+    "metric.reporters",
+    "min.insync.replicas",
+    "num.io.threads",
+    "num.network.threads",
+    "num.recovery.threads.per.data.dir",
+    "num.replica.fetchers",
+    "producer.id.expiration.ms",
+    "remote.fetch.max.wait.ms",
+    "remote.list.offsets.request.timeout.ms",
+    "remote.log.index.file.cache.total.size.bytes",
+    "remote.log.manager.copier.thread.pool.size",
+    "remote.log.manager.copy.max.bytes.per.second",
+    "remote.log.manager.expiration.thread.pool.size",
+    "remote.log.manager.fetch.max.bytes.per.second",
+    "remote.log.manager.follower.thread.pool.size",
+    "remote.log.reader.threads",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+    "share.coordinator.cached.buffer.max.bytes",
+    "transaction.partition.verification.enable",
+    "unclean.leader.election.enable",
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::broker::rows;
+
+    fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
+    }
+
+    fn names(rejected: &[ConfigError]) -> Vec<&str> {
+        rejected.iter().map(|error| error.key.as_str()).collect()
+    }
+
+    #[test]
+    fn dynamic_keys_are_sorted_and_known() {
+        assert!(DYNAMIC.is_sorted());
+        assert!(DYNAMIC.iter().all(|name| row(name).is_some()));
+        assert!(rows().filter(|row| is_dynamic(row.name)).count() == DYNAMIC.len());
+    }
+
+    #[test]
+    fn precedence_and_fallback() {
+        let mut config = BrokerConfig::default();
+        config.set("log.retention.hours", "1").unwrap();
+        config.set("max.connections", "10").unwrap();
+        let effective = |config: &BrokerConfig| (config.topic_defaults.retention_ms, config.connections.total_max);
+        assert_eq!(effective(&config), (3_600_000, 10));
+        let cluster = map(&[("log.retention.ms", "7"), ("max.connections", "20")]);
+        assert_eq!(config.set_dynamic(&cluster, &BTreeMap::new()), []);
+        assert_eq!(effective(&config), (7, 20));
+        assert_eq!(config.set_dynamic(&cluster, &map(&[("log.retention.ms", "-5"), ("max.connections", "30")])), []);
+        assert_eq!(effective(&config), (-1, 30));
+        assert_eq!(config.set_dynamic(&cluster, &BTreeMap::new()), []);
+        assert_eq!(effective(&config), (7, 20));
+        assert_eq!(config.set_dynamic(&BTreeMap::new(), &BTreeMap::new()), []);
+        assert_eq!(effective(&config), (3_600_000, 10));
+    }
+
+    #[test]
+    fn invalid_values_are_skipped_and_reported() {
+        let mut config = BrokerConfig::default();
+        let per_broker = map(&[
+            ("num.partitions", "3"),
+            ("log.retention.ms", "soon"),
+            ("no.such.key", "1"),
+            ("listeners", "PLAINTEXT://:1"),
+            ("log.roll.ms", "0"),
+            ("log.segment.bytes", "10"),
+            ("log.cleanup.policy", "compact"),
+        ]);
+        let rejected = config.set_dynamic(&BTreeMap::new(), &per_broker);
+        let mut keys = names(&rejected);
+        keys.sort_unstable();
+        let expected =
+            ["listeners", "log.retention.ms", "log.roll.ms", "log.segment.bytes", "no.such.key", "num.partitions"];
+        assert_eq!(keys, expected);
+        assert!(config.topic_defaults.cleanup_policy.compact, "valid values still apply");
+        assert_eq!(config.topic_defaults.segment_bytes, 1 << 30);
+        assert_eq!(config.validate(), Ok(()));
+    }
+
+    #[test]
+    fn conflicts_with_static_values_are_rejected() {
+        let mut config = BrokerConfig::default();
+        config.set("log.cleaner.min.compaction.lag.ms", "10000").unwrap();
+        config.set("max.connections.per.ip", "0").unwrap();
+        config.set("max.connections.per.ip.overrides", "127.0.0.1:100").unwrap();
+        assert_eq!(config.validate(), Ok(()));
+        for (key, value) in [("log.cleaner.max.compaction.lag.ms", "5000"), ("max.connections.per.ip.overrides", "")] {
+            let rejected = config.set_dynamic(&map(&[("log.retention.ms", "7000")]), &map(&[(key, value)]));
+            assert_eq!(names(&rejected), [key]);
+            assert_eq!((config.validate(), config.topic_defaults.retention_ms), (Ok(()), 7_000));
+        }
+    }
+
+    #[test]
+    fn oversized_message_limit_is_accepted_with_a_warning() {
+        let mut config = BrokerConfig::default();
+        config.set("corelog.memory.bytes", "134217728").unwrap();
+        for (value, enforced) in [("5000", 5_000), ("2147483647", 32 << 20)] {
+            assert_eq!(config.set_dynamic(&map(&[("message.max.bytes", value)]), &BTreeMap::new()), []);
+            assert_eq!(config.topic_defaults.message_bytes_max(), enforced);
+            assert_eq!(config.check_message_bytes().is_ok(), enforced == 5_000);
+        }
+    }
+
+    #[test]
+    fn errors_suggest_a_fix() {
+        let message = |name: &str| parse(name, "1").err().unwrap().to_string();
+        assert!(message("num.partitions").contains("cannot be updated dynamically"));
+        assert!(message("listener.name.a.ssl.client.auth").contains("set it at startup"));
+        assert!(message("ssl.keystore.location").contains("only per listener"));
+        assert!(message("listener.name.a.ssl.keystore.location").contains("only for a single broker"));
+        assert_eq!(
+            message("log.retension.ms"),
+            "log.retension.ms: unknown broker config name; did you mean log.retention.ms?"
+        );
+        assert_eq!(message("colour"), "colour: unknown broker config name");
+    }
+}

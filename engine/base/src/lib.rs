@@ -1,0 +1,14 @@
+//! The vocabulary of the broker's sans-I/O crates: identifiers, limits, configuration, I/O events and actions, and metrics.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+pub mod config;
+pub mod ids;
+pub mod internal_topics;
+pub mod io;
+pub mod limits;
+pub mod metrics;
+pub mod pattern;
+pub mod types;

@@ -1,0 +1,123 @@
+//! Coordinator state of one `__consumer_offsets` partition.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::ToString;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use corelog_base::types::{Instant, Now};
+use corelog_partition::rpc::CallTicket;
+
+use super::offsets::Offsets;
+use super::state::Group;
+use super::state::classic::{self, GroupSettings, StoredGroup};
+use super::state::heartbeat_protocol::records::LoadedRecords;
+use super::writer::GroupWriter;
+
+/// A group with its offsets and the coordinator's bookkeeping.
+#[derive(Debug)]
+pub(super) struct GroupEntry {
+    /// Membership state. Empty while the partition is loading.
+    pub(super) group: Group,
+    pub(super) offsets: Offsets,
+    /// The records of a group that is not classic, while the partition is loading.
+    pub(super) loaded: LoadedRecords,
+    pub(super) writer: GroupWriter,
+    /// Latest classic metadata record. After loading it is kept only for empty groups, to undo a failed deletion.
+    pub(super) stored: Option<StoredGroup>,
+    /// Whether the group has a committed record, which makes it visible to clients.
+    pub(super) is_stored: bool,
+    /// Number of changes that are not committed yet.
+    pub(super) pending: usize,
+    /// The group's key in the coordinator's timer set.
+    pub(super) timer: Option<Instant>,
+    /// Bytes accounted to the group, excluding offsets and members.
+    pub(super) group_memory: usize,
+    pub(super) members_memory: usize,
+}
+
+impl GroupEntry {
+    /// Creates the entry of an empty classic group.
+    pub(super) fn new(now: Now, name: &str) -> Self {
+        Self {
+            group: Group::Classic(classic::Group::new(now, name.to_string())),
+            loaded: LoadedRecords::new(),
+            writer: GroupWriter::default(),
+            offsets: Offsets::default(),
+            stored: None,
+            is_stored: false,
+            pending: 0,
+            timer: None,
+            group_memory: 0,
+            members_memory: 0,
+        }
+    }
+
+    /// Rebuilds the classic group from `stored`, or returns an empty one.
+    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> Group {
+        Group::Classic(match &self.stored {
+            Some(stored) => classic::Group::restore(now, settings, name.to_string(), stored.clone()),
+            None => classic::Group::new(now, name.to_string()),
+        })
+    }
+
+    /// Returns the bytes accounted to the group and its offsets.
+    pub(super) fn memory(&self) -> usize {
+        self.group_memory + self.offsets.memory()
+    }
+}
+
+/// The groups that hash to one partition.
+#[derive(Debug, Default)]
+pub(super) struct Partition {
+    pub(super) is_loaded: bool,
+    /// The groups in which each producer may have pending offsets.
+    pub(super) open_transactions: BTreeMap<i64, BTreeSet<Arc<str>>>,
+    /// The calls whose markers are not committed yet.
+    pub(super) marker_tickets: Vec<CallTicket>,
+    groups: BTreeMap<Arc<str>, GroupEntry>,
+}
+
+impl Partition {
+    pub(super) fn entry(&self, group: &str) -> Option<&GroupEntry> {
+        self.groups.get(group)
+    }
+
+    pub(super) fn entry_mut(&mut self, group: &str) -> Option<&mut GroupEntry> {
+        self.groups.get_mut(group)
+    }
+
+    /// Returns a group's interned id.
+    pub(super) fn name_of(&self, group: &str) -> Option<Arc<str>> {
+        self.groups.get_key_value(group).map(|(name, _)| Arc::clone(name))
+    }
+
+    pub(super) fn insert(&mut self, name: Arc<str>, entry: GroupEntry) {
+        let before = self.groups.insert(name, entry);
+        assert!(before.is_none(), "duplicate group");
+    }
+
+    pub(super) fn remove(&mut self, group: &str) -> Option<GroupEntry> {
+        self.groups.remove(group)
+    }
+
+    pub(super) fn take_groups(&mut self) -> BTreeMap<Arc<str>, GroupEntry> {
+        core::mem::take(&mut self.groups)
+    }
+
+    pub(super) fn groups_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut GroupEntry)> {
+        self.groups.iter_mut()
+    }
+
+    /// Iterates in group id order.
+    pub(super) fn groups(&self) -> impl Iterator<Item = (&Arc<str>, &GroupEntry)> {
+        self.groups.iter()
+    }
+
+    /// Returns the first group id after `name`, or the first overall.
+    pub(super) fn next_after(&self, name: Option<&str>) -> Option<Arc<str>> {
+        let from = name.map_or(Bound::Unbounded, Bound::Excluded);
+        self.groups.range::<str, _>((from, Bound::Unbounded)).next().map(|(name, _)| Arc::clone(name))
+    }
+}

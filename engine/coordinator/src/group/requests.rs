@@ -1,0 +1,473 @@
+//! Coordinator operations for the group API handlers. `index` is the partition returned by [`GroupCoordinator::locate`].
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_base::ids::random_topic_id;
+use corelog_base::internal_topics::OFFSETS_TOPIC;
+use corelog_base::limits;
+use corelog_base::types::{RequestId, ShardId};
+use corelog_wire::error_code::ErrorCode;
+
+use super::changes::ChangeSet;
+use super::offsets::{OffsetAndMetadata, Offsets};
+use super::partition::GroupEntry;
+use super::state::classic::{Effect, GroupState, GroupSummary, JoinParams, LeavingMember, MemberSuffix, SyncParams};
+use super::state::consumer::{Consumer, ConsumerGroup};
+use super::state::heartbeat_protocol::GroupContext;
+use super::state::heartbeat_protocol::partitions::TopicPartition;
+use super::state::share::Share;
+use super::state::{Group, GroupType};
+use super::writer::Held;
+use super::{GroupCoordinator, Reply, settings};
+use crate::context::Context;
+use crate::runtime::Waiter;
+use crate::runtime::routing::{Route, route};
+use crate::transaction::state::Producer;
+
+/// The reason why this shard cannot serve a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocateError {
+    /// Another shard of this node coordinates it.
+    OtherShard(ShardId),
+    /// The request fails with this error.
+    Rejected(ErrorCode),
+}
+
+/// The sender of an OffsetCommit or TxnOffsetCommit request.
+#[derive(Clone, Copy, Debug)]
+pub struct Committer<'a> {
+    /// Empty for a non-member.
+    pub member_id: &'a str,
+    pub instance_id: Option<&'a str>,
+    /// Negative for a non-member.
+    pub generation: i32,
+    /// The error for an unknown group, which depends on the request version.
+    pub unknown_group_error: ErrorCode,
+    /// Set for a verified transactional commit.
+    pub producer: Option<Producer>,
+}
+
+impl Committer<'_> {
+    /// Returns whether the request's version has the errors of the consumer protocol (KIP-848).
+    pub(crate) fn knows_member_epochs(&self) -> bool {
+        self.unknown_group_error == ErrorCode::GROUP_ID_NOT_FOUND
+    }
+}
+
+/// Whether an operation must wait for a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteStatus {
+    NotNeeded,
+    /// A [`super::Reply::Written`] will follow.
+    Pending,
+}
+
+/// A group in a ListGroups response.
+#[derive(Clone, Debug)]
+pub struct GroupListing {
+    pub group: Arc<str>,
+    /// Empty if the group never had members.
+    pub protocol_type: Arc<str>,
+    pub state: &'static str,
+    pub group_type: &'static str,
+}
+
+impl GroupCoordinator {
+    /// Returns the group's partition if this shard owns it and has loaded it.
+    pub fn locate(&mut self, cx: &mut Context<'_>, group: &str) -> Result<i32, LocateError> {
+        self.refresh(cx);
+        let index = match route(cx, OFFSETS_TOPIC, group) {
+            Route::Local(index) => index,
+            Route::OtherShard(shard) => return Err(LocateError::OtherShard(shard)),
+            Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
+        };
+        match self.partitions.get(&index) {
+            _ if self.is_stopping => Err(LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
+            None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
+            Some(partition) if !partition.is_loaded => {
+                Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS))
+            }
+            Some(_) => Ok(index),
+        }
+    }
+
+    pub(super) fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut GroupEntry)> {
+        let partition = self.partitions.get_mut(&index)?;
+        let name = partition.name_of(group)?;
+        let entry = partition.entry_mut(group)?;
+        Some((name, entry))
+    }
+
+    /// Generates the random suffix of a member id.
+    pub fn generate_member_id(&mut self) -> MemberSuffix {
+        MemberSuffix(random_topic_id(&mut self.rng_state).0)
+    }
+
+    /// Handles JoinGroup. On `Ok`, the response follows as a [`super::Reply::Join`].
+    pub fn join(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        params: JoinParams<'_>,
+        waiter: RequestId,
+    ) -> Result<(), ErrorCode> {
+        let is_new = self.entry(index, group).is_none();
+        if is_new && !params.member_id.is_empty() {
+            return Err(ErrorCode::UNKNOWN_MEMBER_ID);
+        }
+        let metadata = params.protocols.iter().map(|(_, metadata)| metadata.len());
+        if metadata.clone().any(|bytes| bytes > self.runtime.batch_bytes_max(cx, index)) {
+            // The group could never be persisted. Fail now with the error that the rebalance would end in.
+            return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
+        }
+        let before = match self.entry(index, group).map(|entry| &entry.group) {
+            Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
+            Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
+            Some(Group::Streams(group)) if group.members().is_empty() => 0,
+            Some(_) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            None => 0,
+        };
+        if !self.has_memory_for_member(cx, before, metadata.sum()) || is_new && self.is_offset_memory_full(cx) {
+            self.warn_memory_full(cx);
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        }
+        let name = self.get_or_create_group(cx, index, group)?;
+        let entry = self.entry(index, &name).expect("created above");
+        if let Some(group) = entry.group.heartbeat_group() {
+            entry.writer.failure().map_or(Ok(()), Err)?;
+            match group.size() {
+                0 if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+                0 if !params.member_id.is_empty() => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
+                0 => self.downgrade(cx, index, &name, None),
+                _ => return self.join_consumer_group(cx, index, &name, &params, waiter),
+            }
+        }
+        let classic = self.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
+        let mut effects = Vec::new();
+        classic.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?.join(
+            cx.now,
+            &settings(cx.config),
+            params,
+            waiter,
+            &mut effects,
+        );
+        let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
+        self.apply_effects(cx, index, &name, effects);
+        if is_new && !is_stored {
+            // As in Kafka, a group becomes visible once it is in the log. If this write fails, the next rebalance
+            // persists it.
+            let mut set = ChangeSet::default();
+            if set.created(&name, cx.now.wall_ms).is_ok() {
+                let _ = self.write(cx, index, set, None);
+            }
+            self.remove_if_unused(index, &name);
+        }
+        Ok(())
+    }
+
+    fn join_consumer_group(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        params: &JoinParams<'_>,
+        waiter: RequestId,
+    ) -> Result<(), ErrorCode> {
+        match self.update_group::<Consumer, _>(cx, index, name, None, |group, gx| Ok(group.classic_join(gx, params)))? {
+            Ok(response) => self.hold(cx, index, name, Held::Join(waiter, response)),
+            Err(response) => self.replies.push_back(Reply::Join(waiter, response)),
+        }
+        Ok(())
+    }
+
+    /// Applies a request of the classic protocol to a group that is not classic.
+    fn update_classic_member<R>(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut ConsumerGroup, &mut GroupContext<'_>) -> Result<R, ErrorCode>,
+    ) -> Result<R, ErrorCode> {
+        let result = self.with_group(cx, index, name, |group, gx| Consumer::of_mut(group).map(|it| change(it, gx)));
+        self.handle_group_change(cx, index, name);
+        result.flatten().unwrap_or(Err(ErrorCode::UNKNOWN_MEMBER_ID))
+    }
+
+    /// Handles SyncGroup. On `Ok`, the response follows as a [`super::Reply::Sync`].
+    pub fn sync(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        params: SyncParams<'_>,
+        waiter: RequestId,
+    ) -> Result<(), ErrorCode> {
+        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        let Some(group) = entry.group.classic_mut() else {
+            let response = self.update_classic_member(cx, index, &name, |group, gx| group.classic_sync(gx, &params))?;
+            self.hold(cx, index, &name, Held::Sync(waiter, response));
+            return Ok(());
+        };
+        let mut effects = Vec::new();
+        group.sync(cx.now, params, waiter, &mut effects);
+        self.apply_effects(cx, index, &name, effects);
+        Ok(())
+    }
+
+    pub fn heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        member_id: &str,
+        instance_id: Option<&str>,
+        generation: i32,
+    ) -> ErrorCode {
+        let Some((name, entry)) = self.named_entry(index, group) else { return ErrorCode::UNKNOWN_MEMBER_ID };
+        let Some(group) = entry.group.classic_mut() else {
+            let result = self.update_classic_member(cx, index, &name, |it, gx| {
+                it.classic_heartbeat(gx, member_id, instance_id, generation)
+            });
+            return result.err().unwrap_or(ErrorCode::NONE);
+        };
+        let error = group.heartbeat(cx.now, member_id, instance_id, generation);
+        self.set_timer(index, &name);
+        error
+    }
+
+    /// Handles LeaveGroup. Returns an error code per member, or a top-level error.
+    pub fn leave(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        members: &[LeavingMember<'_>],
+    ) -> Result<Vec<ErrorCode>, ErrorCode> {
+        let unknown = || Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
+        let Some((name, entry)) = self.named_entry(index, group) else { return unknown() };
+        let Some(group) = entry.group.classic_mut() else {
+            let result = self.update_classic_member(cx, index, &name, |group, _| Ok(group.classic_leave(members)));
+            return result.or_else(|_| unknown());
+        };
+        let mut effects = Vec::new();
+        let result = group.leave(cx.now, members, &mut effects);
+        self.apply_effects(cx, index, &name, effects);
+        result
+    }
+
+    /// Handles OffsetCommit. A commit without a generation creates the group. An error applies to all partitions.
+    pub fn commit(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        committer: Committer<'_>,
+        offsets: Vec<(&str, i32, OffsetAndMetadata)>,
+        waiter: Waiter,
+    ) -> Result<WriteStatus, ErrorCode> {
+        if self.entry(index, group).is_none() && committer.generation >= 0 {
+            return Err(committer.unknown_group_error);
+        }
+        let name = self.get_or_create_group(cx, index, group)?;
+        let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
+        self.set_timer(index, &name);
+        self.remove_if_unused(index, &name);
+        result
+    }
+
+    fn commit_to(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        committer: Committer<'_>,
+        offsets: Vec<(&str, i32, OffsetAndMetadata)>,
+        waiter: Waiter,
+    ) -> Result<WriteStatus, ErrorCode> {
+        let is_full = self.is_offset_memory_full(cx);
+        let entry = self
+            .partitions
+            .get_mut(&index)
+            .and_then(|partition| partition.entry_mut(name))
+            .expect("created by the caller");
+        let Committer { member_id, instance_id, generation, producer, .. } = committer;
+        match &mut entry.group {
+            Group::Classic(group) => {
+                group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())?
+            }
+            Group::Share(_) => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            group if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            Group::Consumer(group) => {
+                let partitions =
+                    offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
+                group.check_commit(&committer, partitions.map(Some))?;
+            }
+            Group::Streams(group) => {
+                group.check_commit(
+                    &committer,
+                    offsets.iter().map(|(topic, index, _)| group.protocol.task_of(topic, *index)),
+                )?;
+            }
+        }
+        if offsets.is_empty() {
+            return Ok(WriteStatus::NotNeeded);
+        }
+        let may_grow = !is_full && entry.offsets.len() + entry.pending + offsets.len() <= limits::OFFSETS_PER_GROUP_MAX;
+        let is_known =
+            |(topic, partition, _): &(&str, i32, OffsetAndMetadata)| entry.offsets.get(topic, *partition).is_some();
+        if !may_grow && !offsets.iter().all(is_known) {
+            if is_full {
+                self.warn_memory_full(cx);
+            }
+            return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+        }
+        let mut set = ChangeSet::new(committer.batch_kind());
+        // A topic's partitions are adjacent, so its name is allocated once.
+        let mut last: Option<Arc<str>> = None;
+        for (topic, partition, committed) in offsets {
+            let topic = match &last {
+                Some(last) if **last == *topic => Arc::clone(last),
+                _ => entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into()),
+            };
+            last = Some(Arc::clone(&topic));
+            let written = match producer {
+                Some(producer) => set.pending_offset(name, topic, partition, producer.id, committed),
+                None => set.offset(name, topic, partition, Some(committed)),
+            };
+            written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
+            // Every record repeats the group id.
+            if set.bytes() > limits::CHANGE_SET_BYTES_MAX {
+                return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
+            }
+        }
+        self.write(cx, index, set, Some(waiter))?;
+        Ok(WriteStatus::Pending)
+    }
+
+    /// Validates the member fields of an OffsetFetch request, which classic groups ignore.
+    pub fn check_fetch(&self, index: i32, group: &str, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
+        match self.entry(index, group).map(|entry| &entry.group) {
+            Some(Group::Consumer(group)) => group.check_fetch(member_id, epoch),
+            Some(Group::Streams(group)) => group.check_fetch(member_id, epoch),
+            Some(Group::Classic(_) | Group::Share(_)) | None => Ok(()),
+        }
+    }
+
+    /// Returns a group's durable offsets, if it exists.
+    pub fn offsets(&self, index: i32, group: &str) -> Option<&Offsets> {
+        self.entry(index, group).map(|entry| &entry.offsets)
+    }
+
+    /// Registers `waiter` for the partition's pending writes. Returns false if there are none.
+    pub fn wait_for_commits(&mut self, index: i32, waiter: Waiter) -> bool {
+        self.runtime.wait_for_all(index, waiter)
+    }
+
+    /// Handles OffsetDelete, deleting all eligible offsets atomically. Returns an error code per partition, or a
+    /// top-level error.
+    pub fn delete_offsets(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        partitions: &[(&str, i32)],
+        waiter: Waiter,
+    ) -> Result<(Vec<ErrorCode>, WriteStatus), ErrorCode> {
+        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        entry.group.check_offset_delete()?;
+        let mut set = ChangeSet::default();
+        let mut errors = Vec::with_capacity(partitions.len());
+        for (topic, partition) in partitions {
+            if entry.group.is_subscribed_to(topic) {
+                errors.push(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
+                continue;
+            }
+            errors.push(ErrorCode::NONE);
+            // A pending write may contain a commit for this partition.
+            if entry.pending > 0
+                || entry.offsets.get(topic, *partition).is_some()
+                || entry.offsets.is_pending(topic, *partition)
+            {
+                let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| (*topic).into());
+                let written = set.offset(&name, topic, *partition, None);
+                written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
+            }
+        }
+        if set.is_empty() {
+            return Ok((errors, WriteStatus::NotNeeded));
+        }
+        self.write(cx, index, set, Some(waiter))?;
+        Ok((errors, WriteStatus::Pending))
+    }
+
+    /// Deletes an empty group by writing tombstones for it and its offsets.
+    pub fn delete_group(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        waiter: Waiter,
+    ) -> Result<(), ErrorCode> {
+        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        entry.group.check_delete()?;
+        if Share::of(&entry.group).is_some_and(|it| !it.protocol.state.topics.is_empty()) {
+            // This function is called again when the state is gone.
+            return self.delete_share_state(cx, index, group, None, waiter).map_err(|rejection| rejection.code);
+        }
+        if entry.is_writing() {
+            // The tombstones must follow the group's records. Clients retry this error.
+            return Err(entry.writer.failure().unwrap_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+        }
+        let mut keys: Vec<(Arc<str>, i32)> =
+            entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
+        keys.extend(entry.offsets.pending_partitions().map(|(topic, partition)| (Arc::clone(topic), partition)));
+        if entry.pending > 0 {
+            let pending_keys = self.runtime.pending(index).filter_map(|change| change.offset_of(&name));
+            keys.extend(pending_keys.map(|(topic, partition)| (Arc::clone(topic), partition)));
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
+        let mut set = ChangeSet::default();
+        for (topic, partition) in keys {
+            // Split large deletions into several batches. The group's tombstone comes last.
+            if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
+                self.write(cx, index, core::mem::take(&mut set), None)?;
+            }
+            set.offset(&name, topic, partition, None).map_err(failed)?;
+        }
+        set.removed(&name, &self.entry(index, group).expect("checked above").group).map_err(failed)?;
+        self.write(cx, index, set, Some(waiter))?;
+        self.entry_mut(index, group).expect("checked above").group.mark_deleted();
+        Ok(())
+    }
+
+    /// Describes a classic group that durably exists, or says why there is none.
+    pub fn describe(&self, index: i32, group: &str) -> Result<GroupSummary<'_>, &'static str> {
+        let entry = self.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
+        let summary = entry.group.classic().ok_or("is not a classic group")?.describe();
+        // A group is Empty until its deletion is committed.
+        Ok(if entry.group.is_deleted() { GroupSummary { state: GroupState::Empty, ..summary } } else { summary })
+    }
+
+    /// Lists this shard's groups. Fails during loading and shutdown.
+    pub fn list(&mut self, cx: &mut Context<'_>) -> Result<Vec<GroupListing>, ErrorCode> {
+        self.refresh(cx);
+        if self.is_stopping {
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+        }
+        if self.partitions.values().any(|partition| !partition.is_loaded) {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        let groups = self.partitions.values().flat_map(|partition| partition.groups());
+        let listed = |(name, entry): (&Arc<str>, &GroupEntry)| GroupListing {
+            group: Arc::clone(name),
+            protocol_type: entry.group.protocol_type().into(),
+            state: entry.group.state(),
+            group_type: entry.group.type_name(),
+        };
+        Ok(groups.filter(|(_, entry)| entry.is_stored).map(listed).collect())
+    }
+}

@@ -1,0 +1,122 @@
+//! Computes target assignments and moves members towards them.
+//!
+//! A member first gives up the units that are not in its target, in its old epoch. Once it has confirmed that, it gets
+//! the assignment epoch, and each unit of its target as soon as no other member claims it.
+
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_base::types::Micros;
+
+use super::records::RecordKey;
+use super::{Current, Group, GroupContext, Member, MemberId, MemberState, Protocol, epoch_of};
+
+/// An assignment that costs more than this many budget units is followed by a pause of [`PAUSE_PER_UNIT`] for each,
+/// even if the assignment interval is shorter.
+const UNPACED_COST_MAX: usize = 2_000;
+const PAUSE_PER_UNIT: Micros = Micros(4);
+
+impl<P: Protocol> Group<P> {
+    /// Computes the target assignment if it is out of date, the assignment interval has passed and the event loop
+    /// iteration has time for it.
+    pub(super) fn assign_if_due(&mut self, gx: &mut GroupContext<'_>) {
+        let now = gx.cx.now;
+        let interval = Micros::from_millis(P::timing(gx.config).assignment_interval_ms.unsigned_abs().into());
+        let is_early = self.last_assignment.is_some_and(|(at, cost)| {
+            let pause = Micros(cost.saturating_sub(UNPACED_COST_MAX) as u64 * PAUSE_PER_UNIT.0);
+            now.monotonic < at.saturating_add(interval.max(pause))
+        });
+        if self.epoch <= self.assignment_epoch || is_early || *gx.budget == 0 {
+            return;
+        }
+        let mut left = usize::MAX;
+        let targets = P::assign(self, &mut GroupContext { budget: &mut left, ..*gx });
+        let cost = usize::MAX - left;
+        *gx.budget = gx.budget.saturating_sub(cost);
+        let Some(targets) = targets else { return };
+        assert_eq!(targets.len(), self.members.len(), "the assignor returns a target for each member");
+        self.target_units = targets.iter().map(Vec::len).sum();
+        for ((id, member), target) in self.members.iter_mut().zip(targets) {
+            if member.target != target {
+                member.target = target;
+                self.dirty.insert(RecordKey::Target(Arc::clone(id)));
+            }
+        }
+        (self.assignment_epoch, self.assigned_at_ms) = (self.epoch, now.wall_ms);
+        self.last_assignment = Some((now.monotonic, cost));
+        self.dirty.insert(RecordKey::TargetEpoch);
+        let (epoch, size) = (self.epoch, self.members.len());
+        self.log(format_args!("has a target assignment for epoch {epoch} with {size} members"));
+    }
+
+    /// Moves a member one step towards its target. `owned` is `None` if the member reported no change. Returns whether
+    /// its assigned units changed.
+    pub(super) fn reconcile(&mut self, gx: &GroupContext<'_>, id: &MemberId, owned: Option<&[P::Unit]>) -> bool {
+        let epoch = self.assignment_epoch;
+        if self.members[id].is_reconciled(epoch) {
+            return false;
+        }
+        let (old, new) = self.update(id, |protocol, member| {
+            let next = next_step(protocol, member, epoch, owned);
+            member.is_target_trimmed = false;
+            (core::mem::replace(&mut member.current, next), member.current.state)
+        });
+        if !self.members[id].current.revoking.iter().any(|(unit, _)| epoch_of(&old.revoking, unit).is_some()) {
+            // Each revocation gets the full rebalance timeout.
+            self.set_rebalancing(gx, id, false);
+        }
+        self.set_rebalancing(gx, id, new == MemberState::Unrevoked);
+        let current = &self.members[id].current;
+        if *current != old {
+            self.dirty.insert(RecordKey::Current(Arc::clone(id)));
+        }
+        current.assigned != old.assigned
+    }
+
+    /// Revokes from all claimants the units that have several. These can come from a classic group, or from a write
+    /// that was too large for one batch and was cut short.
+    pub(crate) fn revoke_conflicts(&mut self) {
+        for id in self.members.keys().cloned().collect::<Vec<_>>() {
+            let has_conflict = self.update(&id, |protocol, Member { current, profile, .. }| {
+                let before = current.revoking.len();
+                let is_contested = |(unit, _): &mut (P::Unit, i32)| !protocol.is_available(unit, &profile.details);
+                current.revoking.extend(current.assigned.extract_if(.., is_contested));
+                let has_conflict = current.revoking.len() > before;
+                if has_conflict {
+                    current.revoking.sort_unstable();
+                    current.state = MemberState::Unrevoked;
+                }
+                has_conflict
+            });
+            if has_conflict {
+                self.dirty.insert(RecordKey::Current(id));
+            }
+        }
+    }
+}
+
+fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: Option<&[P::Unit]>) -> Current<P::Unit> {
+    let Member { current, target, profile, .. } = member;
+    let is_in_use = |units: &[(P::Unit, i32)]| {
+        P::REVOKES && units.iter().any(|(unit, _)| owned.is_none_or(|owned| owned.binary_search(unit).is_ok()))
+    };
+    let is_unconfirmed = is_in_use(&current.revoking);
+    if is_unconfirmed && !member.is_target_trimmed {
+        return current.clone();
+    }
+    let (kept, mut revoking): (Vec<_>, Vec<_>) =
+        current.assigned.iter().cloned().partition(|(unit, _)| target.binary_search(unit).is_ok());
+    if is_unconfirmed || is_in_use(&revoking) {
+        if is_unconfirmed {
+            revoking.extend(current.revoking.iter().cloned());
+            revoking.sort_unstable();
+        }
+        let epoch = current.epoch;
+        return Current { epoch, previous_epoch: epoch, state: MemberState::Unrevoked, assigned: kept, revoking };
+    }
+    let since = |unit| epoch_of(&kept, unit).or_else(|| protocol.is_available(unit, &profile.details).then_some(epoch));
+    let assigned: Vec<_> = target.iter().filter_map(|unit| Some((unit.clone(), since(unit)?))).collect();
+    let state = if assigned.len() == target.len() { MemberState::Stable } else { MemberState::Unreleased };
+    let previous_epoch = if epoch == current.epoch { current.previous_epoch } else { current.epoch };
+    Current { epoch, previous_epoch, state, assigned, revoking: Vec::new() }
+}

@@ -1,0 +1,68 @@
+//! Group statistics for metrics.
+
+use corelog_base::types::Offset;
+
+use super::GroupCoordinator;
+use super::partition::GroupEntry;
+
+/// Read-only statistics of one group.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupStats<'a> {
+    group: &'a str,
+    entry: &'a GroupEntry,
+}
+
+/// A group's durable committed offset for one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommittedOffset<'a> {
+    /// The topic.
+    pub topic: &'a str,
+    /// The partition.
+    pub partition: i32,
+    /// The next offset to consume.
+    pub offset: Offset,
+}
+
+impl<'a> GroupStats<'a> {
+    /// The group's id.
+    pub fn group(&self) -> &'a str {
+        self.group
+    }
+
+    /// The group's state, as named by Kafka.
+    pub fn state(&self) -> &'static str {
+        self.entry.group.state()
+    }
+
+    /// The group's type: `classic`, `consumer`, `share` or `streams`.
+    pub fn group_type(&self) -> &'static str {
+        self.entry.group.type_name()
+    }
+
+    /// The group epoch, or the generation of a classic group.
+    pub fn epoch(&self) -> i32 {
+        self.entry.group.epoch()
+    }
+
+    /// The number of members.
+    pub fn members(&self) -> usize {
+        self.entry.group.size()
+    }
+
+    /// The committed offsets, sorted by topic and partition.
+    pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> + use<'a> {
+        let stats = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::OffsetAndMetadata)| {
+            CommittedOffset { topic, partition, offset: it.offset }
+        };
+        self.entry.offsets.iter().map(stats)
+    }
+}
+
+impl GroupCoordinator {
+    /// Returns the groups of all loaded partitions.
+    pub fn stats(&self) -> impl Iterator<Item = GroupStats<'_>> {
+        let loaded = self.partitions.values().filter(|partition| partition.is_loaded);
+        let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);
+        groups.map(|(group, entry)| GroupStats { group, entry })
+    }
+}

@@ -1,0 +1,13 @@
+//! The coordinators of one shard: for [`group`]s, [`transaction`]s and [`share`] partitions.
+//!
+//! Each keeps its state in an internal topic, which the [`runtime`] loads and appends to.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+pub mod context;
+pub mod group;
+pub mod runtime;
+pub mod share;
+pub mod transaction;

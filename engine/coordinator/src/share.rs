@@ -1,0 +1,448 @@
+//! Share partitions: the delivery state of each share group on the partitions that this shard leads (KIP-932).
+//!
+//! The shard of a member's connection holds its [session](sessions) and sends [`Request`]s to the owners of its
+//! partitions, itself included. Each [`partition`] keeps a [`window`] of in-flight records and stores its changes through
+//! the share coordinator.
+//!
+//! Invariants:
+//! - A share partition exists only within one leader epoch.
+//! - [`Request::Acquire`] is answered at once, and every acknowledgement gets exactly one [`Reply::Confirmed`].
+//! - While records can be acquired and requests wait for them, one of those has been woken.
+
+mod chunk;
+pub mod coordinator;
+mod dead_letters;
+mod partition;
+mod reader;
+pub mod sessions;
+mod window;
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_base::config::ShareOffsetReset;
+use corelog_base::limits;
+use corelog_base::metrics::{ShareCounts, SharePartitionStats};
+use corelog_base::types::{ConnectionId, Instant, Micros, Offset, Principal, RequestId};
+use corelog_partition::replica;
+use corelog_partition::rpc::{CallId, CallOutput};
+use corelog_partition::share_state::StateKey;
+use corelog_storage::{LogEvents, LogStore, PartitionId, ReadId, Slices};
+use corelog_wire::api::share_fetch::AcquiredRecords;
+use corelog_wire::error_code::ErrorCode;
+
+use self::partition::SharePartition;
+use self::sessions::TopicPartition;
+use crate::context::Context;
+
+/// Bounds on the size of a disk read.
+const READ_AHEAD_BYTES: (usize, usize) = (64 << 10, 1 << 20);
+
+/// A member of a share group, in one session.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ShareMember {
+    pub group: Arc<str>,
+    pub(crate) member: Arc<str>,
+    pub(crate) principal: Principal,
+    pub connection: ConnectionId,
+}
+
+impl ShareMember {
+    /// Whether both are sessions of one member. Another principal can use the same member id through another shard.
+    fn is_same_member(&self, other: &Self) -> bool {
+        self.member == other.member && self.principal == other.principal
+    }
+}
+
+/// The type of an acknowledgement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Gap,
+    Accept,
+    Release,
+    Reject,
+    Renew,
+}
+
+/// The outcome of the offsets `first..end`.
+#[derive(Clone, Copy, Debug)]
+pub struct Acknowledgement {
+    pub first: Offset,
+    pub end: Offset,
+    pub outcome: Outcome,
+}
+
+/// The remaining limits of a ShareFetch request.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    pub records: i64,
+    pub bytes: usize,
+    /// A partition with fewer available bytes is left alone.
+    pub min_bytes: u64,
+    /// Whether `records` applies exactly, rather than rounded up to the end of a batch (KIP-1206).
+    pub is_strict: bool,
+    /// Nothing was acquired yet, so the next batch may exceed `bytes`.
+    pub is_untouched: bool,
+}
+
+/// The records acquired from one partition.
+#[derive(Debug, Default)]
+pub struct Acquisition {
+    pub records: Slices,
+    pub ranges: Vec<AcquiredRecords>,
+    /// The records may be delivered only after a successful [`Reply::Confirmed`].
+    pub needs_confirmation: bool,
+}
+
+/// A request to the owner of partitions. The integers are entry indexes of the client's request.
+#[derive(Debug)]
+pub enum Request {
+    /// Acquires from the partitions in order. If the budget stays untouched, the request waits for a [`Reply::Wake`].
+    Acquire(Arc<ShareMember>, Arc<[(usize, TopicPartition)]>, Budget),
+    /// Ends the wait.
+    Unwatch,
+    /// Applies ascending, disjoint acknowledgements.
+    Acknowledge(Arc<ShareMember>, usize, TopicPartition, Vec<Acknowledgement>),
+    /// Releases all records of a member that closed its session.
+    Close(Arc<ShareMember>),
+    /// Releases the records of a session whose connection was closed. The member may already have a new one.
+    Disconnect(Arc<ShareMember>),
+}
+
+/// The subject of a confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Write {
+    Acknowledgement,
+    Acquisition,
+}
+
+/// A message to the shard of the client's request.
+#[derive(Debug)]
+pub enum Reply {
+    /// The partitions that had records or failed, and the remaining budget.
+    Acquired(Vec<(usize, Result<Acquisition, ErrorCode>)>, Budget),
+    /// Records may be available.
+    Wake,
+    /// The write for an entry is committed, or failed.
+    Confirmed(usize, Write, ErrorCode),
+}
+
+/// The group configs that a share partition uses.
+#[derive(Debug)]
+struct Settings {
+    lock_duration: Micros,
+    retry_backoff: Micros,
+    delivery_limit: i16,
+    locks_max: i64,
+    offset_reset: ShareOffsetReset,
+    is_read_committed: bool,
+    is_ordered: bool,
+    may_renew: bool,
+    dead_letter_topic: Option<String>,
+    copies_dead_letters: bool,
+}
+
+impl Settings {
+    fn of(cx: &Context<'_>, group: &str) -> Self {
+        let config = cx.group_config(group);
+        Self {
+            lock_duration: Micros::from_millis(config.share_lock_duration_ms.unsigned_abs().into()),
+            retry_backoff: Micros::from_millis(config.share_retry_backoff_ms),
+            delivery_limit: i16::try_from(config.share_delivery_count_limit).unwrap_or(i16::MAX),
+            locks_max: config.share_record_locks_max as i64,
+            offset_reset: config.share_offset_reset,
+            is_read_committed: config.share_reads_committed,
+            is_ordered: config.share_is_ordered,
+            may_renew: config.share_allows_renew,
+            dead_letter_topic: config.dead_letter_topic.clone(),
+            copies_dead_letters: config.dead_letter_copies_record,
+        }
+    }
+}
+
+/// Returns a group's acquisition lock duration in milliseconds.
+pub fn lock_duration_ms(cx: &Context<'_>, group: &str) -> i32 {
+    i32::try_from(Settings::of(cx, group).lock_duration.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// A log and a group id.
+type Key = (PartitionId, Arc<str>);
+
+/// The state that all share partitions of a shard use.
+#[derive(Debug, Default)]
+struct Shared {
+    calls: BTreeMap<CallId, Key>,
+    /// Disk reads and timestamp lookups.
+    reads: BTreeMap<ReadId, Key>,
+    replies: VecDeque<(RequestId, Reply)>,
+    /// The share partitions that hold a read-ahead chunk, and the memory of those.
+    read_ahead: BTreeSet<Key>,
+    read_ahead_memory: usize,
+    counts: ShareCounts,
+    next_warning: Instant,
+}
+
+impl Shared {
+    fn read_ahead_limit(cx: &Context<'_>) -> usize {
+        usize::try_from(cx.config.memory.reads / 2).unwrap_or(usize::MAX)
+    }
+
+    /// Divides the read-ahead memory among the share partitions that read from disk.
+    fn read_ahead_bytes(&self, cx: &Context<'_>) -> usize {
+        let readers = self.read_ahead.len() + self.reads.len() + 1;
+        (Self::read_ahead_limit(cx) / (2 * readers)).clamp(READ_AHEAD_BYTES.0, READ_AHEAD_BYTES.1)
+    }
+
+    fn account(&mut self, partition: &mut SharePartition) {
+        let before = core::mem::replace(&mut partition.memory, partition.reader.memory());
+        self.read_ahead_memory = self.read_ahead_memory + partition.memory - before;
+        match (before, partition.memory) {
+            (0, 1..) => drop(self.read_ahead.insert(partition.key().clone())),
+            (1.., 0) => drop(self.read_ahead.remove(partition.key())),
+            _ => {}
+        }
+    }
+
+    /// Rate limit for warnings.
+    fn may_warn(&mut self, cx: &Context<'_>) -> bool {
+        let is_due = cx.now.monotonic >= self.next_warning;
+        if is_due {
+            self.next_warning = cx.now.monotonic + limits::GROUPS_FULL_WARNING_INTERVAL;
+        }
+        is_due
+    }
+}
+
+/// The loaded share partitions, and the queue of those that must be advanced.
+#[derive(Debug, Default)]
+struct Table {
+    partitions: BTreeMap<Key, SharePartition>,
+    queue: Vec<Key>,
+}
+
+impl Table {
+    /// Returns a share partition and queues it.
+    fn touch(&mut self, key: &Key) -> Option<&mut SharePartition> {
+        let partition = self.partitions.get_mut(key)?;
+        if !core::mem::replace(&mut partition.is_queued, true) {
+            self.queue.push(key.clone());
+        }
+        Some(partition)
+    }
+
+    fn keys_of(&self, log: PartitionId) -> Vec<Key> {
+        let keys = self.partitions.range((log, Arc::<str>::default())..).map(|(key, _)| key);
+        keys.take_while(|key| key.0 == log).cloned().collect()
+    }
+}
+
+/// The share partitions of one shard.
+#[derive(Debug, Default)]
+pub struct SharePartitions {
+    table: Table,
+    shared: Shared,
+    timers: BTreeSet<(Instant, Key)>,
+    /// The share partitions that each long poll waits for.
+    watches: BTreeMap<RequestId, Vec<Key>>,
+}
+
+impl SharePartitions {
+    pub fn handle_request(&mut self, cx: &mut Context<'_>, id: RequestId, request: Request) {
+        match request {
+            Request::Acquire(holder, partitions, budget) => self.acquire(cx, id, &holder, &partitions, budget),
+            Request::Unwatch => self.unwatch(id),
+            Request::Acknowledge(holder, entry, partition, acknowledgements) => {
+                let result = key_of(cx, partition, &holder).and_then(|key| {
+                    let partition = self.table.touch(&key).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+                    partition.acknowledge(cx, &mut self.shared, (id, entry), &holder, &acknowledgements)
+                });
+                if let Err(error) = result {
+                    self.shared.replies.push_back((id, Reply::Confirmed(entry, Write::Acknowledgement, error)));
+                }
+            }
+            Request::Close(left) => self.release(cx, &left.group, |holder| holder.is_same_member(&left)),
+            Request::Disconnect(left) => self.release(cx, &left.group, |holder| *holder == *left),
+        }
+    }
+
+    fn acquire(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: RequestId,
+        holder: &Arc<ShareMember>,
+        partitions: &[(usize, TopicPartition)],
+        mut budget: Budget,
+    ) {
+        self.unwatch(id);
+        let (mut results, mut visited) = (Vec::new(), Vec::new());
+        for &(entry, partition) in partitions {
+            if budget.records <= 0 {
+                break;
+            }
+            let result = key_of(cx, partition, holder).and_then(|key| {
+                if !self.table.partitions.contains_key(&key) {
+                    let memory =
+                        cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+                    let entries = self.table.partitions.len() * StateKey::weight(&holder.group);
+                    if entries as u64 >= memory / limits::SHARE_PARTITION_BYTES {
+                        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                    }
+                    self.table.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));
+                }
+                let partition = self.table.touch(&key).expect("inserted above");
+                visited.push(key);
+                partition.acquire(cx, &mut self.shared, (id, entry), holder, &mut budget)
+            });
+            if !result.as_ref().is_ok_and(|acquisition| acquisition.ranges.is_empty()) {
+                results.push((entry, result));
+            }
+        }
+        if budget.is_untouched {
+            for key in &visited {
+                self.table.touch(key).expect("visited above").waiters.push_back((id, budget.min_bytes));
+            }
+            self.watches.insert(id, visited);
+        }
+        self.shared.replies.push_back((id, Reply::Acquired(results, budget)));
+    }
+
+    fn unwatch(&mut self, id: RequestId) {
+        for key in self.watches.remove(&id).unwrap_or_default() {
+            if let Some(partition) = self.table.touch(&key) {
+                partition.waiters.retain(|(waiter, _)| *waiter != id);
+            }
+        }
+    }
+
+    fn release(&mut self, cx: &Context<'_>, group: &str, has_left: impl Fn(&ShareMember) -> bool) {
+        for key in self.table.partitions.keys().filter(|key| *key.1 == *group).cloned().collect::<Vec<_>>() {
+            self.table.touch(&key).expect("listed above").release(cx, &has_left);
+        }
+    }
+
+    /// Handles new records, finished reads and finished lookups.
+    #[inline]
+    pub fn handle_log_events(&mut self, cx: &Context<'_>, events: &LogEvents) {
+        if self.table.partitions.is_empty() && self.shared.reads.is_empty() {
+            return;
+        }
+        for key in events.advanced.iter().flat_map(|log| self.table.keys_of(*log)).collect::<Vec<_>>() {
+            self.table.touch(&key);
+        }
+        for (read, result) in &events.reads {
+            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
+                partition.reader.handle_read(*read, result);
+            }
+        }
+        for (read, result) in &events.lookups {
+            if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
+                partition.handle_lookup(cx, *read, *result);
+            }
+        }
+    }
+
+    pub fn handle_call_result(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode, output: Option<CallOutput>) {
+        if let Some(partition) = self.shared.calls.remove(&call).and_then(|key| self.table.touch(&key)) {
+            partition.handle_call_result(cx, &mut self.shared, call, code, output);
+        }
+    }
+
+    /// Unloads the share partitions of a log that was removed or whose leadership changed.
+    pub fn unload_log(&mut self, log: PartitionId) {
+        self.table.keys_of(log).iter().for_each(|key| self.unload(key));
+    }
+
+    /// Unloads a share partition, so that the next request loads its state again.
+    pub fn unload(&mut self, key: &Key) {
+        let Some(mut partition) = self.table.partitions.remove(key) else { return };
+        if let Some(timer) = partition.timer {
+            self.timers.remove(&(timer, key.clone()));
+        }
+        partition.reader.release_below(Offset::MAX);
+        self.shared.account(&mut partition);
+        partition.unload(&mut self.shared);
+    }
+
+    /// Fires the due timers, and advances the share partitions that changed.
+    #[inline]
+    pub fn poll(&mut self, cx: &mut Context<'_>) {
+        if !self.timers.is_empty() || !self.table.queue.is_empty() {
+            self.poll_partitions(cx);
+        }
+    }
+
+    fn poll_partitions(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now.monotonic;
+        for _ in 0..limits::GROUP_TIMERS_PER_ITERATION {
+            if self.timers.first().is_none_or(|(at, _)| *at > now) {
+                break;
+            }
+            let (_, key) = self.timers.pop_first().expect("checked above");
+            let partition = self.table.touch(&key).expect("a timer is removed with its partition");
+            partition.timer = None;
+            partition.release(cx, |_| false);
+        }
+        while let Some(key) = self.table.queue.pop() {
+            let Some(partition) = self.table.partitions.get_mut(&key) else { continue };
+            partition.is_queued = false;
+            if cx.logs.is_stopping() || !partition.advance(cx, &mut self.shared) {
+                self.unload(&key);
+                continue;
+            }
+            self.shared.account(partition);
+            let at = partition.next_deadline(now);
+            if partition.timer.is_none_or(|timer| at < timer) {
+                partition.timer.replace(at).map(|timer| self.timers.remove(&(timer, key.clone())));
+                self.timers.insert((at, key.clone()));
+            }
+            self.evict_read_ahead(cx, &key);
+        }
+    }
+
+    /// Frees the chunks of other share partitions until the memory is within its limit.
+    fn evict_read_ahead(&mut self, cx: &Context<'_>, newest: &Key) {
+        while self.shared.read_ahead_memory > Shared::read_ahead_limit(cx) {
+            let mut others = self.shared.read_ahead.range(newest..).chain(&self.shared.read_ahead);
+            let Some(key) = others.find(|key| *key != newest) else { break };
+            let partition = self.table.partitions.get_mut(key).expect("unloading frees the chunk");
+            partition.reader.release_below(Offset::MAX);
+            self.shared.account(partition);
+        }
+    }
+
+    /// Returns the next message for the shard of a request.
+    #[inline]
+    pub fn poll_reply(&mut self) -> Option<(RequestId, Reply)> {
+        self.shared.replies.pop_front()
+    }
+
+    /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.table.queue.is_empty() && self.shared.replies.is_empty() {
+            true => self.timers.first().map(|(at, _)| *at),
+            false => Some(Instant::ZERO),
+        }
+    }
+
+    pub fn counts(&self) -> ShareCounts {
+        self.shared.counts
+    }
+
+    /// Iterates over the statistics of the loaded share partitions.
+    pub fn stats(&self, logs: &LogStore) -> impl Iterator<Item = SharePartitionStats> {
+        self.table.partitions.iter().filter_map(|((log, group), partition)| {
+            let log = logs.partition(*log);
+            let (start_offset, (acquired, lag)) = partition.progress(replica::high_watermark(log))?;
+            let (group, topic) = (String::from(&**group), log.topic.clone());
+            Some(SharePartitionStats { group, topic, partition: log.index, start_offset, acquired, lag })
+        })
+    }
+}
+
+fn key_of(cx: &Context<'_>, (topic_id, index): TopicPartition, holder: &ShareMember) -> Result<Key, ErrorCode> {
+    let log = cx.logs.find(topic_id, index).filter(|log| cx.replicas.is_leader(*log) && !cx.logs.is_stopping());
+    Ok((log.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, Arc::clone(&holder.group)))
+}

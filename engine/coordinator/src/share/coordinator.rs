@@ -1,0 +1,405 @@
+//! Share coordinator for the `__share_group_state` partitions that this shard leads (KIP-932).
+//!
+//! Each share partition is stored as a snapshot followed by updates, in Kafka's format. The topic is not compacted. A
+//! periodic sweep instead writes a new snapshot of every share partition and then deletes the records before them.
+//!
+//! Invariants:
+//! - The operations of a share partition run in order, with at most one write in flight.
+//! - Every operation gets exactly one result, and no result depends on an uncommitted record.
+//! - A leader's read is a write, so it returns everything that earlier leaders will ever have confirmed.
+
+mod records;
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use corelog_base::internal_topics::SHARE_STATE_TOPIC;
+use corelog_base::io::LogLevel;
+use corelog_base::limits;
+use corelog_base::types::{Instant, Micros, Offset};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::rpc::{CallOutput, CallTicket};
+use corelog_partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
+use corelog_storage::{Fetched, PartitionId, ReadId};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use self::records::Stored;
+use crate::context::Context;
+use crate::runtime::{ChangeSet, Event, NewRecord, Records, Replayed, Runtime};
+
+/// Operations that may wait for the write of one share partition.
+const QUEUED_MAX: usize = 64;
+/// Estimated memory of an entry, without its group id and batches.
+const ENTRY_BYTES: usize = 400;
+
+#[derive(Debug)]
+enum Task {
+    Call(CallTicket, StateOperation),
+    /// Writes a snapshot, or a tombstone if the topic was deleted.
+    Sweep,
+}
+
+/// A share partition.
+#[derive(Debug, Default)]
+struct Entry {
+    committed: Option<Stored>,
+    /// The first task is being written if `is_writing`.
+    tasks: VecDeque<Task>,
+    is_writing: bool,
+    /// The bytes accounted to the entry.
+    memory: usize,
+}
+
+/// A pass over the entries of a partition.
+#[derive(Debug)]
+struct Sweep {
+    /// The last key visited, or `None` once all are.
+    cursor: Option<Bound<Arc<StateKey>>>,
+    unwritten: usize,
+    /// The log end offset at the start, if the records before it are to be deleted.
+    prune_to: Option<Offset>,
+}
+
+#[derive(Debug, Default)]
+struct Partition {
+    is_loaded: bool,
+    entries: BTreeMap<Arc<StateKey>, Entry>,
+    sweep: Option<Sweep>,
+    needs_sweep: bool,
+}
+
+/// The share coordinator of one shard.
+#[derive(Debug)]
+pub struct ShareCoordinator {
+    /// A change is the new state of a share partition.
+    runtime: Runtime<(Arc<StateKey>, Option<Stored>)>,
+    partitions: BTreeMap<i32, Partition>,
+    memory: usize,
+    next_pruning: Option<Instant>,
+    /// Whether a sweep may be able to continue.
+    is_sweeping: bool,
+    is_stopping: bool,
+}
+
+impl ShareCoordinator {
+    pub fn new() -> Self {
+        Self {
+            runtime: Runtime::new(SHARE_STATE_TOPIC, |config| config.share.load_buffer_bytes),
+            partitions: BTreeMap::new(),
+            memory: 0,
+            next_pruning: None,
+            is_sweeping: false,
+            is_stopping: false,
+        }
+    }
+
+    /// Starts an operation on partition `index` of the state topic.
+    ///
+    /// # Errors
+    /// If the operation is rejected at once, in which case the caller responds to `ticket`.
+    pub fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        key: StateKey,
+        operation: StateOperation,
+        ticket: CallTicket,
+    ) -> Result<(), ErrorCode> {
+        self.refresh(cx);
+        let partition = self.partitions.get_mut(&index).filter(|_| !self.is_stopping);
+        let partition = partition.ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if !partition.is_loaded {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        if operation != StateOperation::Delete && !exists(cx, &key) {
+            return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        }
+        let budget = cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+        let creates = matches!(operation, StateOperation::Create { .. } | StateOperation::Initialize { .. });
+        let key = match partition.entries.get_key_value(&key) {
+            Some((_, entry)) if entry.tasks.len() >= QUEUED_MAX => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            Some((key, _)) => Arc::clone(key),
+            None if creates && self.memory as u64 >= budget => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            None => Arc::new(key),
+        };
+        partition.entries.entry(Arc::clone(&key)).or_default().tasks.push_back(Task::Call(ticket, operation));
+        self.advance(cx, index, &key, None);
+        Ok(())
+    }
+
+    /// Loads or unloads a partition after this shard gained or lost leadership of a log. Call before truncating it.
+    pub fn handle_leadership_change(&mut self, cx: &mut Context<'_>, id: PartitionId) {
+        if self.runtime.handle_leadership_change(cx, id) {
+            self.refresh(cx);
+        }
+    }
+
+    /// Handles a completed read. Ignores reads that the coordinator did not start.
+    pub fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+        self.runtime.handle_read(cx, read, result);
+        self.handle_events(cx);
+    }
+
+    /// Schedules the removal of a deleted topic's state.
+    pub fn handle_topic_deleted(&mut self) {
+        self.partitions.values_mut().for_each(|partition| partition.needs_sweep = true);
+        self.is_sweeping = !self.partitions.is_empty();
+    }
+
+    /// Rejects new operations, once the shard's requests have drained.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Applies committed writes, runs loading and sweeps, and appends the new writes.
+    #[inline]
+    pub fn poll(&mut self, cx: &mut Context<'_>) {
+        self.refresh(cx);
+        if !self.partitions.is_empty() && !self.is_stopping {
+            self.poll_partitions(cx);
+        }
+    }
+
+    fn poll_partitions(&mut self, cx: &mut Context<'_>) {
+        self.runtime.load(cx);
+        self.runtime.poll_committed(cx);
+        self.handle_events(cx);
+        let is_pruning = self.next_pruning.is_some_and(|at| at <= cx.now.monotonic);
+        if is_pruning || self.next_pruning.is_none() {
+            self.next_pruning = Some(cx.now.monotonic + Micros::from_millis(cx.config.share.prune_interval_ms));
+        }
+        if core::mem::take(&mut self.is_sweeping) || is_pruning {
+            for index in self.partitions.keys().copied().collect::<Vec<_>>() {
+                self.sweep(cx, index, is_pruning);
+            }
+        }
+        // Callers have their own timeouts.
+        self.runtime.flush(cx, Instant::MAX);
+        self.runtime.poll_committed(cx);
+        self.handle_events(cx);
+    }
+
+    /// Returns the deadline for [`Self::poll`].
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        if self.partitions.is_empty() || self.is_stopping {
+            return None;
+        }
+        let sweeping = self.is_sweeping.then_some(Instant::ZERO);
+        [sweeping, self.next_pruning, self.runtime.next_deadline()].into_iter().flatten().min()
+    }
+
+    /// Starts, continues or ends the sweep of a partition.
+    fn sweep(&mut self, cx: &mut Context<'_>, index: i32, is_pruning: bool) {
+        let partition = self.partitions.get_mut(&index).expect("listed by the caller");
+        let Some(log) = self.runtime.log(cx, index).filter(|_| partition.is_loaded) else { return };
+        let (start, end) = (cx.logs.log_start_offset(log), cx.logs.log_end_offset(log));
+        let prune_to = (is_pruning && end - start > 2 * partition.entries.len() as i64).then_some(end);
+        if partition.sweep.is_none() && (core::mem::take(&mut partition.needs_sweep) || prune_to.is_some()) {
+            partition.sweep = Some(Sweep { cursor: Some(Bound::Unbounded), unwritten: 0, prune_to });
+        }
+        let Some(sweep) = partition.sweep.as_mut().filter(|sweep| sweep.unwritten == 0) else { return };
+        let Some(cursor) = sweep.cursor.take() else {
+            // If the journal is full, the next sweep deletes the records.
+            let _ = sweep.prune_to.and_then(|offset| cx.logs.try_begin_log_start(log, offset));
+            partition.sweep = None;
+            self.is_sweeping |= partition.needs_sweep;
+            return;
+        };
+        let mut due = Vec::new();
+        for (key, entry) in partition.entries.range_mut((cursor, Bound::Unbounded)).take(limits::SHARE_SWEEP_ENTRIES) {
+            sweep.cursor = Some(Bound::Excluded(Arc::clone(key)));
+            if sweep.prune_to.is_some() || !exists(cx, key) {
+                entry.tasks.push_back(Task::Sweep);
+                due.push(Arc::clone(key));
+            }
+        }
+        sweep.unwritten = due.len();
+        self.is_sweeping |= due.is_empty();
+        due.iter().for_each(|key| self.advance(cx, index, key, None));
+    }
+
+    /// Finishes the task whose write has the result `written`, and runs the following ones until one needs a write.
+    fn advance(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        key: &Arc<StateKey>,
+        written: Option<Result<Option<Stored>, ErrorCode>>,
+    ) {
+        let Some(partition) = self.partitions.get_mut(&index) else { return };
+        let entry = partition.entries.get_mut(key).expect("an entry with tasks is not removed");
+        let mut result = written.map(|written| written.map(|stored| entry.committed = stored));
+        entry.is_writing &= result.is_none();
+        while let Some(task) = entry.tasks.front().filter(|_| !entry.is_writing) {
+            let result = result.take().unwrap_or_else(|| {
+                let Some((record, stored)) = decide(cx, key, entry.committed.as_ref(), task)? else { return Ok(()) };
+                let mut set = ChangeSet::default();
+                set.push(record, (Arc::clone(key), stored));
+                self.runtime.write(cx, index, set, None).map(|()| entry.is_writing = true)
+            });
+            match (entry.tasks.pop_front_if(|_| !entry.is_writing), result, &entry.committed) {
+                (None, ..) => {}
+                (Some(Task::Call(ticket, StateOperation::Read { .. })), Ok(()), Some(stored)) => {
+                    cx.calls.respond_with(ticket, CallOutput::ShareState(stored.state.clone()));
+                }
+                (Some(Task::Call(ticket, _)), ..) => cx.calls.respond(ticket, result.err().unwrap_or(ErrorCode::NONE)),
+                (Some(Task::Sweep), ..) => {
+                    let sweep = partition.sweep.as_mut().expect("a sweep waits for its tasks");
+                    sweep.unwritten -= 1;
+                    sweep.prune_to = sweep.prune_to.filter(|_| result.is_ok());
+                    self.is_sweeping |= sweep.unwritten == 0;
+                }
+            }
+        }
+        entry.account(key, &mut self.memory);
+        if entry.memory == 0 {
+            partition.entries.remove(key);
+        }
+    }
+
+    #[inline]
+    fn refresh(&mut self, cx: &mut Context<'_>) {
+        if self.runtime.refresh(cx) {
+            // Empty partitions finish loading immediately.
+            self.runtime.load(cx);
+            self.handle_events(cx);
+        }
+    }
+
+    fn handle_events(&mut self, cx: &mut Context<'_>) {
+        while let Some(event) = self.runtime.poll_event() {
+            match event {
+                Event::Assigned(index) => drop(self.partitions.insert(index, Partition::default())),
+                Event::Replay(index, records) => self.replay(cx, index, &records),
+                Event::Replayed(index) => {
+                    let partition = self.partitions.get_mut(&index).expect("partition is loading");
+                    partition.entries.iter_mut().for_each(|(key, entry)| entry.account(key, &mut self.memory));
+                    (partition.is_loaded, partition.needs_sweep, self.is_sweeping) = (true, true, true);
+                }
+                Event::Committed(write) => {
+                    for (key, stored) in write.changes {
+                        self.advance(cx, write.partition, &key, Some(Ok(stored)));
+                    }
+                }
+                Event::Failed(write, error) => {
+                    for (key, _) in write.changes {
+                        self.advance(cx, write.partition, &key, Some(Err(error)));
+                    }
+                }
+                Event::Unassigned(index, _) => self.unload(cx, index),
+            }
+        }
+    }
+
+    fn replay(&mut self, cx: &mut Context<'_>, index: i32, records: &Records) {
+        let entries = &mut self.partitions.get_mut(&index).expect("partition is loading").entries;
+        let malformed = records.replay(|replayed| {
+            let Replayed::Record { key, value, .. } = replayed else { return false };
+            let Some((record_type, key)) = records::decode_key(key) else { return false };
+            let mut entry = entries.remove(&key).unwrap_or_default();
+            let is_valid = records::replay(&mut entry.committed, record_type, value).is_some();
+            if entry.committed.is_some() {
+                entries.insert(Arc::new(key), entry);
+            }
+            is_valid
+        });
+        if malformed > 0 {
+            let message = format!("skipped {malformed} malformed records or batches in {SHARE_STATE_TOPIC}-{index}");
+            cx.log(LogLevel::Error, message);
+        }
+    }
+
+    fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
+        for entry in self.partitions.remove(&index).unwrap_or_default().entries.into_values() {
+            self.memory -= entry.memory;
+            for task in entry.tasks {
+                if let Task::Call(ticket, _) = task {
+                    cx.calls.respond(ticket, ErrorCode::NOT_COORDINATOR);
+                }
+            }
+        }
+    }
+}
+
+impl Entry {
+    /// Updates the entry's part of `total`. An unused entry accounts for nothing.
+    fn account(&mut self, key: &StateKey, total: &mut usize) {
+        *total -= self.memory;
+        self.memory = match &self.committed {
+            None if self.tasks.is_empty() => 0,
+            stored => ENTRY_BYTES + key.group.len() + stored.as_ref().map_or(0, |it| size_of_val(&*it.state.batches)),
+        };
+        *total += self.memory;
+    }
+}
+
+fn exists(cx: &Context<'_>, key: &StateKey) -> bool {
+    cx.metadata.image().partition(TopicId(key.topic_id), PartitionIndex(key.partition)).is_some()
+}
+
+/// Returns the record that a task must write, if any, with the resulting state.
+fn decide(
+    cx: &Context<'_>,
+    key: &StateKey,
+    current: Option<&Stored>,
+    task: &Task,
+) -> Result<Option<(NewRecord, Option<Stored>)>, ErrorCode> {
+    let now_ms = cx.now.wall_ms;
+    let snapshot = |state, changed_ms| {
+        let snapshot_epoch = current.map_or(0, |it| it.snapshot_epoch.wrapping_add(1));
+        let stored = Stored { state, snapshot_epoch, updates: 0, changed_ms };
+        Ok(Some((records::snapshot(key, &stored, now_ms)?, Some(stored))))
+    };
+    let initialize = |state_epoch, start_offset| {
+        snapshot(ShareState { state_epoch, leader_epoch: UNSET, start_offset, batches: Vec::new() }, now_ms)
+    };
+    let update = |current: &Stored, state_epoch: i32, leader_epoch: i32, start_offset, changed: &[_]| {
+        if leader_epoch != UNSET && leader_epoch < current.state.leader_epoch {
+            return Err(ErrorCode::FENCED_LEADER_EPOCH);
+        }
+        if state_epoch != UNSET && state_epoch < current.state.state_epoch {
+            return Err(ErrorCode::FENCED_STATE_EPOCH);
+        }
+        let mut stored = Stored { updates: current.updates + 1, ..current.clone() };
+        stored.state.merge(leader_epoch, start_offset, changed);
+        if stored.state.batches.len().max(changed.len()) > limits::SHARE_STATE_BATCHES_MAX {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        // An update record has no state epoch.
+        if current.updates >= cx.config.share.updates_per_snapshot || state_epoch > current.state.state_epoch {
+            return snapshot(
+                ShareState { state_epoch: state_epoch.max(stored.state.state_epoch), ..stored.state },
+                now_ms,
+            );
+        }
+        Ok(Some((records::update(key, &stored, changed)?, Some(stored))))
+    };
+    let operation = match (task, current) {
+        (Task::Call(_, operation), _) => operation,
+        (Task::Sweep, Some(current)) if exists(cx, key) => return snapshot(current.state.clone(), current.changed_ms),
+        (Task::Sweep, _) => &StateOperation::Delete,
+    };
+    match (operation, current) {
+        (StateOperation::Create { .. } | StateOperation::Read { leader_epoch: UNSET }, Some(_))
+        | (StateOperation::Delete, None) => Ok(None),
+        (StateOperation::Create { start_offset }, None) => initialize(0, *start_offset),
+        (StateOperation::Initialize { state_epoch: UNSET, start_offset }, _) => {
+            initialize(current.map_or(0, |it| it.state.state_epoch.saturating_add(1)), *start_offset)
+        }
+        (StateOperation::Initialize { state_epoch, .. }, Some(it)) if *state_epoch < it.state.state_epoch => {
+            Err(ErrorCode::FENCED_STATE_EPOCH)
+        }
+        (StateOperation::Initialize { state_epoch, start_offset }, _) => initialize(*state_epoch, *start_offset),
+        (StateOperation::Read { .. } | StateOperation::Write(_), None) => Err(ErrorCode::INVALID_REQUEST),
+        (StateOperation::Read { leader_epoch }, Some(current)) => update(current, UNSET, *leader_epoch, -1, &[]),
+        (StateOperation::Write(change), Some(current)) => {
+            update(current, change.state_epoch, change.leader_epoch, change.start_offset, &change.batches)
+        }
+        (StateOperation::Delete, Some(_)) => Ok(Some((records::tombstone(key)?, None))),
+    }
+}

@@ -1,0 +1,96 @@
+//! Encodes and replays the records of `__share_group_state`.
+
+use alloc::vec::Vec;
+
+use corelog_partition::share_state::{ShareState, StateBatch, StateKey};
+use corelog_wire::array::Array;
+use corelog_wire::encoder::EncodeError;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+use corelog_wire::share_group_state::{
+    self as wire, SNAPSHOT, ShareSnapshotValue, ShareStateKey, ShareUpdateValue, UPDATE,
+};
+
+use crate::runtime::NewRecord;
+
+/// The state of a share partition, with its position in the sequence of snapshots.
+#[derive(Clone, Debug)]
+pub(super) struct Stored {
+    pub(super) state: ShareState,
+    pub(super) snapshot_epoch: i32,
+    /// Update records since the snapshot.
+    pub(super) updates: usize,
+    /// The time of the last snapshot that changed the state, in Unix milliseconds.
+    pub(super) changed_ms: i64,
+}
+
+pub(super) fn snapshot(key: &StateKey, stored: &Stored, now_ms: i64) -> Result<NewRecord, ErrorCode> {
+    let batches: Vec<_> = stored.state.batches.iter().map(|batch| batch.to_wire()).collect();
+    let value = ShareSnapshotValue {
+        snapshot_epoch: stored.snapshot_epoch,
+        state_epoch: stored.state.state_epoch,
+        leader_epoch: stored.state.leader_epoch,
+        start_offset: stored.state.start_offset,
+        delivery_complete_count: stored.state.delivery_complete_count(),
+        create_timestamp: stored.changed_ms,
+        write_timestamp: now_ms,
+        state_batches: (&batches).into(),
+    };
+    record(key, SNAPSHOT, value.to_bytes().map(Some))
+}
+
+/// `stored` already includes the `changed` batches.
+pub(super) fn update(key: &StateKey, stored: &Stored, changed: &[StateBatch]) -> Result<NewRecord, ErrorCode> {
+    let batches: Vec<_> = changed.iter().map(|batch| batch.to_wire()).collect();
+    let value = ShareUpdateValue {
+        snapshot_epoch: stored.snapshot_epoch,
+        leader_epoch: stored.state.leader_epoch,
+        start_offset: stored.state.start_offset,
+        delivery_complete_count: stored.state.delivery_complete_count(),
+        state_batches: (&batches).into(),
+    };
+    record(key, UPDATE, value.to_bytes().map(Some))
+}
+
+pub(super) fn tombstone(key: &StateKey) -> Result<NewRecord, ErrorCode> {
+    record(key, SNAPSHOT, Ok(None))
+}
+
+fn record(key: &StateKey, kind: i16, value: Result<Option<Vec<u8>>, EncodeError>) -> Result<NewRecord, ErrorCode> {
+    let key = ShareStateKey { group_id: &key.group, topic_id: TopicId(key.topic_id), partition: key.partition };
+    match (key.to_bytes(kind), value) {
+        (Ok(key), Ok(value)) => Ok(NewRecord { key, value }),
+        _ => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
+    }
+}
+
+/// Returns a record's type and share partition.
+pub(super) fn decode_key(bytes: &[u8]) -> Option<(i16, StateKey)> {
+    let (record_type, key) = ShareStateKey::from_bytes(bytes).ok()?;
+    Some((record_type, StateKey::new(key.group_id, key.topic_id, key.partition)))
+}
+
+/// Applies a record. Returns `None` if it is malformed.
+pub(super) fn replay(stored: &mut Option<Stored>, record_type: i16, value: Option<&[u8]>) -> Option<()> {
+    let batches = |all: Array<'_, wire::StateBatch>| all.iter().map(StateBatch::from_wire).collect::<Option<Vec<_>>>();
+    match (record_type, value) {
+        (SNAPSHOT, None) => *stored = None,
+        (SNAPSHOT, Some(value)) => {
+            let value = ShareSnapshotValue::from_bytes(value).ok()?;
+            let ShareSnapshotValue { snapshot_epoch, state_epoch, leader_epoch, start_offset, .. } = value;
+            let mut state = ShareState { state_epoch, leader_epoch, start_offset, batches: Vec::new() };
+            state.merge(leader_epoch, start_offset, &batches(value.state_batches)?);
+            *stored = Some(Stored { state, snapshot_epoch, updates: 0, changed_ms: value.create_timestamp });
+        }
+        (UPDATE, Some(value)) => {
+            let value = ShareUpdateValue::from_bytes(value).ok()?;
+            // If the snapshot was pruned, a later one follows.
+            if let Some(stored) = stored {
+                stored.state.merge(value.leader_epoch, value.start_offset, &batches(value.state_batches)?);
+                stored.updates += 1;
+            }
+        }
+        _ => return None,
+    }
+    Some(())
+}

@@ -1,0 +1,101 @@
+//! Builds the records that a share group writes to its dead-letter topic (KIP-1191).
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_base::types::Offset;
+use corelog_storage::PartitionId;
+use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
+
+use super::chunk::Chunk;
+use super::window::DeadLetters;
+use crate::context::Context;
+
+/// Target size of a batch of dead letters.
+const BATCH_BYTES: usize = 256 << 10;
+/// Limit for decompressing a source batch. The contents of larger ones are not copied.
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+/// Upper bound on the size of a dead letter without its key, value, topic name and group id.
+const RECORD_OVERHEAD: usize = 320;
+
+/// The partition that receives the dead letters of a share partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Destination {
+    pub(super) topic_id: TopicId,
+    pub(super) partition: i32,
+    batch_bytes_max: usize,
+}
+
+/// Checks that `name` may be used as a dead-letter topic. The error is the reason why not.
+pub(super) fn destination(cx: &Context<'_>, name: &str, source_partition: i32) -> Result<Destination, String> {
+    let prefix = &cx.config.share.dead_letter_prefix;
+    let topic = cx.metadata.image().topic_by_name(name).ok_or("it does not exist")?;
+    let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+    if !name.starts_with(prefix.as_str()) {
+        return Err(format!("its name does not start with {prefix}"));
+    }
+    if !config.accepts_dead_letters {
+        return Err("errors.deadletterqueue.group.enable is not set on it".into());
+    }
+    Ok(Destination {
+        topic_id: topic.id(),
+        partition: source_partition % topic.partitions().len() as i32,
+        batch_bytes_max: config.message_bytes_max().min(usize::try_from(config.segment_bytes).unwrap_or(usize::MAX)),
+    })
+}
+
+/// Returns a batch with a prefix of `letters`, and the end of that prefix. Keys and values are copied from `source`,
+/// unless they exceed the destination's size limit.
+pub(super) fn build(
+    cx: &Context<'_>,
+    (log, group): (PartitionId, &str),
+    mut letters: DeadLetters,
+    source: Option<&Chunk>,
+    destination: Destination,
+) -> (Vec<u8>, Offset) {
+    let mut bytes = Vec::new();
+    if let Some(chunk) = source {
+        match chunk.batches_from(letters.first).first() {
+            Some(batch) if batch.first <= letters.first => {
+                chunk.slice(batch.bytes.clone()).for_each(|slice| bytes.extend_from_slice(&slice));
+                letters.end = letters.end.min(batch.end);
+            }
+            next => letters.end = letters.end.min(next.map_or(chunk.offsets.end, |batch| batch.first)),
+        }
+    }
+    let batch = RecordBatch::split_from(&bytes).ok().map(|(batch, _)| batch);
+    let payload = batch.and_then(|batch| batch.decompressed_payload(DECOMPRESSED_BYTES_MAX).ok());
+    let records = batch.iter().zip(&payload).flat_map(|(batch, payload)| batch.records(payload));
+    let mut records = records.map_while(Result::ok).skip_while(|record| record.offset < letters.first.0).peekable();
+
+    let log = cx.logs.partition(log);
+    let (partition, deliveries) = (log.index.to_string(), letters.deliveries.to_string());
+    let message = match letters.is_rejected {
+        true => "Offset rejected by client.",
+        false => "Offset delivery count exceeded the threshold.",
+    };
+    let mut builder = BatchBuilder::new();
+    for offset in letters.first.0..letters.end.0 {
+        let (key, value) = records.next_if(|it| it.offset == offset).map_or((None, None), |it| (it.key, it.value));
+        let contents = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        let size = builder.uncompressed_size() + RECORD_OVERHEAD + log.topic.len() + group.len() + contents;
+        if builder.record_count() > 0 && size > destination.batch_bytes_max.min(BATCH_BYTES) {
+            return (builder.build(), Offset(offset));
+        }
+        let (key, value) = if size <= destination.batch_bytes_max { (key, value) } else { (None, None) };
+        let offset = offset.to_string();
+        let headers = [
+            ("__dlq.errors.topic", &*log.topic),
+            ("__dlq.errors.partition", &partition),
+            ("__dlq.errors.offset", &offset),
+            ("__dlq.errors.group", group),
+            ("__dlq.errors.delivery.count", &deliveries),
+            ("__dlq.errors.message", message),
+        ];
+        let headers = headers.map(|(name, text)| (name.as_bytes(), Some(text.as_bytes())));
+        builder.append(&NewRecord { timestamp: cx.now.wall_ms, key, value, headers: &headers });
+    }
+    (builder.build(), letters.end)
+}

@@ -1,0 +1,521 @@
+//! One share partition on its leader: loads its window, acquires records, and stores the changes.
+//!
+//! Changes apply in memory at once. They are sent to the share coordinator with one write in flight, so concurrent
+//! acknowledgements share a write.
+//!
+//! Invariants:
+//! - An acknowledgement is confirmed only when a write that includes it is committed.
+//! - Nothing is acquired before the start offset is stored, so a restart cannot apply the reset policy again.
+//! - In a cluster, records are delivered only after a write that began after their acquisition. A replaced leader
+//!   therefore cannot deliver records that its successor has finished.
+//! - A record is written to the dead-letter topic only after that decision is stored, and archived only afterwards.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::sync::Arc;
+
+use corelog_base::config::ShareOffsetReset;
+use corelog_base::io::LogLevel;
+use corelog_base::limits;
+use corelog_base::types::{Instant, Micros, Offset, RequestId};
+use corelog_partition::replica;
+use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
+use corelog_partition::share_state::{ShareState, StateKey, StateOperation};
+use corelog_storage::{FoundOffset, Lookup, ReadId, TimestampTarget};
+use corelog_wire::api::share_fetch::AcquiredRecords;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use super::chunk::Chunk;
+use super::reader::{Reader, Wanted};
+use super::window::{DeadLetters, Run, Window};
+use super::{
+    Acknowledgement, Acquisition, Budget, Key, Outcome, Reply, Settings, ShareMember, Shared, Write, dead_letters,
+};
+use crate::context::Context;
+
+/// Delay before a failed call is repeated.
+const RETRY_DELAY: Micros = Micros::from_millis(100);
+/// The time after which a failed write fails the requests that wait for it.
+const CONFIRMATION_TIMEOUT: Micros = Micros::from_secs(5);
+/// A share partition without requests and pending work is unloaded after this time.
+const IDLE_TIMEOUT: Micros = Micros::from_secs(300);
+/// Runs of offsets that one request acquires or skips per partition.
+const RUNS_MAX: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Loading,
+    /// The state has no start offset. The reset policy may be waiting for a timestamp lookup.
+    Resetting(Option<ReadId>),
+    /// Records can be acquired once this version is stored.
+    Active(u64),
+    /// The state does not exist. Requests fail until the retry time.
+    Uninitialized,
+    /// The state was changed by someone else and must be loaded again.
+    Fenced,
+}
+
+/// A request that waits until `version` is stored.
+#[derive(Debug)]
+struct Confirmation {
+    version: u64,
+    request: RequestId,
+    entry: usize,
+    write: Write,
+    deadline: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct SharePartition {
+    key: Key,
+    state_key: StateKey,
+    coordinator: Option<(TopicId, i32)>,
+    leader_epoch: i32,
+    state_epoch: i32,
+    settings: Settings,
+    /// The metadata offset at which the settings were read.
+    settings_offset: u64,
+    stage: Stage,
+    window: Window,
+    stored_version: u64,
+    /// The read or write in flight, with the version that it stores.
+    call: Option<(CallId, u64)>,
+    /// Set from a failed call until the next successful one.
+    retry_at: Option<Instant>,
+    confirmations: VecDeque<Confirmation>,
+    /// Long polls with their `min_bytes`, oldest first.
+    pub(super) waiters: VecDeque<(RequestId, u64)>,
+    pub(super) reader: Reader,
+    dead_letters: Option<DeadLetters>,
+    dead_letter_call: Option<CallId>,
+    dead_letter_retry_at: Option<Instant>,
+    used_at: Instant,
+    /// The partition's key in the timer set. It may fire early.
+    pub(super) timer: Option<Instant>,
+    pub(super) is_queued: bool,
+    /// The read-ahead memory that is accounted to the partition.
+    pub(super) memory: usize,
+}
+
+impl SharePartition {
+    pub(super) fn new(cx: &Context<'_>, key: Key) -> Self {
+        let (log, settings) = (cx.logs.partition(key.0), Settings::of(cx, &key.1));
+        Self {
+            state_key: StateKey::new(&key.1, log.topic_id, log.index),
+            key,
+            coordinator: None,
+            leader_epoch: log.leader_epoch.0,
+            state_epoch: 0,
+            window: Window::new(Offset(0), &[], cx.now.monotonic, &settings),
+            settings,
+            settings_offset: cx.metadata.image().offset().0,
+            stage: Stage::Loading,
+            stored_version: 0,
+            call: None,
+            retry_at: None,
+            confirmations: VecDeque::new(),
+            waiters: VecDeque::new(),
+            reader: Reader::default(),
+            dead_letters: None,
+            dead_letter_call: None,
+            dead_letter_retry_at: None,
+            used_at: cx.now.monotonic,
+            timer: None,
+            is_queued: false,
+            memory: 0,
+        }
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// Returns the start offset and the numbers of acquired and of unfinished offsets, once they are known.
+    pub(super) fn progress(&self, high_watermark: Offset) -> Option<(Offset, (i64, i64))> {
+        matches!(self.stage, Stage::Active(_)).then(|| (self.window.start(), self.window.count(high_watermark)))
+    }
+
+    /// Applies changes of the configuration and of the log start offset.
+    fn refresh(&mut self, cx: &Context<'_>) {
+        let offset = cx.metadata.image().offset().0;
+        if core::mem::replace(&mut self.settings_offset, offset) != offset {
+            let previous = core::mem::replace(&mut self.settings, Settings::of(cx, &self.key.1));
+            if previous.is_read_committed != self.settings.is_read_committed {
+                self.reader = Reader::default();
+            }
+            self.coordinator = None;
+        }
+        if matches!(self.stage, Stage::Active(_)) {
+            self.window.handle_log_start(cx.logs.log_start_offset(self.key.0));
+        }
+    }
+
+    fn readable_end(&self, cx: &Context<'_>) -> Offset {
+        let log = cx.logs.partition(self.key.0);
+        if self.settings.is_read_committed { replica::last_stable_offset(log) } else { replica::high_watermark(log) }
+    }
+
+    /// Returns the offsets that can be acquired now, if they amount to `min_bytes`.
+    fn next_run(&self, cx: &Context<'_>, min_bytes: u64) -> Option<Run> {
+        let Stage::Active(first_version) = self.stage else { return None };
+        // After a fail-over, an unstored acknowledgement would let its record follow the next one.
+        let required = if self.settings.is_ordered { self.window.version() } else { first_version };
+        if self.stored_version < required || self.retry_at.is_some() {
+            return None;
+        }
+        let end = self.readable_end(cx);
+        let has_enough =
+            |run: &Run| min_bytes <= 1 || cx.logs.partition(self.key.0).available_bytes(run.first, end) >= min_bytes;
+        self.window.next_run(end, &self.settings).filter(has_enough)
+    }
+
+    /// Acquires records within `budget` and subtracts them from it.
+    pub(super) fn acquire(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared,
+        (request, entry): (RequestId, usize),
+        holder: &Arc<ShareMember>,
+        budget: &mut Budget,
+    ) -> Result<Acquisition, ErrorCode> {
+        if self.stage == Stage::Uninitialized {
+            // As in Kafka.
+            return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
+        }
+        self.used_at = cx.now.monotonic;
+        self.refresh(cx);
+        let (mut acquisition, mut sent_end) = (Acquisition::default(), Offset::MIN);
+        let mut last_chunk: Option<Arc<Chunk>> = None;
+        for _ in 0..RUNS_MAX {
+            let is_empty = acquisition.ranges.is_empty();
+            let run = self.next_run(cx, if is_empty { budget.min_bytes } else { 0 });
+            let Some(mut run) = run.filter(|run| budget.records > 0 && (is_empty || !run.is_isolated)) else { break };
+            run.soft_end = run.soft_end.min(run.first + budget.records);
+            if budget.is_strict {
+                run.end = run.soft_end;
+            }
+            let chunk = match last_chunk.take().filter(|chunk| chunk.offsets.contains(&run.first)) {
+                Some(chunk) => chunk,
+                None => match self.read(cx, shared, run.first, run.soft_end, budget.bytes) {
+                    Ok(Some(chunk)) => chunk,
+                    Err(error) if is_empty => return Err(error),
+                    Ok(None) | Err(_) => break,
+                },
+            };
+            match chunk.batches_from(run.first).first() {
+                None => self.window.skip(run.first, chunk.offsets.end),
+                Some(batch) if batch.first > run.first => self.window.skip(run.first, batch.first),
+                Some(batch) if !batch.is_deliverable => self.window.skip(run.first, batch.end),
+                Some(_) => {
+                    let end = take_batches(&chunk, run, budget, &mut sent_end, &mut acquisition);
+                    if end == run.first {
+                        break;
+                    }
+                    let delivery_count =
+                        self.window.acquire(run.first, end, holder, cx.now.monotonic + self.settings.lock_duration);
+                    acquisition.ranges.push(AcquiredRecords {
+                        first_offset: run.first.0,
+                        last_offset: end.0 - 1,
+                        delivery_count,
+                    });
+                    budget.records -= end - run.first;
+                    shared.counts.acquired += (end - run.first) as u64;
+                    if run.is_isolated {
+                        break;
+                    }
+                }
+            }
+            last_chunk = Some(chunk);
+        }
+        acquisition.needs_confirmation = !acquisition.ranges.is_empty() && cx.replicas.is_clustered();
+        if acquisition.needs_confirmation {
+            self.window.raise_version();
+            self.confirm(cx, request, entry, Write::Acquisition);
+        }
+        Ok(acquisition)
+    }
+
+    fn read(
+        &mut self,
+        cx: &mut Context<'_>,
+        shared: &mut Shared,
+        first: Offset,
+        soft_end: Offset,
+        max_bytes: usize,
+    ) -> Result<Option<Arc<Chunk>>, ErrorCode> {
+        let (readable_end, is_read_committed) = (self.readable_end(cx), self.settings.is_read_committed);
+        let read_ahead_bytes = shared.read_ahead_bytes(cx);
+        let wanted = Wanted { first, soft_end, readable_end, max_bytes, read_ahead_bytes, is_read_committed };
+        let result = self.reader.read(cx, self.key.0, wanted);
+        shared.reads.extend(self.reader.in_flight().map(|read| (read, self.key.clone())));
+        result
+    }
+
+    /// Applies acknowledgements. On `Ok`, a [`Reply::Confirmed`] follows.
+    pub(super) fn acknowledge(
+        &mut self,
+        cx: &Context<'_>,
+        shared: &mut Shared,
+        (request, entry): (RequestId, usize),
+        holder: &ShareMember,
+        acknowledgements: &[Acknowledgement],
+    ) -> Result<(), ErrorCode> {
+        if !matches!(self.stage, Stage::Active(_)) {
+            return Err(ErrorCode::INVALID_RECORD_STATE);
+        }
+        self.used_at = cx.now.monotonic;
+        self.refresh(cx);
+        let start = self.window.start();
+        self.window.acknowledge(holder, acknowledgements, cx.now.monotonic, &self.settings)?;
+        for &Acknowledgement { first, end, outcome } in acknowledgements {
+            let counter = match outcome {
+                Outcome::Gap => continue,
+                Outcome::Accept => &mut shared.counts.accepted,
+                Outcome::Release => &mut shared.counts.released,
+                Outcome::Reject => &mut shared.counts.rejected,
+                Outcome::Renew => &mut shared.counts.renewed,
+            };
+            *counter += (end.max(start) - first.max(start)) as u64;
+        }
+        self.confirm(cx, request, entry, Write::Acknowledgement);
+        Ok(())
+    }
+
+    fn confirm(&mut self, cx: &Context<'_>, request: RequestId, entry: usize, write: Write) {
+        let (version, deadline) = (self.window.version(), cx.now.monotonic + CONFIRMATION_TIMEOUT);
+        self.confirmations.push_back(Confirmation { version, request, entry, write, deadline });
+    }
+
+    /// Releases the expired locks, and those whose holder `has_left`.
+    pub(super) fn release(&mut self, cx: &Context<'_>, has_left: impl Fn(&ShareMember) -> bool) {
+        self.refresh(cx);
+        self.window.release(cx.now.monotonic, &self.settings, has_left);
+    }
+
+    pub(super) fn handle_call_result(
+        &mut self,
+        cx: &Context<'_>,
+        shared: &mut Shared,
+        call: CallId,
+        code: ErrorCode,
+        output: Option<CallOutput>,
+    ) {
+        let now = cx.now.monotonic;
+        if self.dead_letter_call.take_if(|expected| *expected == call).is_some() {
+            self.dead_letter_retry_at = (!code.is_none()).then_some(now + RETRY_DELAY);
+            if let Some(DeadLetters { first, end, .. }) = self.dead_letters.take_if(|_| code.is_none()) {
+                self.window.finish_dead_letters(first, end);
+                shared.counts.dead_letters += (end - first) as u64;
+            }
+        }
+        let Some((_, version)) = self.call.take_if(|(expected, _)| *expected == call) else { return };
+        self.retry_at = (!code.is_none()).then_some(now + RETRY_DELAY);
+        match (code, output) {
+            (_, Some(CallOutput::ShareState(state))) => {
+                self.state_epoch = state.state_epoch;
+                self.stage = if state.start_offset < 0 { Stage::Resetting(None) } else { Stage::Active(0) };
+                let start = Offset(state.start_offset.clamp(0, limits::SHARE_START_OFFSET_MAX));
+                self.window = Window::new(start, &state.batches, now, &self.settings);
+                self.window.release(now, &self.settings, |_| false);
+            }
+            (ErrorCode::NONE, _) => self.stored_version = version,
+            (ErrorCode::INVALID_REQUEST, _) if self.stage == Stage::Loading => self.stage = Stage::Uninitialized,
+            (ErrorCode::INVALID_REQUEST | ErrorCode::FENCED_STATE_EPOCH | ErrorCode::FENCED_LEADER_EPOCH, _)
+                if self.stage != Stage::Loading =>
+            {
+                self.stage = Stage::Fenced;
+            }
+            _ => {
+                self.window.mark_all_changed();
+                self.reply(shared, ErrorCode::REQUEST_TIMED_OUT, |it| it.deadline <= now);
+            }
+        }
+    }
+
+    pub(super) fn handle_lookup(
+        &mut self,
+        cx: &Context<'_>,
+        read: ReadId,
+        result: Result<Option<FoundOffset>, ErrorCode>,
+    ) {
+        if self.stage == Stage::Resetting(Some(read)) {
+            self.finish_reset(cx, result.ok().map(|found| found.map(|found| found.offset)));
+        }
+    }
+
+    /// Does the work that has become due. Returns false if the share partition must be unloaded.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> bool {
+        let now = cx.now.monotonic;
+        self.refresh(cx);
+        let may_call = self.call.is_none() && self.retry_at.is_none_or(|at| at <= now);
+        match self.stage {
+            Stage::Loading if may_call => {
+                self.send(cx, shared, StateOperation::Read { leader_epoch: self.leader_epoch })
+            }
+            Stage::Resetting(None) if may_call => self.reset(cx, shared),
+            Stage::Uninitialized if may_call => return false,
+            Stage::Fenced => return false,
+            Stage::Loading | Stage::Resetting(_) | Stage::Active(_) | Stage::Uninitialized => {}
+        }
+        if matches!(self.stage, Stage::Active(_)) {
+            let stored_version = self.stored_version;
+            self.reply(shared, ErrorCode::NONE, |it| it.version <= stored_version);
+            self.send_dead_letters(cx, shared);
+            if may_call && stored_version < self.window.version() {
+                let (state_epoch, leader_epoch, start_offset) =
+                    (self.state_epoch, self.leader_epoch, self.window.start().0);
+                let change =
+                    ShareState { state_epoch, leader_epoch, start_offset, batches: self.window.take_changes() };
+                self.send(cx, shared, StateOperation::Write(change));
+            }
+            self.reader.release_below(self.window.start());
+        }
+        // One at a time: the woken request advances the partition again, whether or not it acquires.
+        let is_ready = |min_bytes| self.stage == Stage::Uninitialized || self.next_run(cx, min_bytes).is_some();
+        if !self.waiters.is_empty() && self.reader.in_flight().is_none() && is_ready(0) {
+            let woken = self.waiters.iter().position(|(_, min_bytes)| is_ready(*min_bytes));
+            shared
+                .replies
+                .extend(woken.and_then(|at| self.waiters.remove(at)).map(|(request, _)| (request, Reply::Wake)));
+        }
+        let has_work = self.stored_version < self.window.version() || self.dead_letters.is_some();
+        if has_work || !self.waiters.is_empty() {
+            self.used_at = now;
+        }
+        now < self.used_at + IDLE_TIMEOUT || self.window.next_deadline().is_some()
+    }
+
+    /// Returns the time at which [`Self::release`] and [`Self::advance`] are due.
+    pub(super) fn next_deadline(&self, now: Instant) -> Instant {
+        let retries = [self.retry_at, self.dead_letter_retry_at].into_iter().flatten().filter(|at| *at > now);
+        retries.fold(self.window.next_deadline().unwrap_or(self.used_at + IDLE_TIMEOUT), Instant::min)
+    }
+
+    /// Fails the unconfirmed requests and wakes the waiting ones.
+    pub(super) fn unload(mut self, shared: &mut Shared) {
+        self.reply(shared, ErrorCode::NOT_LEADER_OR_FOLLOWER, |_| true);
+        shared.replies.extend(self.waiters.iter().map(|(request, _)| (*request, Reply::Wake)));
+    }
+
+    fn reply(&mut self, shared: &mut Shared, code: ErrorCode, is_due: impl Fn(&Confirmation) -> bool) {
+        while let Some(Confirmation { request, entry, write, .. }) = self.confirmations.pop_front_if(|it| is_due(it)) {
+            shared.replies.push_back((request, Reply::Confirmed(entry, write, code)));
+        }
+    }
+
+    fn send(&mut self, cx: &mut Context<'_>, shared: &mut Shared, operation: StateOperation) {
+        self.coordinator = self.coordinator.or_else(|| self.state_key.coordinator(cx.metadata.image()));
+        // Without a state topic, the call fails like one for any unknown partition.
+        let (topic_id, partition) = self.coordinator.unwrap_or_default();
+        let call = Call::ShareState { key: self.state_key.clone(), operation };
+        let call = cx.calls.send(CallOwner::SharePartitions, topic_id, partition, call);
+        self.call = Some((call, self.window.version()));
+        shared.calls.insert(call, self.key.clone());
+    }
+
+    /// Applies `share.auto.offset.reset`.
+    fn reset(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
+        let log = self.key.0;
+        let found = match self.settings.offset_reset {
+            ShareOffsetReset::Earliest => Some(Some(cx.logs.log_start_offset(log))),
+            _ if cx.replicas.is_high_watermark_stale(cx.logs, log) => None,
+            ShareOffsetReset::Latest => Some(None),
+            ShareOffsetReset::ByDuration(ms) => {
+                let target = TimestampTarget::At(cx.now.wall_ms.saturating_sub(ms).max(0));
+                match replica::lookup_timestamp(cx.logs, log, target, cx.actions) {
+                    Lookup::Done(found) => Some(found.map(|found| found.offset)),
+                    Lookup::Failed(_) => None,
+                    Lookup::Pending(read) => {
+                        shared.reads.insert(read, self.key.clone());
+                        self.stage = Stage::Resetting(Some(read));
+                        return;
+                    }
+                }
+            }
+        };
+        self.finish_reset(cx, found);
+    }
+
+    /// `found` is `None` if the reset must be retried, and `Some(None)` for the end of the log.
+    fn finish_reset(&mut self, cx: &Context<'_>, found: Option<Option<Offset>>) {
+        self.retry_at = found.is_none().then_some(cx.now.monotonic + RETRY_DELAY);
+        self.stage = Stage::Resetting(None);
+        if let Some(start) = found {
+            self.window = Window::new(start.unwrap_or(self.readable_end(cx)), &[], cx.now.monotonic, &self.settings);
+            self.window.raise_version();
+            self.stage = Stage::Active(self.window.version());
+        }
+    }
+
+    fn send_dead_letters(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
+        if self.dead_letters.is_none() && self.call.is_none() {
+            self.dead_letters = self.window.dead_letters();
+        }
+        let is_due =
+            self.dead_letter_call.is_none() && self.dead_letter_retry_at.is_none_or(|at| at <= cx.now.monotonic);
+        let Some(mut letters) = self.dead_letters.filter(|_| is_due) else { return };
+        let name = self.settings.dead_letter_topic.as_deref().unwrap_or_default();
+        let destination = match dead_letters::destination(cx, name, self.state_key.partition) {
+            Ok(destination) => destination,
+            Err(reason) => {
+                if shared.may_warn(cx) {
+                    let group = &self.key.1;
+                    cx.log(
+                        LogLevel::Warn,
+                        format!("group {group}: not writing dead letters to topic {name}: {reason}"),
+                    );
+                }
+                self.dead_letters = None;
+                return self.window.finish_dead_letters(letters.first, letters.end);
+            }
+        };
+        let (log_start, mut source) = (cx.logs.log_start_offset(self.key.0), None);
+        if letters.first < log_start {
+            letters.end = letters.end.min(log_start);
+        } else if self.settings.copies_dead_letters {
+            if letters.first >= self.readable_end(cx) {
+                self.dead_letter_retry_at = Some(cx.now.monotonic + RETRY_DELAY);
+                return;
+            }
+            // An unreadable record must not block the partition, so it is written without its contents.
+            match self.read(cx, shared, letters.first, letters.first + 1, 0) {
+                Ok(None) => return,
+                chunk => source = chunk.ok().flatten(),
+            }
+        }
+        let (batch, end) = dead_letters::build(cx, (self.key.0, &self.key.1), letters, source.as_deref(), destination);
+        let call = Call::AppendDeadLetters { batch };
+        let call = cx.calls.send(CallOwner::SharePartitions, destination.topic_id, destination.partition, call);
+        (self.dead_letters, self.dead_letter_call) = (Some(DeadLetters { end, ..letters }), Some(call));
+        shared.calls.insert(call, self.key.clone());
+    }
+}
+
+/// Adds the batches of a run to `acquisition` while they are consecutive and fit. Batches that end at or before
+/// `sent_end` are already included. Returns the end of the offsets to acquire.
+fn take_batches(
+    chunk: &Chunk,
+    run: Run,
+    budget: &mut Budget,
+    sent_end: &mut Offset,
+    acquisition: &mut Acquisition,
+) -> Offset {
+    let (mut end, mut bytes) = (run.first, None);
+    for batch in chunk.batches_from(run.first) {
+        if batch.first > end || !batch.is_deliverable || end >= run.soft_end {
+            break;
+        }
+        if batch.end > *sent_end {
+            if batch.bytes.len() > budget.bytes && !budget.is_untouched {
+                break;
+            }
+            (budget.bytes, budget.is_untouched) = (budget.bytes.saturating_sub(batch.bytes.len()), false);
+            bytes.get_or_insert(batch.bytes.clone()).end = batch.bytes.end;
+            *sent_end = batch.end;
+        }
+        end = batch.end.min(run.end);
+    }
+    acquisition.records.extend(chunk.slice(bytes.unwrap_or_default()));
+    end
+}

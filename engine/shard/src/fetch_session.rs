@@ -1,0 +1,401 @@
+//! Incremental fetch sessions (KIP-227): a cache of each client's partitions, so that requests and responses carry only
+//! changes.
+//!
+//! Invariants:
+//! - A request with an unexpected epoch is rejected without changing the session.
+//! - A partition that returned records or an error moves to the end of the fetch order, so that none starves under a
+//!   small `max_bytes`.
+//! - A session belongs to the principal that created it. For any other, it does not exist.
+//! - Sessions and cached partitions are bounded. Clients beyond the limits are served without a session.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+
+use corelog_base::limits;
+use corelog_base::types::{LeaderEpoch, Offset, Principal};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use smallvec::SmallVec;
+
+/// The session id of a sessionless fetch.
+pub(crate) const NO_SESSION: i32 = 0;
+/// Requests a new session.
+const INITIAL_EPOCH: i32 = 0;
+/// Closes the session, if any, and fetches without one.
+const FINAL_EPOCH: i32 = -1;
+
+/// Identifies a topic: by id from Fetch v13, by name before.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TopicKey {
+    Id(TopicId),
+    Name(Arc<str>),
+}
+
+/// The partitions of a fetch. A single partition needs no allocation.
+pub(crate) type FetchPartitions = SmallVec<[FetchPartition; 1]>;
+
+/// The fetch parameters of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FetchPartition {
+    pub(crate) topic: TopicKey,
+    pub(crate) partition: i32,
+    pub(crate) fetch_offset: Offset,
+    pub(crate) max_bytes: i32,
+    /// The leader epoch known to the client, or -1.
+    pub(crate) current_leader_epoch: LeaderEpoch,
+    /// The leader epoch of the client's last fetched record, or -1.
+    pub(crate) last_fetched_epoch: LeaderEpoch,
+}
+
+/// The response fields that determine whether an incremental response includes a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PartitionResponseState {
+    pub(crate) error: ErrorCode,
+    pub(crate) high_watermark: Offset,
+    pub(crate) last_stable_offset: Offset,
+    pub(crate) log_start_offset: Offset,
+    pub(crate) has_records: bool,
+    /// Whether the response has a diverging epoch or a preferred read replica.
+    pub(crate) is_redirected: bool,
+}
+
+/// The session mode of one fetch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FetchContext {
+    Sessionless,
+    /// A full fetch that creates a session if the cache has capacity.
+    Full {
+        uses_topic_ids: bool,
+        owner: Principal,
+    },
+    /// An incremental fetch, whose response contains only changed partitions.
+    Incremental {
+        id: i32,
+        /// The session's epoch after this request. If it has advanced further, the request was superseded.
+        epoch: i32,
+    },
+}
+
+/// The session fields of a Fetch request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SessionRequest<'a> {
+    /// The session id, or [`NO_SESSION`].
+    pub(crate) id: i32,
+    pub(crate) epoch: i32,
+    pub(crate) uses_topic_ids: bool,
+    pub(crate) principal: &'a Principal,
+}
+
+/// The fetch session cache of a shard.
+#[derive(Debug)]
+pub(crate) struct FetchSessions {
+    slots_max: usize,
+    sessions: BTreeMap<i32, FetchSession>,
+    /// Session ids ordered by time of last use.
+    by_last_use: BTreeSet<(u64, i32)>,
+    /// Ids of the sessions old enough to be evicted by a larger one, ordered by size.
+    evictable: BTreeSet<(usize, i32)>,
+    partitions: usize,
+    random: SplitMix64,
+}
+
+#[derive(Debug)]
+struct FetchSession {
+    owner: Principal,
+    uses_topic_ids: bool,
+    created_ms: u64,
+    last_used_ms: u64,
+    /// The epoch expected in the next request.
+    epoch: i32,
+    /// Partitions in fetch order.
+    order: BTreeMap<u64, CachedPartition>,
+    /// Each partition's key in `order`.
+    positions: BTreeMap<(TopicKey, i32), u64>,
+    next_position: u64,
+    /// The partition count included in the cache's total.
+    cached_size: usize,
+    is_evictable: bool,
+}
+
+#[derive(Debug)]
+struct CachedPartition {
+    requested: FetchPartition,
+    /// The value last sent; -1 initially and after an error.
+    high_watermark: Offset,
+    last_stable_offset: Offset,
+    log_start_offset: Offset,
+}
+
+impl FetchSessions {
+    /// Creates a cache of at most `slots_max` sessions. `seed` determines their ids.
+    pub(crate) fn new(slots_max: usize, seed: u64) -> Self {
+        Self {
+            slots_max,
+            sessions: BTreeMap::new(),
+            by_last_use: BTreeSet::new(),
+            evictable: BTreeSet::new(),
+            partitions: 0,
+            random: SplitMix64::seed_from_u64(seed),
+        }
+    }
+
+    /// Applies a request to its session. `partitions` holds the request's partitions on entry, and all partitions to
+    /// read, in fetch order, on return.
+    pub(crate) fn begin(
+        &mut self,
+        now_ms: u64,
+        request: SessionRequest<'_>,
+        partitions: &mut FetchPartitions,
+        forgotten: impl Iterator<Item = (TopicKey, i32)>,
+    ) -> Result<FetchContext, ErrorCode> {
+        let session = self.sessions.get_mut(&request.id).filter(|session| session.owner == *request.principal);
+        if request.epoch == INITIAL_EPOCH || request.epoch == FINAL_EPOCH {
+            if session.is_some() {
+                self.remove(request.id);
+            }
+            return Ok(match request.epoch {
+                FINAL_EPOCH => FetchContext::Sessionless,
+                _ => FetchContext::Full { uses_topic_ids: request.uses_topic_ids, owner: request.principal.clone() },
+            });
+        }
+        let Some(session) = session else {
+            return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        };
+        if session.epoch != request.epoch {
+            return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
+        }
+        if session.uses_topic_ids != request.uses_topic_ids {
+            return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
+        }
+        session.update(partitions, forgotten);
+        let size = session.order.len();
+        let others = self.partitions - session.cached_size;
+        if size > limits::FETCH_SESSION_PARTITIONS_MAX || others + size > limits::FETCH_SESSIONS_PARTITIONS_MAX {
+            // The client retries with a full fetch, which is served without a session.
+            self.remove(request.id);
+            return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        }
+        if size == 0 {
+            self.remove(request.id);
+            return Ok(FetchContext::Sessionless);
+        }
+        session.epoch = next_epoch(session.epoch);
+        let epoch = session.epoch;
+        partitions.clear();
+        partitions.extend(session.order.values().map(|cached| cached.requested.clone()));
+        self.touch(request.id, now_ms);
+        Ok(FetchContext::Incremental { id: request.id, epoch })
+    }
+
+    /// Records a response, in which `state[i]` describes `partitions[i]`, and returns its session id. For an
+    /// incremental fetch, clears `send[i]` if the partition is unchanged.
+    pub(crate) fn finish(
+        &mut self,
+        now_ms: u64,
+        context: &FetchContext,
+        partitions: &[FetchPartition],
+        state: &[PartitionResponseState],
+        send: &mut [bool],
+    ) -> Result<i32, ErrorCode> {
+        assert!(partitions.len() == state.len() && state.len() == send.len(), "one entry per partition");
+        match *context {
+            FetchContext::Sessionless => Ok(NO_SESSION),
+            FetchContext::Full { uses_topic_ids, ref owner } => {
+                Ok(self.create(now_ms, owner, uses_topic_ids, partitions, state))
+            }
+            FetchContext::Incremental { id, epoch } => {
+                let session = self.sessions.get_mut(&id).filter(|session| session.epoch == epoch);
+                let session = session.ok_or(ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
+                for ((requested, state), send) in partitions.iter().zip(state).zip(send) {
+                    *send = session.must_respond(requested, *state);
+                }
+                Ok(id)
+            }
+        }
+    }
+
+    /// Returns the numbers of sessions and cached partitions.
+    #[cfg(test)]
+    fn size(&self) -> (usize, usize) {
+        (self.sessions.len(), self.partitions)
+    }
+
+    fn create(
+        &mut self,
+        now_ms: u64,
+        owner: &Principal,
+        uses_topic_ids: bool,
+        partitions: &[FetchPartition],
+        state: &[PartitionResponseState],
+    ) -> i32 {
+        if partitions.is_empty() || partitions.len() > limits::FETCH_SESSION_PARTITIONS_MAX {
+            return NO_SESSION;
+        }
+        let is_full = |cache: &Self| {
+            cache.sessions.len() >= cache.slots_max
+                || cache.partitions + partitions.len() > limits::FETCH_SESSIONS_PARTITIONS_MAX
+        };
+        if self.slots_max == 0 || is_full(self) && !self.evict_one(now_ms, partitions.len()) || is_full(self) {
+            return NO_SESSION;
+        }
+        let mut session = FetchSession {
+            owner: owner.clone(),
+            uses_topic_ids,
+            created_ms: now_ms,
+            last_used_ms: now_ms,
+            epoch: next_epoch(INITIAL_EPOCH),
+            order: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            next_position: 0,
+            cached_size: 0,
+            is_evictable: false,
+        };
+        for (requested, state) in partitions.iter().zip(state) {
+            session.add(requested.clone(), *state);
+        }
+        let id = self.unused_id();
+        self.sessions.insert(id, session);
+        self.by_last_use.insert((now_ms, id));
+        self.touch(id, now_ms);
+        id
+    }
+
+    /// Evicts a stale session, or else an evictable one with fewer than `size` partitions. Returns whether it found
+    /// one.
+    fn evict_one(&mut self, now_ms: u64, size: usize) -> bool {
+        let Some(&(last_used_ms, oldest)) = self.by_last_use.first() else { return false };
+        if now_ms.saturating_sub(last_used_ms) > limits::FETCH_SESSION_EVICTION_MS {
+            self.remove(oldest);
+            return true;
+        }
+        match self.evictable.first() {
+            Some(&(smallest, id)) if smallest < size => {
+                self.remove(id);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Marks a session as used and updates the eviction indexes.
+    fn touch(&mut self, id: i32, now_ms: u64) {
+        let session = self.sessions.get_mut(&id).expect("the session exists");
+        self.by_last_use.remove(&(session.last_used_ms, id));
+        session.last_used_ms = now_ms;
+        self.by_last_use.insert((now_ms, id));
+        if session.is_evictable {
+            self.evictable.remove(&(session.cached_size, id));
+        }
+        self.partitions = self.partitions - session.cached_size + session.order.len();
+        session.cached_size = session.order.len();
+        session.is_evictable = now_ms.saturating_sub(session.created_ms) > limits::FETCH_SESSION_EVICTION_MS;
+        if session.is_evictable {
+            self.evictable.insert((session.cached_size, id));
+        }
+    }
+
+    fn remove(&mut self, id: i32) {
+        let Some(session) = self.sessions.remove(&id) else { return };
+        self.by_last_use.remove(&(session.last_used_ms, id));
+        if session.is_evictable {
+            self.evictable.remove(&(session.cached_size, id));
+        }
+        self.partitions -= session.cached_size;
+    }
+
+    /// Draws a positive id that is not in use.
+    fn unused_id(&mut self) -> i32 {
+        loop {
+            let id = (self.random.next_u64() & 0x7fff_ffff) as i32;
+            if id != NO_SESSION && !self.sessions.contains_key(&id) {
+                return id;
+            }
+        }
+    }
+}
+
+impl FetchSession {
+    fn update(&mut self, updates: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
+        for requested in updates {
+            match self.positions.get(&key(requested)) {
+                Some(position) => {
+                    self.order.get_mut(position).expect("positions index the fetch order").requested = requested.clone()
+                }
+                None => {
+                    let initial = PartitionResponseState {
+                        error: ErrorCode::NONE,
+                        high_watermark: Offset::NONE,
+                        last_stable_offset: Offset::NONE,
+                        log_start_offset: Offset::NONE,
+                        has_records: false,
+                        is_redirected: false,
+                    };
+                    self.add(requested.clone(), initial);
+                }
+            }
+        }
+        for key in forgotten {
+            if let Some(position) = self.positions.remove(&key) {
+                self.order.remove(&position);
+            }
+        }
+    }
+
+    /// Appends a partition with the state last sent for it, replacing any earlier entry.
+    fn add(&mut self, requested: FetchPartition, state: PartitionResponseState) {
+        let high_watermark = if state.error.is_none() { state.high_watermark } else { Offset::NONE };
+        if let Some(position) = self.positions.insert(key(&requested), self.next_position) {
+            self.order.remove(&position);
+        }
+        self.order.insert(
+            self.next_position,
+            CachedPartition {
+                requested,
+                high_watermark,
+                last_stable_offset: state.last_stable_offset,
+                log_start_offset: state.log_start_offset,
+            },
+        );
+        self.next_position += 1;
+    }
+
+    /// Returns whether the response must include the partition, and updates the cached state.
+    fn must_respond(&mut self, requested: &FetchPartition, state: PartitionResponseState) -> bool {
+        // A later request may have removed the partition.
+        let Some(position) = self.positions.get(&key(requested)).copied() else { return false };
+        let cached = self.order.get_mut(&position).expect("positions index the fetch order");
+        let is_error = !state.error.is_none();
+        let changed = state.has_records
+            || state.is_redirected
+            || is_error
+            || cached.high_watermark != state.high_watermark
+            || cached.last_stable_offset != state.last_stable_offset
+            || cached.log_start_offset != state.log_start_offset;
+        // Ensures that the first response after an error includes the partition.
+        cached.high_watermark = if is_error { Offset::NONE } else { state.high_watermark };
+        cached.last_stable_offset = state.last_stable_offset;
+        cached.log_start_offset = state.log_start_offset;
+        // Failing partitions rotate too, or they would use up the byte limit of every fetch.
+        if state.has_records || is_error {
+            let cached = self.order.remove(&position).expect("looked up above");
+            self.positions.insert(key(&cached.requested), self.next_position);
+            self.order.insert(self.next_position, cached);
+            self.next_position += 1;
+        }
+        changed
+    }
+}
+
+fn key(requested: &FetchPartition) -> (TopicKey, i32) {
+    (requested.topic.clone(), requested.partition)
+}
+
+/// Increments an epoch, wrapping to 1 because 0 requests a new session.
+fn next_epoch(epoch: i32) -> i32 {
+    if epoch == i32::MAX { 1 } else { epoch + 1 }
+}
+
+#[cfg(test)]
+mod tests;

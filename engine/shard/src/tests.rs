@@ -1,0 +1,9 @@
+//! Tests of the lower crates that need a whole shard or cluster.
+
+mod cluster;
+mod compaction;
+mod control;
+mod groups;
+mod producer_limit;
+mod transactions;
+mod writeback;

@@ -1,0 +1,145 @@
+//! Tests of the producer limit.
+
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_base::io::LogLevel;
+use corelog_base::types::{Now, Offset};
+use corelog_storage::{FollowerAppendError, PartitionId};
+use corelog_wire::api::produce::ProduceResponse;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
+
+use crate::server::testing::{TestBroker, decode};
+
+const LIMIT: i64 = 16;
+const WINDOW_MS: u64 = 600_000;
+/// Far older than `producer.id.expiration.ms`.
+const OLD_MS: i64 = 1_000;
+
+struct Fixture {
+    host: TestBroker,
+    log: PartitionId,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let mut host =
+            TestBroker::with(|config| config.set("corelog.producer.states.max", &LIMIT.to_string()).unwrap());
+        let topic = host.create_topic("t", 1, &[("retention.ms", "-1")]);
+        let log = host.partition(topic, 0);
+        Self { host, log }
+    }
+
+    /// Produces one record, and returns its offset.
+    fn write(&mut self, producer: i64, sequence: i32, timestamp: i64) -> Result<i64, ErrorCode> {
+        let id = self.host.open(1);
+        self.host.send_produce(id, "t", 1, &batch(producer, sequence, timestamp));
+        self.host.commit();
+        let reply = self.host.reply(id);
+        self.host.disconnect(id);
+
+        let response: ProduceResponse<'_> = decode(ApiKey::Produce, 12, &reply);
+        let result = response.responses.first().unwrap().partition_responses.first().unwrap();
+        if result.error_code.is_none() { Ok(result.base_offset) } else { Err(result.error_code) }
+    }
+
+    /// Appends a producer's first record as a follower.
+    fn copy(&mut self, producer: i64, timestamp: i64) -> Result<(), FollowerAppendError> {
+        let mut bytes = batch(producer, 0, timestamp);
+        let log = self.host.logs().partition(self.log);
+        bytes[..8].copy_from_slice(&log.log_end.0.to_be_bytes());
+        bytes[12..16].copy_from_slice(&log.leader_epoch.0.to_be_bytes());
+
+        let now = Now { monotonic: self.host.now.monotonic, wall_ms: timestamp };
+        let (batch, _) = RecordBatch::split_from(&bytes).unwrap();
+        self.host.logs().append_as_follower(now, self.log, &batch)?;
+        self.host.tick();
+        self.host.commit();
+        Ok(())
+    }
+
+    fn known(&mut self) -> Vec<i64> {
+        self.host.logs().partition(self.log).producers.iter().map(|(id, _)| id).collect()
+    }
+}
+
+fn batch(producer: i64, sequence: i32, timestamp: i64) -> Vec<u8> {
+    let mut builder = BatchBuilder::new().producer(producer, 0, sequence);
+    builder.append(&NewRecord { timestamp, value: Some(b"v"), ..Default::default() });
+    builder.build()
+}
+
+#[test]
+fn new_producers_are_refused_while_all_others_may_retry() {
+    let mut it = Fixture::new();
+    for producer in 0..LIMIT {
+        assert_eq!(it.write(producer, 0, OLD_MS), Ok(producer));
+    }
+    it.host.advance_ms(WINDOW_MS - 1_000);
+    assert_eq!(it.write(LIMIT, 0, OLD_MS), Err(ErrorCode::NOT_ENOUGH_REPLICAS));
+    assert_eq!(it.write(0, 0, OLD_MS), Ok(0), "the retry is recognized");
+    assert_eq!(it.write(1, 1, OLD_MS), Ok(LIMIT), "known producers continue");
+    let is_warning = |(level, text): &&(LogLevel, String)| *level == LogLevel::Warn && text.contains("refusing new");
+    assert!(it.host.messages.iter().any(|message| is_warning(&message)), "{:?}", it.host.messages);
+
+    it.host.advance_ms(WINDOW_MS / 16);
+    assert_eq!(it.write(LIMIT, 1, OLD_MS), Err(ErrorCode::NOT_ENOUGH_REPLICAS), "it must not overtake the first");
+    assert_eq!(it.write(LIMIT, 0, OLD_MS), Ok(LIMIT + 1));
+    assert_eq!(it.known(), [1, LIMIT]);
+    assert_eq!(it.write(3, 1, OLD_MS), Ok(LIMIT + 2), "an evicted producer can continue its sequence");
+}
+
+#[test]
+fn short_lived_producers_are_accepted_across_restarts() {
+    let mut it = Fixture::new();
+    for producer in 0..100 {
+        assert_eq!(it.write(producer, 0, it.host.now.wall_ms), Ok(producer));
+        if producer % 30 == 29 {
+            // The journal brings back the evicted producers.
+            let wall_ms = it.host.now.wall_ms;
+            it.host.restart();
+            it.host.now.wall_ms = wall_ms;
+            assert_eq!(it.write(producer, 0, wall_ms), Ok(producer));
+        }
+        it.host.advance_ms(WINDOW_MS / 4);
+    }
+}
+
+#[test]
+fn old_timestamps_expire_a_producer_only_after_the_retry_window() {
+    let mut it = Fixture::new();
+    assert_eq!(it.write(1, 0, OLD_MS), Ok(0));
+    it.host.advance_ms(WINDOW_MS - 1_000);
+    assert_eq!(it.known(), [1]);
+    it.host.advance_ms(WINDOW_MS);
+    assert!(it.known().is_empty());
+}
+
+#[test]
+fn follower_waits_instead_of_evicting() {
+    let mut it = Fixture::new();
+    let followed = LIMIT * 3 / 2;
+    for producer in 0..followed {
+        let end = it.host.logs().log_end_offset(it.log);
+        it.host.logs().set_replicated_end(it.log, end);
+        assert_eq!(it.copy(producer, producer * WINDOW_MS as i64), Ok(()));
+    }
+    assert_eq!(it.copy(followed, OLD_MS), Err(FollowerAppendError::TooManyProducers));
+    assert_eq!(it.known().len() as i64, followed);
+
+    it.host.advance_ms(WINDOW_MS);
+    assert_eq!(it.copy(followed, OLD_MS), Ok(()));
+}
+
+#[test]
+fn follower_copies_a_long_history_without_waiting() {
+    let mut it = Fixture::new();
+    it.host.logs().set_replicated_end(it.log, Offset(100));
+    for producer in 0..100 {
+        assert_eq!(it.copy(producer, producer * WINDOW_MS as i64 / 4), Ok(()));
+    }
+    let known = it.known();
+    assert!(known.len() < LIMIT as usize && known.ends_with(&[96, 97, 98, 99]), "{known:?}");
+}

@@ -1,0 +1,398 @@
+//! The append path of leaders and followers, and the advance of each log's durable end offset.
+//!
+//! Invariants: an append enters the tail cache and a journal commit in the same call, so recovery reproduces the
+//! in-memory state. The durable end offset passes a batch only after its commit has reached the batch's durability
+//! level.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset};
+use corelog_wire::record_batch::{self, ControlType, HeaderPatch, RecordBatch, TimestampType, Validated};
+
+use crate::disk_space::DiskSpace;
+use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::log::producer_state::{BatchKind, LastWrite, ProducerBatch, SequenceCheck};
+use crate::log::segment::can_span;
+use crate::partitions::Partitions;
+use crate::producer_limit::ProducerLimit;
+use crate::refusals::Refusals;
+use crate::tail_cache::TailCache;
+use crate::writeback::WriteBack;
+use crate::{
+    AckPoint, AppendError, Appended, Durability, FollowerAppendError, JournalWatermarks, LogEvents, Marker, PartitionId,
+};
+
+/// Position of the CRC in a record batch header.
+const CRC_FIELD: Range<usize> = 17..21;
+
+/// A batch whose header has its final offsets and leader epoch.
+struct StampedBatch<'a> {
+    new: NewBatch,
+    pieces: [&'a [u8]; 2],
+    leader_epoch: LeaderEpoch,
+    records: u64,
+    /// The base offset, if compaction has removed records from the batch or directly before it.
+    after_gap: Option<Offset>,
+    /// Whether its producer wrote it at an unknown earlier time.
+    is_historic: bool,
+}
+
+/// The parts of the store that appends borrow.
+pub(crate) struct AppendContext<'a> {
+    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) journal: &'a mut Journal,
+    pub(crate) tails: &'a mut TailCache,
+    pub(crate) disk: &'a mut DiskSpace,
+    pub(crate) producer_limit: &'a mut ProducerLimit,
+    pub(crate) refusals: &'a mut Refusals,
+    pub(crate) write_back: &'a mut WriteBack,
+    pub(crate) events: &'a mut LogEvents,
+}
+
+/// Appends batches and tracks them until they reach their durability level.
+pub(crate) struct Appender {
+    /// Partitions whose durable end may advance once a journal sequence is synced.
+    awaiting_durable: VecDeque<(u64, PartitionId)>,
+    /// Likewise, once a sequence is written.
+    awaiting_written: VecDeque<(u64, PartitionId)>,
+    /// Scratch buffer, empty between appends.
+    slices: Vec<Bytes>,
+    /// Deadline for the journal sync required by `flush.ms`.
+    pub(crate) flush_due: Option<Instant>,
+    /// The journal's progress as last reported.
+    pub(crate) reached: JournalWatermarks,
+}
+
+impl Appender {
+    pub(crate) fn new(reached: JournalWatermarks) -> Self {
+        let (awaiting_durable, awaiting_written) = (VecDeque::new(), VecDeque::new());
+        Self { awaiting_durable, awaiting_written, slices: Vec::new(), flush_due: None, reached }
+    }
+
+    /// See [`crate::LogStore::append`]. With `is_reserved`, the free disk space is not checked.
+    #[inline]
+    pub(crate) fn append(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        validated: &Validated,
+        is_reserved: bool,
+        cx: &mut AppendContext<'_>,
+    ) -> Result<Appended, AppendError> {
+        assert!(validated.size == batch.size(), "the validation result belongs to this batch");
+        assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
+        let producer = ProducerBatch::of(batch);
+        let partition = &cx.partitions[id];
+        assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
+        if let Some(producer) = producer {
+            match partition.producers.check(producer) {
+                Ok(SequenceCheck::New) => {}
+                // Offset commits have no sequence. Their number is limited by that of the open transactions.
+                Ok(SequenceCheck::UnknownProducer) if producer.base_sequence < 0 => {}
+                Ok(SequenceCheck::UnknownProducer) => {
+                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    if cx.producer_limit.is_full() || partition.refuses_new_producers {
+                        return Err(AppendError::TooManyProducers);
+                    }
+                }
+                Ok(SequenceCheck::Duplicate(original)) => {
+                    return Ok(Appended {
+                        base_offset: original.base_offset,
+                        log_append_time_ms: append_time(partition, original.timestamp_ms),
+                        log_start_offset: partition.log_start,
+                        ack: partition.durable_at,
+                    });
+                }
+                // After a fail-over, a client may send any number of batches to the new leader while an earlier one awaits
+                // its timeout at the old one. It would retry that batch until its delivery timeout.
+                Err(_) if partition.is_replicated && partition.producers.is_earlier_duplicate(producer) => {
+                    let (log_start_offset, ack) = (partition.log_start, partition.durable_at);
+                    return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
+                }
+                Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
+                    cx.refusals.check(now.monotonic, partition, producer)?;
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if validated.is_transactional
+            && partition.open_transaction(validated.producer_id).is_none()
+            && !cx.producer_limit.can_open(cx.partitions)
+        {
+            return Err(AppendError::TooManyTransactions);
+        }
+        if !is_reserved {
+            cx.disk.check_append(validated.size)?;
+        }
+        if lacks_journal_files(cx.journal, validated.size) {
+            return Err(AppendError::DiskFull);
+        }
+        let partition = &mut cx.partitions[id];
+        let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
+        let patch = HeaderPatch {
+            base_offset: base_offset.0,
+            leader_epoch: leader_epoch.0,
+            timestamp: validated.timestamp_patch,
+        };
+        let header = record_batch::patched_header(batch, &patch);
+        let crc = u32::from_be_bytes(header[CRC_FIELD].try_into().expect("the field has four bytes"));
+        let pieces: [&[u8]; 2] = [&header, batch.payload()];
+        let new = NewBatch {
+            size: u32::try_from(validated.size).expect("a frame is shorter than 2^31"),
+            last_offset_delta: validated.last_offset_delta,
+            max_timestamp_ms: validated.max_timestamp,
+            max_timestamp_delta: validated.offset_delta_of_max_timestamp,
+            crc,
+            producer,
+        };
+        partition.counts.produce_requests += 1;
+        if partition.is_replicated {
+            cx.events.appended.push(id);
+        }
+        let records = validated.record_count.unsigned_abs().into();
+        partition.counts.bytes_in += u64::from(new.size);
+        partition.counts.records_in += records;
+        Ok(self.store(
+            now,
+            id,
+            StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false },
+            cx,
+        ))
+    }
+
+    /// Appends a marker that passed the checks of [`crate::LogStore::append_marker`].
+    pub(crate) fn append_marker(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        marker: Marker,
+        cx: &mut AppendContext<'_>,
+    ) -> Appended {
+        let Marker { producer_id, producer_epoch, coordinator_epoch, .. } = marker;
+        let outcome = if marker.is_commit { ControlType::Commit } else { ControlType::Abort };
+        let mut bytes = record_batch::end_transaction_marker(
+            outcome,
+            producer_id,
+            producer_epoch.0,
+            coordinator_epoch,
+            now.wall_ms,
+        );
+        let log = &cx.partitions[id];
+        let leader_epoch = log.leader_epoch;
+        let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, now.wall_ms));
+        let patch = HeaderPatch { base_offset: log.log_end.0, leader_epoch: leader_epoch.0, timestamp };
+        let header = record_batch::patched_header(&RecordBatch::split_from(&bytes).expect("it is valid").0, &patch);
+        bytes[..header.len()].copy_from_slice(&header);
+        let (batch, _) = RecordBatch::split_from(&bytes).expect("it is valid");
+        cx.events.appended.extend(log.is_replicated.then_some(id));
+        let (new, pieces) = (NewBatch::of(&batch), [batch.header(), batch.payload()]);
+        self.store(
+            now,
+            id,
+            StampedBatch { new, pieces, leader_epoch, records: 1, after_gap: None, is_historic: false },
+            cx,
+        )
+    }
+
+    /// See [`crate::LogStore::append_as_follower`] and [`Self::append`].
+    #[inline]
+    pub(crate) fn append_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        is_reserved: bool,
+        cx: &mut AppendContext<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let log = &mut cx.partitions[id];
+        let (base, next) = (Offset(batch.base_offset()), Offset(batch.next_offset()));
+        let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
+        if !batch.has_valid_crc() {
+            return Err(FollowerAppendError::Checksum);
+        }
+        if base < log.log_end || base == next || !can_span(base, next) {
+            return Err(FollowerAppendError::Offset);
+        }
+        if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
+            return Err(FollowerAppendError::LeaderEpoch);
+        }
+        if batch.size() > log.config.stored_batch_bytes_max() || !cx.journal.geometry().can_hold(batch.size()) {
+            return Err(FollowerAppendError::TooLarge);
+        }
+        if lacks_journal_files(cx.journal, batch.size()) {
+            return Err(FollowerAppendError::DiskFull);
+        }
+        if !is_reserved {
+            cx.disk.check_append(batch.size()).map_err(|_| FollowerAppendError::DiskFull)?;
+        }
+        if cx.producer_limit.is_full_for_followers()
+            && batch.producer_id() >= 0
+            && batch.base_sequence() >= 0
+            && !log.producers.contains(batch.producer_id())
+        {
+            return Err(FollowerAppendError::TooManyProducers);
+        }
+        // A batch that is committed without this replica, or imported, may be of any age.
+        let is_historic = base < log.replicated_end || log.config.is_migrating;
+        let is_sparse = base > log.log_end || i64::from(batch.record_count()) < next - base;
+        let after_gap = is_sparse.then_some(base);
+        if base > log.log_end && !can_span(log.active().base_offset, next) {
+            log.roll_at(base, now.wall_ms);
+            cx.tails.closed_chunks.push(id, 1);
+            cx.tails.dirty_bytes += log.tail.segment_memory();
+        }
+        let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
+        let pieces = [batch.header(), batch.payload()];
+        Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
+    }
+
+    /// Adds a batch to the journal and the tail. Inlined so that the leader's path has no gap handling.
+    #[inline(always)]
+    fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
+        let StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic } = batch;
+        let (partition, size) = (&mut cx.partitions[id], new.size as usize);
+        assert!(!partition.is_truncating, "nothing is appended during a truncation");
+        if partition.roll_if_due(&new, now.wall_ms) {
+            cx.tails.closed_chunks.push(id, 1);
+            cx.tails.dirty_bytes += partition.tail.segment_memory();
+        }
+        if let Some(offset) = after_gap {
+            partition.skip_to(offset);
+        }
+        let base_offset = partition.log_end;
+        let mut level = partition.next_durability(records);
+        match new.producer {
+            None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
+            Some(ProducerBatch { kind: BatchKind::Transactional, producer_id, base_sequence, .. }) => {
+                // An offset commit has no sequence. It must not be lost if the transaction's records survive.
+                if base_sequence < 0 {
+                    level = Durability::Fsync;
+                }
+                cx.producer_limit.add_open(partition.open_transaction(producer_id).is_none().into());
+            }
+            Some(ProducerBatch { kind: BatchKind::Marker { .. }, .. }) => {
+                partition.unstable_markers.drop_before(partition.durable_end.min(partition.replicated_end));
+                // The coordinator does not resend an acknowledged marker, so losing it would leave the transaction open.
+                level = Durability::Fsync;
+            }
+        }
+        if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
+            let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
+            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
+        }
+        let entry = NewEntry {
+            kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
+            level,
+            topic_id: partition.topic_id.0,
+            partition: partition.index,
+            leader_epoch,
+            base_offset,
+            last_offset: base_offset + i64::from(new.last_offset_delta),
+            segment_base_offset: partition.active().base_offset,
+            payload_crc: new.crc,
+        };
+        let is_zero_copy = cx.journal.is_zero_copy(size);
+        let is_fragmented = size > cx.journal.geometry().whole_batch_max();
+        let mut placed = match (is_fragmented, is_zero_copy) {
+            (true, _) => cx.journal.reserve_fragment(),
+            (false, true) => cx.journal.reserve_zero_copy(size),
+            (false, false) => cx.journal.append(entry, &pieces),
+        };
+        let memory = partition.tail.memory();
+        let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
+        let placement =
+            JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch, last_write };
+        let position = partition.active().len;
+        let producers = partition.producers.len();
+        let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
+        if is_fragmented {
+            placed.sequence = cx.journal.append_fragments(&entry, (position, size), |from, to| {
+                let mut slices = Vec::new();
+                partition.tail.slices(entry.segment_base_offset, from, to, &mut slices);
+                slices
+            });
+            partition.tail.set_last_sequence(placed.sequence);
+            partition.durable_at = partition.durable_at.and(AckPoint::of(placed.sequence, level));
+        } else if is_zero_copy {
+            // The journal writes large batches straight from the tail cache, avoiding a copy.
+            let end = position + u64::from(new.size);
+            self.slices.clear();
+            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
+            cx.journal.push_zero_copy(&entry, position, &self.slices);
+            self.slices.clear();
+        }
+        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
+        partition.durable_at = self.reached.remaining(partition.durable_at);
+        cx.producer_limit.add(partition.producers.len() - producers);
+        if !cx.refusals.is_empty()
+            && let Some(producer) = new.producer
+        {
+            cx.refusals.handle_append(partition, producer);
+        }
+        cx.tails.closed_chunks.push(id, closed);
+        cx.tails.memory += partition.tail.memory() - memory;
+        cx.tails.dirty_bytes += u64::from(new.size);
+        cx.tails.set_dirty(partition, true);
+        cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
+        if partition.tracked_ordinal != placed.ordinal {
+            partition.tracked_ordinal = placed.ordinal;
+            cx.write_back.track(placed.ordinal, id);
+        }
+        let appended = Appended {
+            base_offset,
+            log_append_time_ms: append_time(partition, new.max_timestamp_ms),
+            log_start_offset: partition.log_start,
+            ack: partition.durable_at,
+        };
+        match level {
+            Durability::Fsync => push_once(&mut self.awaiting_durable, (placed.sequence, id)),
+            Durability::Write => push_once(&mut self.awaiting_written, (placed.sequence, id)),
+            Durability::Memory => self.advance(id, cx),
+        }
+        appended
+    }
+
+    fn advance(&self, id: PartitionId, cx: &mut AppendContext<'_>) {
+        let reached = self.reached;
+        let Some(partition) = cx.partitions.get_mut(id) else { return };
+        if partition.advance_durable_end(reached) {
+            if partition.is_replicated {
+                partition.high_watermark_hint = partition.durable_end.min(partition.replicated_end);
+            }
+            cx.events.advanced.push(id);
+        }
+    }
+
+    /// Advances the durable end offsets that were waiting for the journal to reach `reached`.
+    #[inline]
+    pub(crate) fn handle_progress(&mut self, reached: JournalWatermarks, cx: &mut AppendContext<'_>) {
+        self.reached = reached;
+        while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
+            self.advance(id, cx);
+        }
+        while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
+            self.advance(id, cx);
+        }
+    }
+}
+
+/// Returns whether a batch was admitted only because the disk has no space for the journal files that it needs.
+fn lacks_journal_files(journal: &Journal, bytes: usize) -> bool {
+    bytes > journal.geometry().whole_batch_max() && !journal.has_capacity_for_batch(bytes)
+}
+
+fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {
+    if queue.back() != Some(&item) {
+        queue.push_back(item);
+    }
+}
+
+fn append_time(partition: &PartitionLog, now_ms: i64) -> i64 {
+    if partition.config.log_append_time { now_ms } else { -1 }
+}

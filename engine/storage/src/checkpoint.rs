@@ -1,0 +1,581 @@
+//! The shard checkpoint: per-partition state at the flushed offset, from which recovery replays the journal.
+//!
+//! It is stored as an A/B file. If the newer slot is torn, recovery uses the older one, which is safe because journal
+//! files are released only after the newer slot is durable. Journal commits record the checkpoint generation, so later
+//! corruption of the newer slot is detected. The crate's README specifies the format.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::types::{LeaderEpoch, Offset, ProducerEpoch};
+use rkyv::with::{Inline, Skip};
+use rkyv::{Archive, Deserialize, Serialize, rancor};
+
+use crate::FlushPoint;
+use crate::ab_file::{Kind, Slot};
+use crate::journal::format::COUNT_MAX;
+use crate::log::aborted::{self, AbortedSummary};
+use crate::log::compaction_state::CompactionState;
+use crate::log::index::SegmentIndex;
+use crate::log::leader_epochs::EpochStart;
+use crate::log::partition_log::PartitionLog;
+use crate::log::producer_state::{AppendedBatch, LastWrite, Producer, ProducerState};
+use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
+
+/// Magic number and format version of the checkpoint file.
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 4, oldest: 3, name: "checkpoint" };
+
+/// The last format version without [`TransactionsCheckpoint`].
+const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
+
+/// The contents of a checkpoint file.
+#[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The offset of the metadata log that the shard had applied.
+    pub metadata_offset: u64,
+    /// The incarnation and its durable journal sequence. Truncations up to that commit are complete and included.
+    pub journal_end: (u64, u64),
+    /// Every partition that has or had records.
+    pub partitions: Vec<PartitionCheckpoint>,
+}
+
+/// The state of one partition at its flushed offset.
+#[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
+pub struct PartitionCheckpoint {
+    /// Topic id.
+    pub topic_id: [u8; 16],
+    /// Topic name.
+    pub topic: String,
+    /// Index within the topic.
+    pub index: i32,
+    /// First offset of the log.
+    pub log_start: Offset,
+    /// Whether the partition directory exists.
+    pub has_dir: bool,
+    /// Base offset of the segment that was being written back.
+    pub flushed_segment: Offset,
+    /// Durable length of that segment, in bytes.
+    pub flushed_position: u64,
+    /// First offset that recovery must replay from the journal.
+    pub flushed_offset: Offset,
+    /// Byte position of the batch at the flushed offset.
+    pub flushed_offset_position: u64,
+    /// Largest timestamp of the segment's first batch, or -1.
+    pub first_timestamp_ms: i64,
+    /// Largest timestamp below the flushed offset, or -1.
+    pub max_timestamp_ms: i64,
+    /// Offset of the record with that timestamp, or -1.
+    pub offset_of_max_timestamp: Offset,
+    /// Wall clock at the creation of the segment.
+    pub created_ms: i64,
+    /// The sealed segments, oldest first.
+    pub sealed: Vec<SealedSegment>,
+    /// Leader epochs that began before the flushed offset: epoch and start offset.
+    pub epochs: Vec<(i32, Offset)>,
+    /// Producers at the flushed offset.
+    pub producers: Vec<ProducerCheckpoint>,
+    /// Number of the last segment replacement, or 0.
+    pub cleanings: u64,
+    /// First offset that has not been compacted.
+    pub first_dirty: Offset,
+    /// Whether the flushed segment has offset gaps.
+    pub has_gaps: bool,
+    /// See [`PartitionLog::assigned_at`].
+    pub assigned_at: u64,
+    /// See [`PartitionLog::high_watermark_hint`].
+    pub high_watermark_hint: Offset,
+    /// Archived separately, so that the other fields have the same layout in all versions.
+    #[rkyv(with = Skip)]
+    pub transactions: TransactionsCheckpoint,
+}
+
+/// The transaction state of a partition at its flushed offset, apart from its producers.
+#[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
+pub struct TransactionsCheckpoint {
+    /// All transactional batches and markers are below this offset.
+    pub end: Offset,
+    /// See [`crate::log::unstable::UnstableMarkers`].
+    pub unstable_markers: Vec<(Offset, Offset)>,
+    /// Base offset and transaction index of each segment that has one.
+    pub indexes: Vec<(Offset, AbortedSummary)>,
+}
+
+/// The archive of version 4: that of version 3, and the transaction state of partitions by their position in it.
+#[derive(Archive, Deserialize)]
+struct Extended<T>(T, Vec<(u32, TransactionsCheckpoint)>);
+
+/// Serializes as [`Extended`].
+#[derive(Archive, Serialize)]
+struct ExtendedRef<'a, T>(#[rkyv(with = Inline)] &'a T, Vec<(u32, TransactionsCheckpoint)>);
+
+fn transactions_of(partitions: &[PartitionCheckpoint]) -> Vec<(u32, TransactionsCheckpoint)> {
+    let used = (0..).zip(partitions).filter(|(_, p)| p.transactions != TransactionsCheckpoint::default());
+    used.map(|(position, p)| (position, p.transactions.clone())).collect()
+}
+
+/// Adds the transaction state to decoded partitions, and validates them.
+fn complete(
+    partitions: &mut [PartitionCheckpoint],
+    transactions: Vec<(u32, TransactionsCheckpoint)>,
+) -> Result<(), CheckpointError> {
+    for (position, state) in transactions {
+        partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.transactions = state;
+    }
+    let check = |p: &PartitionCheckpoint| {
+        p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))
+    };
+    partitions.iter().try_for_each(check)
+}
+
+fn aligned(bytes: &[u8]) -> rkyv::util::AlignedVec<16> {
+    let mut body = rkyv::util::AlignedVec::with_capacity(bytes.len());
+    body.extend_from_slice(bytes);
+    body
+}
+
+/// A segment that is complete on disk.
+#[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
+pub struct SealedSegment {
+    /// Base offset.
+    pub base_offset: Offset,
+    /// End offset (exclusive).
+    pub next_offset: Offset,
+    /// Length in bytes.
+    pub len: u64,
+    /// Largest timestamp, or -1.
+    pub max_timestamp_ms: i64,
+    /// Offset of the record with that timestamp, or -1.
+    pub offset_of_max_timestamp: Offset,
+    /// Wall-clock creation time.
+    pub created_ms: i64,
+    /// Largest timestamp of its first batch, or -1.
+    pub first_timestamp_ms: i64,
+    /// Number of the compaction that wrote it, or 0 if it was never compacted.
+    pub cleaned: u64,
+    /// Whether it was replicated from a compacted log, with offset gaps.
+    pub has_gaps: bool,
+}
+
+/// An idempotent or transactional producer.
+#[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
+pub struct ProducerCheckpoint {
+    /// Producer id.
+    pub id: i64,
+    /// Producer epoch.
+    pub epoch: ProducerEpoch,
+    /// Largest timestamp of the last batch.
+    pub last_timestamp_ms: i64,
+    /// Coordinator epoch of the last transaction marker, or -1.
+    pub coordinator_epoch: i32,
+    /// First offset of the open transaction, or -1.
+    pub transaction_first_offset: Offset,
+    /// Base sequence, last sequence, base offset, last offset, timestamp of its last batches, oldest first.
+    pub batches: Vec<(i32, i32, Offset, Offset, i64)>,
+}
+
+impl PartitionCheckpoint {
+    /// Captures a partition's state. Returns `None` if it equals that of a new partition.
+    pub fn of(partition: &PartitionLog) -> Option<Self> {
+        let is_new = partition.flushed == FlushPoint::begin(Offset(0))
+            && partition.log_start == Offset(0)
+            && !partition.has_dir
+            && partition.assigned_at == 0
+            && partition.high_watermark_hint == Offset(0);
+        (!is_new).then(|| Self::capture(partition))
+    }
+
+    pub(crate) fn capture(partition: &PartitionLog) -> Self {
+        let flushed = partition.flushed;
+        let segments = &partition.segments;
+        let current = partition.segment_of(flushed.segment);
+        Self {
+            topic_id: partition.topic_id.0,
+            topic: partition.topic.clone(),
+            index: partition.index,
+            log_start: partition.log_start,
+            has_dir: partition.has_dir,
+            flushed_segment: flushed.segment,
+            flushed_position: flushed.position,
+            flushed_offset: flushed.offset,
+            flushed_offset_position: flushed.offset_position,
+            first_timestamp_ms: flushed.first_timestamp_ms,
+            max_timestamp_ms: flushed.max_timestamp_ms,
+            offset_of_max_timestamp: flushed.offset_of_max_timestamp,
+            created_ms: segments[current].created_ms,
+            sealed: segments.range(..current).map(SealedSegment::of).collect(),
+            epochs: (partition.epochs.starts().iter())
+                .filter(|s| s.start_offset < flushed.offset)
+                .map(|s| (s.epoch.0, s.start_offset))
+                .collect(),
+            producers: partition.flushed_producers.iter().map(|(id, p)| ProducerCheckpoint::of(id, p)).collect(),
+            cleanings: partition.compaction.cleanings,
+            first_dirty: partition.compaction.first_dirty,
+            has_gaps: segments[current].has_gaps,
+            assigned_at: partition.assigned_at,
+            high_watermark_hint: partition.high_watermark_hint,
+            transactions: TransactionsCheckpoint {
+                end: partition.flushed_producers.transactional_end,
+                unstable_markers: (partition.unstable_markers)
+                    .between(partition.high_watermark_hint, flushed.offset)
+                    .collect(),
+                indexes: segments.iter().filter(|s| s.aborted.count > 0).map(|s| (s.base_offset, s.aborted)).collect(),
+            },
+        }
+    }
+
+    /// Encodes the payload of a truncate, reset, create or drop entry: an archive and a version byte.
+    pub(crate) fn encode(&self) -> Bytes {
+        let extended = ExtendedRef(self, transactions_of(core::slice::from_ref(self)));
+        let mut body = rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory");
+        body.push(KIND.version as u8);
+        Bytes::from_owner(body)
+    }
+
+    /// Decodes and validates the payload of a truncate, reset, create or drop entry.
+    ///
+    /// # Errors
+    /// The archive is malformed or inconsistent.
+    pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
+        // Version 3 has no version byte. The length of an archive is always even.
+        let decoded = match payload.split_last().filter(|_| !payload.len().is_multiple_of(2)) {
+            None => rkyv::from_bytes::<Self, rancor::Error>(&aligned(payload)).map(|state| Extended(state, Vec::new())),
+            Some((&version, body)) if u16::from(version) == KIND.version => rkyv::from_bytes(&aligned(body)),
+            Some(_) => return Err(CheckpointError::Malformed),
+        };
+        let Extended(mut state, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        complete(core::slice::from_mut(&mut state), transactions)?;
+        Ok(state)
+    }
+
+    /// Validates the invariants that [`Self::restore`] relies on.
+    fn check(&self) -> Result<(), &'static str> {
+        let is_offset = |offset: Offset| (Offset(0)..=OFFSET_MAX).contains(&offset);
+        if !is_offset(self.log_start) || !is_offset(self.first_dirty) || self.cleanings > COUNT_MAX {
+            return Err("an offset or counter is out of range");
+        }
+        if !can_span(self.flushed_segment, self.flushed_offset)
+            || self.flushed_offset_position > self.flushed_position
+            || self.flushed_position > SEGMENT_BYTES_MAX
+        {
+            return Err("the flushed offset is outside its segment");
+        }
+        let mut end = Offset(0);
+        for segment in &self.sealed {
+            if segment.base_offset < end || !segment.is_valid() {
+                return Err("segments overlap or are out of order");
+            }
+            end = segment.next_offset;
+        }
+        if end > self.flushed_segment {
+            return Err("sealed segments overlap the flushed segment");
+        }
+        let mut before = (-1, Offset::NONE);
+        for &(epoch, start_offset) in &self.epochs {
+            if epoch <= before.0 || start_offset <= before.1 || start_offset > self.flushed_offset {
+                return Err("leader epochs are out of order");
+            }
+            before = (epoch, start_offset);
+        }
+        let mut batches = self.producers.iter().flat_map(|producer| &producer.batches);
+        if batches.any(|&(_, _, base_offset, last_offset, _)| !can_span(base_offset, last_offset)) {
+            return Err("a producer batch has an invalid offset range");
+        }
+        let TransactionsCheckpoint { unstable_markers, indexes, .. } = &self.transactions;
+        let is_flushed = |offset: Offset| (Offset(0)..self.flushed_offset).contains(&offset);
+        let mut open = self.producers.iter().map(|p| p.transaction_first_offset).filter(|first| *first != Offset::NONE);
+        if !open.all(is_flushed)
+            || !unstable_markers.is_sorted()
+            || !unstable_markers.iter().all(|&(marker, first)| is_flushed(marker) && is_flushed(first))
+        {
+            return Err("a transaction is outside the log");
+        }
+        let is_segment = |base: Offset| {
+            base == self.flushed_segment || self.sealed.binary_search_by_key(&base, |s| s.base_offset).is_ok()
+        };
+        if !indexes.iter().all(|(base, index)| is_segment(*base) && (1..=aborted::ENTRIES_MAX).contains(&index.count)) {
+            return Err("a transaction index has no segment or an invalid size");
+        }
+        Ok(())
+    }
+
+    /// Returns the flush point.
+    pub fn flushed(&self) -> FlushPoint {
+        FlushPoint {
+            segment: self.flushed_segment,
+            position: self.flushed_position,
+            offset: self.flushed_offset,
+            offset_position: self.flushed_offset_position,
+            first_timestamp_ms: self.first_timestamp_ms,
+            max_timestamp_ms: self.max_timestamp_ms,
+            offset_of_max_timestamp: self.offset_of_max_timestamp,
+        }
+    }
+
+    /// Restores this state into a partition with an empty tail.
+    pub fn restore(&self, partition: &mut PartitionLog) {
+        let flushed = self.flushed();
+        partition.log_start = self.log_start;
+        partition.has_dir = self.has_dir;
+        partition.assigned_at = self.assigned_at;
+        partition.high_watermark_hint = self.high_watermark_hint;
+        partition.flushed = flushed;
+        partition.log_end = flushed.offset;
+        partition.durable_end = flushed.offset;
+        partition.segments = self.sealed.iter().map(SealedSegment::restore).collect();
+        let index_loaded = flushed.position == 0;
+        let index = if flushed.offset_position == 0 { SegmentIndex::default() } else { SegmentIndex::resume() };
+        partition.segments.push_back(Segment {
+            next_offset: flushed.offset,
+            len: flushed.offset_position,
+            first_timestamp_ms: flushed.first_timestamp_ms,
+            max_timestamp_ms: flushed.max_timestamp_ms,
+            offset_of_max_timestamp: flushed.offset_of_max_timestamp,
+            index,
+            index_loaded,
+            has_gaps: self.has_gaps,
+            ..Segment::new(flushed.segment, self.created_ms)
+        });
+        partition.epochs = crate::log::leader_epochs::LeaderEpochs::restore(
+            self.epochs
+                .iter()
+                .map(|&(epoch, start_offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset })
+                .collect(),
+        );
+        let mut producers = ProducerState::default();
+        self.producers.iter().for_each(|p| producers.restore(p.id, p.producer()));
+        producers.transactional_end = self.transactions.end;
+        partition.unstable_markers = self.transactions.unstable_markers.iter().copied().collect();
+        for &(base_offset, summary) in &self.transactions.indexes {
+            let at = partition.segment_of(base_offset);
+            partition.segments[at].aborted = summary;
+        }
+        partition.compaction = CompactionState::restore(self);
+        partition.flushed_producers = producers.clone();
+        partition.producers = producers;
+    }
+}
+
+impl SealedSegment {
+    /// Returns whether the offset range and length are within a segment's limits.
+    pub(crate) fn is_valid(&self) -> bool {
+        can_span(self.base_offset, self.next_offset) && self.len <= SEGMENT_BYTES_MAX
+    }
+
+    pub fn of(segment: &Segment) -> Self {
+        Self {
+            base_offset: segment.base_offset,
+            next_offset: segment.next_offset,
+            len: segment.len,
+            max_timestamp_ms: segment.max_timestamp_ms,
+            offset_of_max_timestamp: segment.offset_of_max_timestamp,
+            created_ms: segment.created_ms,
+            first_timestamp_ms: segment.first_timestamp_ms,
+            cleaned: segment.cleaned,
+            has_gaps: segment.has_gaps,
+        }
+    }
+
+    pub fn restore(&self) -> Segment {
+        Segment {
+            next_offset: self.next_offset,
+            len: self.len,
+            max_timestamp_ms: self.max_timestamp_ms,
+            offset_of_max_timestamp: self.offset_of_max_timestamp,
+            first_timestamp_ms: self.first_timestamp_ms,
+            cleaned: self.cleaned,
+            has_gaps: self.has_gaps,
+            index_loaded: false,
+            ..Segment::new(self.base_offset, self.created_ms)
+        }
+    }
+}
+
+impl ProducerCheckpoint {
+    fn of(id: i64, producer: &Producer) -> Self {
+        let fields =
+            |b: &AppendedBatch| (b.base_sequence, b.last_sequence, b.base_offset, b.last_offset, b.timestamp_ms);
+        Self {
+            id,
+            epoch: producer.epoch,
+            last_timestamp_ms: producer.last_timestamp_ms,
+            coordinator_epoch: producer.coordinator_epoch,
+            transaction_first_offset: producer.transaction_first_offset.unwrap_or(Offset::NONE),
+            batches: producer.batches.iter().map(fields).collect(),
+        }
+    }
+
+    fn producer(&self) -> Producer {
+        let batch =
+            |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(
+                i32,
+                i32,
+                Offset,
+                Offset,
+                i64,
+            )| { AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms } };
+        Producer {
+            earlier_sequences: 0,
+            epoch: self.epoch,
+            batches: self.batches.iter().take(crate::log::producer_state::BATCHES_KEPT).map(batch).collect(),
+            last_timestamp_ms: self.last_timestamp_ms,
+            last_write: LastWrite::Unknown,
+            coordinator_epoch: self.coordinator_epoch,
+            transaction_first_offset: Some(self.transaction_first_offset).filter(|first| *first != Offset::NONE),
+        }
+    }
+}
+
+impl Checkpoint {
+    /// Serializes the checkpoint.
+    pub fn to_bytes(&self) -> Bytes {
+        let extended = ExtendedRef(self, transactions_of(&self.partitions));
+        Bytes::from_owner(rkyv::to_bytes::<rancor::Error>(&extended).expect("a checkpoint serialises into memory"))
+    }
+
+    /// Decodes and validates the contents of an A/B file slot.
+    ///
+    /// # Errors
+    /// The archive is malformed or inconsistent.
+    pub fn from_slot(slot: &Slot) -> Result<Self, CheckpointError> {
+        let body = aligned(&slot.content);
+        let decoded = match slot.version {
+            VERSION_WITHOUT_TRANSACTIONS => {
+                rkyv::from_bytes::<Self, rancor::Error>(&body).map(|checkpoint| Extended(checkpoint, Vec::new()))
+            }
+            _ => rkyv::from_bytes(&body),
+        };
+        let Extended(mut checkpoint, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
+        complete(&mut checkpoint.partitions, transactions)?;
+        Ok(checkpoint)
+    }
+}
+
+/// An invalid checkpoint.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointError {
+    /// The bytes fail archive validation.
+    #[error("malformed checkpoint archive")]
+    Malformed,
+    /// The state of a partition (topic, index) violates an invariant.
+    #[error("inconsistent checkpoint for {0}-{1}: {2}")]
+    Inconsistent(String, i32, &'static str),
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    fn sample() -> Checkpoint {
+        let partition = PartitionCheckpoint {
+            topic_id: [7; 16],
+            topic: String::from("orders"),
+            index: 3,
+            log_start: Offset(5),
+            has_dir: true,
+            flushed_segment: Offset(100),
+            flushed_position: 8_192,
+            flushed_offset: Offset(120),
+            flushed_offset_position: 8_000,
+            first_timestamp_ms: 1,
+            max_timestamp_ms: 2,
+            offset_of_max_timestamp: Offset(110),
+            created_ms: 9,
+            sealed: vec![SealedSegment {
+                base_offset: Offset(0),
+                next_offset: Offset(100),
+                len: 4_000,
+                max_timestamp_ms: 1,
+                offset_of_max_timestamp: Offset(4),
+                created_ms: 3,
+                first_timestamp_ms: 0,
+                cleaned: 2,
+                has_gaps: false,
+            }],
+            epochs: vec![(0, Offset(0)), (2, Offset(50))],
+            producers: vec![ProducerCheckpoint {
+                coordinator_epoch: 6,
+                transaction_first_offset: Offset(115),
+                id: 1,
+                epoch: ProducerEpoch(2),
+                last_timestamp_ms: 3,
+                batches: vec![(0, 9, Offset(0), Offset(9), 4)],
+            }],
+            cleanings: 2,
+            first_dirty: Offset(90),
+            has_gaps: false,
+            assigned_at: 0,
+            high_watermark_hint: Offset(0),
+            transactions: TransactionsCheckpoint {
+                end: Offset(118),
+                unstable_markers: vec![(Offset(114), Offset(95))],
+                indexes: vec![(Offset(100), AbortedSummary { count: 1, crc: 5, first_offset: Offset(95) })],
+            },
+        };
+        Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition] }
+    }
+
+    fn slot(version: u16, content: &[u8]) -> Slot {
+        let content = Bytes::copy_from_slice(content);
+        Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content }
+    }
+
+    #[test]
+    fn round_trips_and_rejects_garbage() {
+        let checkpoint = sample();
+        let bytes = checkpoint.to_bytes();
+        assert_eq!(Checkpoint::from_slot(&slot(KIND.version, &bytes)), Ok(checkpoint));
+        assert!(Checkpoint::from_slot(&slot(KIND.version, &bytes[..bytes.len() / 2])).is_err());
+        assert!(Checkpoint::from_slot(&slot(KIND.version, &[0xff; 200])).is_err());
+    }
+
+    #[test]
+    fn journal_payloads_of_both_versions_decode() {
+        let state = sample().partitions.remove(0);
+        assert_eq!(PartitionCheckpoint::decode(&state.encode()).as_ref(), Ok(&state));
+        let old = rkyv::to_bytes::<rancor::Error>(&state).unwrap();
+        let transactions = TransactionsCheckpoint::default();
+        assert_eq!(PartitionCheckpoint::decode(&old), Ok(PartitionCheckpoint { transactions, ..state }));
+    }
+
+    #[test]
+    fn rejects_inconsistent_state() {
+        let changes: [fn(&mut PartitionCheckpoint); 13] = [
+            |p| p.log_start = Offset::NONE,
+            |p| p.flushed_offset = Offset(99),
+            |p| p.flushed_offset = Offset::MAX,
+            |p| p.flushed_offset_position = 8_193,
+            |p| p.sealed[0].next_offset = Offset(101),
+            |p| p.sealed[0].len = u64::MAX,
+            |p| p.epochs = vec![(2, Offset(0)), (2, Offset(50))],
+            |p| p.epochs = vec![(0, Offset(50)), (2, Offset(50))],
+            |p| p.producers[0].batches = vec![(0, 9, Offset(9), Offset(0), 4)],
+            |p| p.producers[0].transaction_first_offset = Offset(120),
+            |p| p.transactions.unstable_markers[0].0 = Offset(120),
+            |p| p.transactions.indexes[0].0 = Offset(50),
+            |p| p.transactions.indexes[0].1.count = u32::MAX,
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let mut checkpoint = sample();
+            change(&mut checkpoint.partitions[0]);
+            let read = Checkpoint::from_slot(&slot(KIND.version, &checkpoint.to_bytes()));
+            assert!(
+                matches!(read, Err(CheckpointError::Inconsistent(topic, 3, _)) if topic == "orders"),
+                "change {number}"
+            );
+        }
+    }
+
+    #[test]
+    fn restore_inverts_capture() {
+        let checkpoint = sample();
+        let saved = &checkpoint.partitions[0];
+        let config = corelog_base::config::TopicConfig::default();
+        let id = corelog_wire::ids::TopicId(saved.topic_id);
+        let mut partition = PartitionLog::new(crate::PartitionId(0), id, saved.topic.clone(), 3, 4_096, config);
+        saved.restore(&mut partition);
+        assert_eq!(PartitionCheckpoint::of(&partition).as_ref(), Some(saved));
+    }
+}

@@ -1,0 +1,563 @@
+//! State machine of one compaction job: map keys, copy surviving records, journal the replacement, swap files.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask, is_data_error};
+use corelog_base::types::{Instant, Now, Offset};
+use corelog_wire::compression::{Compression, CompressionError};
+use corelog_wire::limits::{BATCH_RECORDS_MAX_DEFAULT, DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT};
+use corelog_wire::record_batch::{RecordBatch, RecordsError, Reencoding};
+
+use crate::compaction::filter::{FilterContext, MaxTimestamp, Outcome};
+use crate::compaction::offset_map::OffsetMap;
+use crate::compaction::output::Output;
+use crate::compaction::replacement::Replacement;
+use crate::compaction::source::{AbortedStage, Next, Source};
+use crate::compaction::transactions::Transactions;
+use crate::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
+use crate::journal::{EntryKind, NewEntry};
+use crate::log::aborted::AbortedSearch;
+use crate::log::partition_log::PartitionLog;
+use crate::read::ReadContext;
+use crate::submit::{Io, opened_files};
+use crate::writeback::is_retriable;
+use crate::{Durability, PartitionId, StorageError};
+
+/// Decompression limit: the limit for produced batches, plus timestamp deltas widened by an earlier compaction.
+const CLEANED_BYTES_MAX: usize = DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT + 8 * BATCH_RECORDS_MAX_DEFAULT;
+
+/// The compaction of one partition.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) id: PartitionId,
+    pub(super) now_ms: i64,
+    pub(super) delete_retention_ms: i64,
+    pub(super) first_dirty: Offset,
+    /// End offset of the last cleanable segment.
+    pub(super) bound: Offset,
+    pub(super) offset_map: OffsetMap,
+    pub(super) transactions: Transactions,
+    pub(super) source: Source,
+    /// Remaining groups of source segments. The first is in progress.
+    pub(super) groups: VecDeque<Vec<Offset>>,
+    pub(super) stage: Stage,
+    pub(super) bytes_read: u64,
+    pub(super) bytes_written: u64,
+    /// Size of the write in flight, and the files it opens.
+    pub(super) writing: Option<(u64, Vec<FileId>)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// Building the offset map.
+    Mapping,
+    /// Filtering segment `at` of the current group into `output`.
+    Copying { output: Output, at: usize, encoding: Option<Box<Encoding>> },
+    /// A write of the output is in flight; the final one if `last`.
+    Writing { output: Output, at: usize, last: bool },
+    /// The output is durable under its temporary name.
+    Written(Output),
+    /// The replacement is journaled and the job holds the partition's slot. `done` counts swap steps that succeeded in
+    /// earlier attempts.
+    Journaled { sequence: u64, replacement: Replacement, sources: Vec<Offset>, done: usize },
+    /// The renames and removals are in flight.
+    Swapping { sequence: u64, replacement: Replacement, sources: Vec<Offset>, done: usize },
+}
+
+/// A filtered batch being recompressed.
+pub(super) struct Encoding {
+    pub(super) plain: Vec<u8>,
+    pub(super) work: Reencoding,
+    pub(super) newest: MaxTimestamp,
+}
+
+impl core::fmt::Debug for Encoding {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{} bytes", self.plain.len())
+    }
+}
+
+/// The result of one step.
+pub(super) enum StepResult {
+    /// Waiting for a completion or a later poll.
+    Wait,
+    /// Ready for the next step.
+    Continue,
+    /// Compacted as far as the offset map reached.
+    Complete,
+    /// Aborted; retried after the backoff.
+    Aborted,
+    /// Failed for the given reason; the partition becomes uncleanable.
+    Failed(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum BatchError {
+    #[error(transparent)]
+    Records(#[from] RecordsError),
+    #[error(transparent)]
+    Compression(#[from] CompressionError),
+}
+
+impl Job {
+    /// Does one unit of work and charges it to `budget`.
+    pub(super) fn step(
+        &mut self,
+        now: Now,
+
+        budget: &mut isize,
+        pacer: &mut Pacer,
+        cx: &mut CompactionContext<'_>,
+    ) -> StepResult {
+        match &self.stage {
+            Stage::Journaled { .. } => return self.swap_segments(now, pacer, cx),
+            Stage::Swapping { .. } | Stage::Writing { .. } => return StepResult::Wait,
+            _ if self.source.reading.is_some() => return StepResult::Wait,
+            _ => {}
+        }
+        let stopping = cx.slots.is_stopping;
+        let may_continue = |p: &&PartitionLog| p.config.cleanup_policy.compact && !stopping && !p.is_truncating;
+        let enabled = pacer.config.is_enabled;
+        let p = cx.partitions.get(self.id).filter(may_continue).filter(|_| enabled);
+        let Some(p) = p else { return StepResult::Aborted };
+        if let Some(at) = pacer.throttle.wait_until(now.monotonic) {
+            pacer.wake_at(at);
+            return StepResult::Wait;
+        }
+        if *budget <= 0 {
+            pacer.wake_at(Instant::ZERO);
+            return StepResult::Wait;
+        }
+        match &mut self.stage {
+            Stage::Mapping => {
+                let zeroed = self.offset_map.initialize((*budget).unsigned_abs());
+                if zeroed > 0 {
+                    *budget -= zeroed as isize;
+                    return StepResult::Continue;
+                }
+            }
+            Stage::Written(_) => return self.journal_replacement(now, pacer, cx),
+            Stage::Copying { output, encoding, .. } => {
+                if let Some(mut work) = encoding.take() {
+                    let (batch, _) = RecordBatch::split_from(&work.plain).expect("the filter builds valid batches");
+                    let done = work.work.step(&batch, (*budget).unsigned_abs());
+                    *budget -= done as isize;
+                    if done > 0 {
+                        *encoding = Some(work);
+                    } else {
+                        output.append(&work.work.finish(&batch), work.newest);
+                    }
+                    return StepResult::Continue;
+                }
+                if output.pending() as u64 >= pacer.chunk_bytes().max(cx.io.block as u64) {
+                    return self.write_output(now, false, pacer, cx);
+                }
+            }
+            _ => {}
+        }
+        let segment = p.segments.get(p.segment_of(self.source.segment));
+        let Some(segment) = segment.filter(|s| s.base_offset == self.source.segment) else {
+            // Retention deleted the segment.
+            return StepResult::Aborted;
+        };
+        let search = match core::mem::replace(&mut self.source.aborted, AbortedStage::Done) {
+            AbortedStage::NotStarted => Some(AbortedSearch::new(segment.base_offset, segment.next_offset)),
+            AbortedStage::Searching(search) | AbortedStage::Reading(search, _) => Some(search),
+            AbortedStage::Done => None,
+        };
+        if let Some(mut search) = search {
+            if let Some(file) = search.advance(p) {
+                let steps = file.read_steps(p, cx.io.ids);
+                (self.source.reading, self.source.aborted) =
+                    (opened_files(&steps).pop(), AbortedStage::Reading(search, file));
+                cx.io.submit(StorageTask::Compaction, steps);
+                return StepResult::Wait;
+            }
+            self.transactions.begin_segment(search.found);
+        }
+        match self.source.next(p, segment, pacer.chunk_bytes()) {
+            Next::Read(len) => self.read_source(now, len, pacer, cx),
+            Next::Corrupt(reason) => {
+                cx.events.corrupt.push(self.id);
+                StepResult::Failed(reason)
+            }
+            Next::End => self.segment_ended(now, pacer, cx),
+            Next::Batch(size) => {
+                let data = self.source.data.slice(..size);
+                let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
+                let result = match self.stage {
+                    Stage::Mapping => map_batch(self, &batch),
+                    _ => copy_batch(p, self, &batch),
+                };
+                match result {
+                    Ok((bytes, is_full)) => {
+                        *budget -= bytes as isize;
+                        self.source.advance_past(&batch);
+                        if is_full { self.begin_copying(cx) } else { StepResult::Continue }
+                    }
+                    Err(reason) => StepResult::Failed(format!("the batch at offset {}: {reason}", batch.base_offset())),
+                }
+            }
+        }
+    }
+
+    fn read_source(&mut self, now: Now, len: u64, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        let p = &cx.partitions[self.id];
+        let Source { segment, position, .. } = self.source;
+        self.source
+            .begin_read(len, cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len));
+        self.bytes_read += len;
+        pacer.stats.bytes_read += len;
+        pacer.throttle.charge(len, pacer.config.bytes_per_second, now.monotonic);
+        StepResult::Wait
+    }
+
+    /// Moves on to the next source segment or stage.
+    fn segment_ended(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        let p = &cx.partitions[self.id];
+        match &mut self.stage {
+            Stage::Mapping => {
+                let at = p.segment_of(self.source.segment);
+                self.offset_map.complete_to(p.segments[at].next_offset - 1);
+                self.transactions.retained.clear();
+                match p.segments.get(at + 1).filter(|next| next.next_offset <= self.bound) {
+                    Some(next) => self.source = Source::new(next.base_offset),
+                    None => return self.begin_copying(cx),
+                }
+                StepResult::Continue
+            }
+            Stage::Copying { at, .. } => {
+                *at += 1;
+                match self.groups.front().and_then(|group| group.get(*at)) {
+                    Some(&next) => self.source = Source::new(next),
+                    None => return self.write_output(now, true, pacer, cx),
+                }
+                StepResult::Continue
+            }
+            Stage::Writing { .. } | Stage::Written(_) | Stage::Journaled { .. } | Stage::Swapping { .. } => {
+                unreachable!("no segment is read in this stage")
+            }
+        }
+    }
+
+    /// Starts the copy phase once the offset map is complete or full.
+    fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
+        let p = &cx.partitions[self.id];
+        self.groups = selection::groups(p, self.offset_map.latest());
+        self.transactions = Transactions::default();
+        self.begin_group(cx)
+    }
+
+    fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
+        let Some(group) = self.groups.front() else { return StepResult::Complete };
+        let p = &cx.partitions[self.id];
+        let find = |base: Offset| p.segments.iter().find(|s| s.base_offset == base);
+        let Some(segments) = group.iter().map(|base| find(*base)).collect::<Option<Vec<_>>>() else {
+            return StepResult::Aborted;
+        };
+        let created_ms = segments.last().expect("a group is not empty").created_ms;
+        let number = cx.partitions[self.id].compaction.next_number();
+        let output = Output::new(&cx.partitions[self.id], number, group[0], created_ms, cx.io.block);
+        self.source = Source::new(group[0]);
+        self.stage = Stage::Copying { output, at: 0, encoding: None };
+        StepResult::Continue
+    }
+
+    /// Writes the buffered output. With `last`, also finishes and syncs the segment.
+    fn write_output(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        if cx.partitions[self.id].busy || !cx.slots.has_capacity() {
+            pacer.wake_at(now.monotonic + RETRY_DELAY);
+            return StepResult::Wait;
+        }
+        let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut self.stage, Stage::Mapping) else {
+            unreachable!("output is written only while copying")
+        };
+        let p = &cx.partitions[self.id];
+        let bytes = output.pending() as u64;
+        // A job that started without space for its worst case leaves producers as much space as it has used.
+        let headroom = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
+        if cx.disk.available < bytes + headroom || cx.write_back.is_out_of_space() {
+            let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
+            cx.io.log(LogLevel::Warn, message);
+            // Restore the stage so that the temporary files get removed.
+            self.stage = Stage::Copying { output, at, encoding: None };
+            cx.partitions[self.id].compaction.ran_out_of_space = true;
+            return StepResult::Aborted;
+        }
+        cx.disk.available -= bytes;
+        let steps = match last {
+            false => output.write_steps(p, cx.io.ids),
+            true => {
+                let group = self.groups.front().expect("a group is in progress");
+                let end = p.segments[p.segment_of(*group.last().expect("a group is not empty"))].next_offset;
+                output.finish_steps(p, end, &core::mem::take(&mut self.transactions.retained), cx.io.ids)
+            }
+        };
+        self.bytes_written += bytes;
+        pacer.stats.bytes_written += bytes;
+        pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
+        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.writing = Some(submit_write(bytes, steps, cx));
+        self.stage = Stage::Writing { output, at, last };
+        StepResult::Wait
+    }
+
+    /// Journals the replacement once the output is durable, or discards an output identical to its source.
+    fn journal_replacement(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
+        let group = self.groups.front().expect("a group is in progress");
+        let p = &cx.partitions[self.id];
+        let bases: Vec<Offset> = p.segments.iter().map(|s| s.base_offset).collect();
+        let Some(at) = bases.iter().position(|base| *base == group[0]) else { return StepResult::Aborted };
+        if !bases[at..].starts_with(group) {
+            return StepResult::Aborted;
+        }
+        if !output.is_changed && group.len() == 1 {
+            let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
+            cx.removals.remove_files(self.id, steps, &mut cx.io);
+            self.groups.pop_front();
+            return self.begin_group(cx);
+        }
+        if output.expired_end.is_some_and(|end| !p.compaction.may_expire(end)) {
+            // A follower that needs what the output lacks has subscribed since it was filtered.
+            return StepResult::Aborted;
+        }
+        let is_expiring = output.expired_end.is_some();
+        let is_last = self.groups.len() == 1;
+        let first_dirty = if is_last { self.offset_map.latest() + 1 } else { p.compaction.first_dirty };
+        let replacement = Replacement::new(output.number, &output.segment, first_dirty);
+        let payload = replacement.encode();
+        let is_free = !p.busy && cx.slots.has_capacity();
+        if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
+            pacer.wake_at(now.monotonic + RETRY_DELAY);
+            return StepResult::Wait;
+        }
+        let entry = NewEntry {
+            kind: EntryKind::Replaced,
+            level: Durability::Fsync,
+            topic_id: p.topic_id.0,
+            partition: p.index,
+            leader_epoch: p.leader_epoch,
+            base_offset: replacement.segment.base_offset,
+            last_offset: Offset(replacement.number as i64),
+            segment_base_offset: replacement.segment.base_offset,
+            payload_crc: crc32c::crc32c(&payload),
+        };
+        let sources = group.clone();
+        let placed = cx.journal.append(entry, &[&payload]);
+        cx.write_back.track(placed.ordinal, self.id);
+
+        // The replacement can no longer be aborted, so subscriptions must take it into account.
+        let compaction = &mut cx.partitions[self.id].compaction;
+        compaction.raise_compacted_end(replacement.segment.next_offset.max(self.offset_map.latest() + 1));
+        compaction.is_expiring = is_expiring;
+
+        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.stage = Stage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
+        StepResult::Wait
+    }
+
+    /// Starts the file swap once the journal entry is durable.
+    fn swap_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        let Stage::Journaled { sequence, replacement, sources, done } = &self.stage else {
+            unreachable!("`step` dispatches by stage")
+        };
+        let Some(p) = cx.partitions.get_mut(self.id) else {
+            // The topic was deleted. Unblock the removal of its directory.
+            cx.slots.release(self.id, cx.partitions, cx.removals);
+            return StepResult::Aborted;
+        };
+        if *sequence > cx.journal.durable_sequence() {
+            return StepResult::Wait;
+        }
+        if now.monotonic < pacer.retry_at {
+            let retry_at = pacer.retry_at;
+            pacer.wake_at(retry_at);
+            return StepResult::Wait;
+        }
+        p.compaction.is_swapping = true;
+        p.compaction.file_generation += 1;
+        let steps = replacement.steps(p, sources).split_off(*done);
+        for base in sources {
+            cx.reads.segment_removed(self.id, *base);
+        }
+        self.writing = Some(submit_write(0, steps, cx));
+        let (sequence, replacement, sources, done) = (*sequence, replacement.clone(), sources.clone(), *done);
+        self.stage = Stage::Swapping { sequence, replacement, sources, done };
+        StepResult::Wait
+    }
+
+    /// Installs the compacted segment in memory after the file swap.
+    fn segments_replaced(id: PartitionId, replacement: &Replacement, cx: &mut CompactionContext<'_>) {
+        let Some(p) = cx.partitions.get_mut(id) else { return };
+        let memory = p.tail.memory();
+        p.replace_segments(replacement).expect("the job held the partition's slot");
+        // Cached batches have the byte positions of the old segments.
+        p.tail.drop_before(replacement.segment.next_offset, &mut cx.tails.pool);
+        p.compaction.is_swapping = false;
+        p.compaction.is_expiring = false;
+        p.compaction.file_generation += 1;
+        cx.tails.memory -= memory - p.tail.memory();
+        cx.reads.segments_replaced(
+            p,
+            &mut ReadContext { io: Io { ids: cx.io.ids, actions: cx.io.actions, ..cx.io }, events: cx.events },
+        );
+    }
+
+    /// Handles the completion of the read or write in flight. Fails if a journaled replacement cannot be completed.
+    pub(super) fn handle_completion(
+        &mut self,
+        now: Now,
+        result: IoResult,
+        pacer: &mut Pacer,
+        cx: &mut CompactionContext<'_>,
+    ) -> Result<StepResult, StorageError> {
+        let Some((bytes, opened)) = self.writing.take() else { return Ok(self.handle_read(result, cx)) };
+        cx.slots.bytes_at_device -= bytes;
+        if result.is_err() {
+            cx.io.close(opened);
+        }
+        cx.slots.release(self.id, cx.partitions, cx.removals);
+        match (core::mem::replace(&mut self.stage, Stage::Mapping), result) {
+            (Stage::Writing { output, last: true, .. }, Ok(_)) => self.stage = Stage::Written(output),
+            (Stage::Writing { output, at, .. }, Ok(_)) => self.stage = Stage::Copying { output, at, encoding: None },
+            (stage @ Stage::Writing { .. }, Err(error)) => {
+                self.stage = stage;
+                return Ok(abort(&error, cx));
+            }
+            (Stage::Swapping { replacement, .. }, Ok(_)) => {
+                Self::segments_replaced(self.id, &replacement, cx);
+                self.groups.pop_front();
+                return Ok(if cx.partitions.get(self.id).is_some() {
+                    self.begin_group(cx)
+                } else {
+                    StepResult::Aborted
+                });
+            }
+            (Stage::Swapping { sequence, replacement, sources, done }, Err(error)) => {
+                if !is_retriable(&error) {
+                    return Err(StorageError::Io(error));
+                }
+                cx.io.log(LogLevel::Error, format!("{error}; retrying"));
+                let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(StepResult::Aborted) };
+                cx.slots.acquire(p);
+                self.stage = Stage::Journaled { sequence, replacement, sources, done: done + error.step };
+                pacer.retry_at = now.monotonic + RETRY_DELAY;
+            }
+            (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Journaled { .. }, _) => {
+                unreachable!("no write is in flight in this stage")
+            }
+        }
+        Ok(StepResult::Wait)
+    }
+
+    fn handle_read(&mut self, result: IoResult, cx: &mut CompactionContext<'_>) -> StepResult {
+        let file = self.source.reading.take().expect("a read is in flight");
+        let result = result.map(|read| read.into_iter().next().unwrap_or_default());
+        let stage = core::mem::replace(&mut self.source.aborted, AbortedStage::Done);
+        if let AbortedStage::Reading(mut search, index) = stage {
+            let Some(entries) = result.as_ref().ok().and_then(|data| index.summary.verify(data)) else {
+                // The job is repeated after the rebuild.
+                cx.io.close(result.is_err().then_some(file));
+                cx.reads.corrupt_aborted.push((self.id, index.segment));
+                return StepResult::Aborted;
+            };
+            search.add(index, &entries);
+            self.source.aborted = AbortedStage::Searching(search);
+            return StepResult::Wait;
+        }
+        match result {
+            Ok(data) => {
+                self.source.fill(&data, cx.io.block as u64);
+                StepResult::Wait
+            }
+            Err(error) => {
+                cx.io.close([file]);
+                let exists = cx.partitions.get(self.id).is_some_and(|p| p.sealed(self.source.segment).is_some());
+                cx.events.corrupt.extend((exists && is_data_error(&error)).then_some(self.id));
+                if exists { abort(&error, cx) } else { StepResult::Aborted }
+            }
+        }
+    }
+}
+
+/// Starts a write of `bytes` and returns the value for [`Job::writing`]. Its completion releases the job slot.
+fn submit_write(bytes: u64, steps: Vec<Step>, cx: &mut CompactionContext<'_>) -> (u64, Vec<FileId>) {
+    let opened = opened_files(&steps);
+    cx.slots.bytes_at_device += bytes;
+    cx.io.submit(StorageTask::Compaction, steps);
+    (bytes, opened)
+}
+
+/// Classifies an I/O error that occurred before the replacement was journaled.
+fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> StepResult {
+    if !is_retriable(error) {
+        return StepResult::Failed(format!("{error}"));
+    }
+    cx.io.log(LogLevel::Warn, format!("compaction postponed: {error}"));
+    StepResult::Aborted
+}
+
+/// Adds a batch's keys to the offset map. Returns the bytes processed and whether the map is full.
+fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+    if Offset(batch.last_offset()) < job.first_dirty && !batch.attributes().is_transactional() {
+        return Ok((batch.size(), false));
+    }
+    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
+    let is_discardable = job.transactions.advance_past(batch, &payload);
+    if !batch.attributes().is_control() && !is_discardable {
+        for record in batch.records(&payload) {
+            let record = record?;
+            if Offset(record.offset) < job.first_dirty {
+                continue;
+            }
+            if let Some(key) = record.key
+                && !job.offset_map.put(key, Offset(record.offset))
+            {
+                return Ok((payload.len(), true));
+            }
+            job.offset_map.complete_to(Offset(record.offset));
+        }
+    }
+    job.offset_map.complete_to(Offset(batch.last_offset()));
+    Ok((payload.len().max(batch.size()), false))
+}
+
+/// Copies the surviving records of a batch. Returns the same pair as [`map_batch`], never full.
+fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
+    let context = FilterContext {
+        now_ms: job.now_ms,
+        delete_retention_ms: job.delete_retention_ms,
+        is_discardable: job.transactions.advance_past(batch, &payload),
+        keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
+        may_expire: p.compaction.may_expire(Offset(batch.next_offset())),
+    };
+    let outcome = filter::filter(batch, &payload, &job.offset_map, context)?;
+    let processed = payload.len().max(batch.size());
+    let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
+    if !matches!(outcome, Outcome::Unchanged(_)) {
+        output.is_changed = true;
+        if context.may_expire && batch.attributes().has_delete_horizon() {
+            output.expired_end = Some(Offset(batch.next_offset()));
+        }
+    }
+    match outcome {
+        Outcome::Dropped => {}
+        Outcome::Unchanged(newest) => output.append(batch.as_bytes(), newest),
+        Outcome::Emptied(header) => output.append(&header, MaxTimestamp { timestamp_ms: -1, offset: Offset::NONE }),
+        Outcome::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
+            Compression::None => output.append(&plain, newest),
+            codec => {
+                let (view, _) = RecordBatch::split_from(&plain).expect("the filter builds valid batches");
+                let work = Reencoding::new(&view, codec, None, usize::MAX)?;
+                *encoding = Some(Box::new(Encoding { plain, work, newest }));
+            }
+        },
+    }
+    Ok((processed, false))
+}

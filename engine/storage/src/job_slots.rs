@@ -1,0 +1,67 @@
+//! Concurrency limit for background writes (write-back, compaction, index repair).
+//!
+//! A job holds a slot and an exclusive lock on its partition's directory. The bytes queued at the device are limited
+//! too, because journal syncs wait for them.
+
+use corelog_base::io::WRITE_PIECE_BYTES;
+
+use crate::PartitionId;
+use crate::log::partition_log::PartitionLog;
+use crate::partitions::Partitions;
+use crate::removal::Removals;
+
+const JOBS_MAX: usize = 8;
+/// The limit during shutdown, when journal latency no longer matters.
+const SHUTDOWN_JOBS_MAX: usize = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct JobSlots {
+    in_use: usize,
+    /// Upper bound on the bytes that running jobs have queued at the device.
+    pub(crate) bytes_at_device: u64,
+    pub(crate) is_stopping: bool,
+}
+
+impl JobSlots {
+    pub(crate) fn in_use(&self) -> usize {
+        self.in_use
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_use >= JOBS_MAX
+    }
+
+    /// Returns whether another bulk write may start.
+    pub(crate) fn has_capacity(&self) -> bool {
+        match self.is_stopping {
+            false => !self.is_full() && self.bytes_at_device < WRITE_PIECE_BYTES,
+            true => self.in_use < SHUTDOWN_JOBS_MAX,
+        }
+    }
+
+    /// Takes a slot and locks the partition's directory.
+    pub(crate) fn acquire(&mut self, log: &mut PartitionLog) {
+        assert!(!log.busy, "a partition has one job at a time");
+        log.busy = true;
+        self.in_use += 1;
+    }
+
+    /// Returns the slot and unlocks the directory.
+    pub(crate) fn release(&mut self, id: PartitionId, partitions: &mut Partitions, removals: &mut Removals) {
+        self.release_slot();
+        Self::unlock(id, partitions, removals);
+    }
+
+    /// Returns only the slot. The directory stays locked until [`Self::unlock`].
+    pub(crate) fn release_slot(&mut self) {
+        self.in_use -= 1;
+    }
+
+    /// Unlocks a directory, which allows its removal if the partition was deleted meanwhile.
+    pub(crate) fn unlock(id: PartitionId, partitions: &mut Partitions, removals: &mut Removals) {
+        match partitions.get_mut(id) {
+            Some(log) => log.busy = false,
+            None => removals.dirs.job_ended(id),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Write-ahead journal: a ring of preallocated, recycled files with group commit.
+//!
+//! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
+//! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
+//! carries a *durability mark*, the highest sequence then durable, which lets [`scan`] tell a torn tail from lost data.
+//!
+//! Invariants:
+//! - Commits are submitted in order, each to its own blocks. No block is written twice under one ordinal.
+//! - A commit is durable only once all earlier commits are.
+//! - The file with the last durable commit is never recycled, because the next incarnation chains from it.
+//! - After a failed write or sync, nothing more is written or acknowledged.
+//!
+//! Fault model: unsynced writes may be lost, reordered or torn at any block. Blocks may be corrupted and reads may
+//! fail.
+
+mod commit;
+mod demand;
+pub mod format;
+pub mod fragments;
+pub mod inspect;
+mod reader;
+mod ring;
+pub mod scan;
+mod start;
+pub mod writer;
+#[cfg(test)]
+mod writer_tests;
+
+use alloc::format;
+use alloc::string::String;
+
+use corelog_base::io::IoError;
+use corelog_base::types::Micros;
+pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
+pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
+pub use writer::{EntryLocation, Journal, NewEntry};
+
+/// Maximum commit size in bytes, unless a single entry is larger.
+pub const COMMIT_BYTES_MAX: usize = 1 << 20;
+/// Buffered and in-flight bytes above which producers get back-pressure.
+pub const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
+/// Default for [`Geometry::batch_bytes`].
+pub const BATCH_BYTES_MAX: usize = 128 << 10;
+/// Default for [`Geometry::zero_copy_bytes`]. Below it, copying is cheaper than an extra iovec.
+pub const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
+/// Maximum time a small commit waits for more entries when all of its entries have `memory` durability.
+pub const LINGER: Micros = Micros::from_millis(1);
+/// Idle time after which a closing commit is written.
+pub const CLOSE_AFTER: Micros = Micros::from_millis(100);
+/// Maximum number of files in a ring. File names have four digits.
+pub const SLOTS_MAX: u32 = 10_000;
+/// Maximum file size in bytes. Preparing a file takes one I/O step per MiB.
+pub const FILE_BYTES_MAX: u64 = corelog_base::limits::JOURNAL_FILE_BYTES_MAX;
+/// Default number of commits in flight.
+pub const DEPTH: usize = 4;
+/// Number of written but unsynced commits that forces a sync.
+pub const UNSYNCED_COMMITS_MAX: usize = 1024;
+/// Delay before retrying file preparation after running out of space.
+pub const PREPARE_RETRY: Micros = Micros::from_secs(10);
+
+/// Size and identity of a journal. Fixed for the life of a data directory, except for `files_max` and `depth`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Geometry {
+    /// The block size in bytes: a power of two, at least 512.
+    pub block: usize,
+    /// The length of each file in bytes, a multiple of the block size.
+    pub file_len: u64,
+    /// Number of files up to which the ring grows, at least 3. Recovery, large batches and the reserve may exceed it for
+    /// a time.
+    pub files_max: usize,
+    /// Maximum number of commits in flight, at least 1.
+    pub depth: usize,
+    /// A commit smaller than this is delayed while another is in flight.
+    pub batch_bytes: usize,
+    /// Record batches of at least this size are written without copying their whole blocks.
+    pub zero_copy_bytes: usize,
+    /// The type of the journal.
+    pub kind: JournalKind,
+    /// The owning shard; 0 for the metadata log.
+    pub shard: u32,
+    /// First eight bytes of the directory id, little-endian. Stored in every header so that foreign files and client
+    /// data cannot be mistaken for commits.
+    pub directory: u64,
+    /// Directory of the files, relative to the data directory.
+    pub dir: String,
+}
+
+/// An invalid [`Geometry`].
+#[derive(Debug, thiserror::Error)]
+enum GeometryError {
+    #[error("invalid journal block size {0}")]
+    BlockSize(usize),
+    #[error("journal file size {len} must be a multiple of {block}, from 4 blocks to {FILE_BYTES_MAX} bytes")]
+    FileSize { len: u64, block: usize },
+    #[error("journal needs at least 3 files, but the limit is {0}")]
+    TooFewFiles(usize),
+    #[error("journal needs at least 1 commit in flight")]
+    ZeroDepth,
+}
+
+impl Geometry {
+    fn check(&self) -> Result<(), GeometryError> {
+        if !self.block.is_power_of_two() || self.block < 512 || self.block > 1 << 20 {
+            return Err(GeometryError::BlockSize(self.block));
+        }
+        let blocks = self.file_len / self.block as u64;
+        if !self.file_len.is_multiple_of(self.block as u64) || blocks < 4 || self.file_len > FILE_BYTES_MAX {
+            return Err(GeometryError::FileSize { len: self.file_len, block: self.block });
+        }
+        if self.files_max < 3 {
+            return Err(GeometryError::TooFewFiles(self.files_max));
+        }
+        if self.depth == 0 {
+            return Err(GeometryError::ZeroDepth);
+        }
+        Ok(())
+    }
+
+    /// The path of a file of the ring, relative to the data directory.
+    pub fn path(&self, slot: u32) -> String {
+        format!("{}/journal-{slot:04}", self.dir)
+    }
+
+    /// Returns the largest payload, in bytes, that fits into an empty file.
+    pub fn payload_max(&self) -> usize {
+        let headers = format::COMMIT_HEADER_LEN + format::ENTRY_HEADER_LEN;
+        // The file header's block and the last block, which is kept for a closing commit.
+        self.file_len as usize - 2 * self.block - headers
+    }
+
+    /// Returns the worst-case size of an entry with a payload of `len` bytes.
+    fn entry_len(&self, len: usize) -> usize {
+        let gap = if len >= self.zero_copy_bytes { self.block } else { 0 };
+        format::ENTRY_HEADER_LEN + gap + len
+    }
+}
+
+/// A fatal journal I/O error. The process must exit and recover from disk.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error {context} {path}: {error}; restart the broker to recover")]
+pub struct JournalError {
+    /// File path, relative to the data directory.
+    pub path: String,
+    /// The failed operation.
+    pub context: &'static str,
+    /// The operating system's error.
+    pub error: IoError,
+}

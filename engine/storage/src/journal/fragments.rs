@@ -1,0 +1,101 @@
+//! Record batches that are split over several journal entries, so that the file size does not limit the batch size.
+//!
+//! Invariants:
+//! - The fragments of a batch are consecutive entries. They may span commits and files.
+//! - The batch belongs to the file of its first fragment and to the commit of its last. It is never carried.
+//! - Recovery ignores a batch that lacks a fragment: its first ones were released, or its last ones never acknowledged.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN};
+use super::{EntryHeader, EntryKind, Geometry, Journal, NewEntry, SLOTS_MAX};
+
+/// Upper bound on the payload of a fragment.
+const FRAGMENT_BYTES_MAX: u64 = 4 << 20;
+/// A batch's length field ends here and counts the bytes after it.
+const LENGTH_END: usize = 12;
+
+impl Geometry {
+    /// Returns the size of the largest batch that is written as one entry.
+    pub(crate) fn whole_batch_max(&self) -> usize {
+        (self.file_len / 4) as usize
+    }
+
+    pub(super) fn fragment_bytes(&self) -> usize {
+        (self.file_len / 8).min(FRAGMENT_BYTES_MAX) as usize
+    }
+
+    /// Returns the number of empty files that hold the fragments of a batch of `bytes`.
+    pub(super) fn files_for(&self, bytes: usize) -> usize {
+        let commit = COMMIT_HEADER_LEN + ENTRY_HEADER_LEN + self.block + self.fragment_bytes();
+        let per_file = (self.file_len as usize - 2 * self.block) / commit.next_multiple_of(self.block);
+        bytes.div_ceil(self.fragment_bytes()).div_ceil(per_file)
+    }
+
+    /// Returns whether the ring can have enough files for a batch of `bytes`.
+    pub(crate) fn can_hold(&self, bytes: usize) -> bool {
+        bytes <= self.whole_batch_max() || self.files_for(bytes) + 2 <= SLOTS_MAX as usize
+    }
+}
+
+impl Journal {
+    /// Appends a batch of `len` bytes as fragments, without copying. `slices` returns the bytes between two positions in
+    /// the segment, where the batch is at `position`. Returns the sequence of the last commit.
+    ///
+    /// The caller must first check [`Self::has_capacity_for_batch`].
+    #[cold]
+    pub(crate) fn append_fragments(
+        &mut self,
+        entry: &NewEntry,
+        (position, len): (u64, usize),
+        slices: impl Fn(u64, u64) -> Vec<Bytes>,
+    ) -> u64 {
+        let (end, step) = (position + len as u64, self.geometry().fragment_bytes());
+        let is_sparse = entry.kind == EntryKind::SparseRecords;
+        let mut kind = if is_sparse { EntryKind::FirstSparseFragment } else { EntryKind::FirstFragment };
+        let mut sequence = 0;
+        for from in (position..end).step_by(step) {
+            let pieces = slices(from, end.min(from + step as u64));
+            let payload_crc = pieces.iter().fold(0, |crc, piece| crc32c::crc32c_append(crc, piece));
+            sequence = self.reserve_fragment().sequence;
+            self.push_zero_copy(&NewEntry { kind, payload_crc, ..*entry }, from, &pieces);
+            kind = EntryKind::NextFragment;
+        }
+        sequence
+    }
+}
+
+/// Joins the fragments that a scan delivers.
+#[derive(Debug, Default)]
+pub struct Reassembly {
+    /// The header and file ordinal of the incomplete batch's first fragment.
+    first: Option<(EntryHeader, u64)>,
+    pieces: Vec<Bytes>,
+    len: usize,
+}
+
+impl Reassembly {
+    /// Adds a fragment from file `ordinal`. After the last one of an intact batch, returns the equivalent whole entry and
+    /// the ordinal at which it starts.
+    pub fn add(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) -> Option<(EntryHeader, Bytes, u64)> {
+        if header.kind != EntryKind::NextFragment {
+            *self = Self { first: Some((*header, ordinal)), ..Self::default() };
+        }
+        let batch_of =
+            |header: &EntryHeader| (header.incarnation, header.topic_id, header.partition, header.base_offset);
+        let (first, ordinal) = self.first.filter(|(first, _)| batch_of(first) == batch_of(header))?;
+        self.len += payload.len();
+        self.pieces.push(payload);
+        let field = |bytes: &[u8], at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        if self.len < LENGTH_END + field(&self.pieces[0], LENGTH_END - 4)? as usize {
+            return None;
+        }
+        let batch = Bytes::from(core::mem::take(self).pieces.concat());
+        let kind = if first.kind == EntryKind::FirstFragment { EntryKind::Records } else { EntryKind::SparseRecords };
+        let (payload_len, payload_crc) = (u32::try_from(batch.len()).ok()?, field(&batch, 17)?);
+        let whole = EntryHeader { kind, payload_len, payload_crc, ..*header };
+        whole.matches_payload(&batch).then_some((whole, batch, ordinal))
+    }
+}

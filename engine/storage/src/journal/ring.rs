@@ -1,0 +1,475 @@
+//! Journal file allocation and recycling.
+//!
+//! A file is used only after it is prepared: allocated, zero-filled and synced, along with its directory. It becomes
+//! free again once it is released *and* a commit in a later file is durable.
+//!
+//! A free file that the ring no longer needs is *retired*: shortened to its header block. It is not removed, because the
+//! file counts in the other headers and in the superblock would then report it as lost. Such a file is always either of
+//! full length or has a retired header, on disk as well as after a power loss.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, FileId, IoError, LogLevel, Mark, OpId, OpenMode, Step, is_transient};
+use corelog_base::types::{Instant, Micros};
+use corelog_wire::buffer::{ALIGN, AlignedBuf};
+use smallvec::smallvec;
+
+use super::demand::{Demand, PeakDemand};
+use super::format::RetiredHeader;
+use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY};
+
+/// Size of each write when zero-filling a file.
+const ZERO_FILL_BYTES: usize = 1 << 20;
+
+/// Rotation needs a full file, an active file and the reserve.
+const ROTATION_FILES_MIN: usize = 3;
+
+/// State of one file of the ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Slot {
+    Missing,
+    /// Open, but possibly not fully prepared.
+    Unprepared(FileId),
+    /// Being prepared or retired.
+    Preparing(FileId),
+    /// Open and prepared; either free or in use.
+    Ready(FileId),
+    /// Open, and durably shortened to a retired header.
+    Retired(FileId),
+}
+
+/// One use of a file, from its first commit to its recycling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FileUse {
+    pub(super) ordinal: u64,
+    pub(super) slot: u32,
+    /// The bytes of commits in it, whole blocks, without the file header.
+    pub(super) bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Preparing {
+    op: OpId,
+    slot: u32,
+    file: FileId,
+    /// Whether the file existed before this preparation.
+    was_open: bool,
+    task: Task,
+}
+
+/// The purpose of the ring's operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Task {
+    Prepare,
+    /// Preparation failed and the partial file is being removed.
+    Remove,
+    Retire,
+}
+
+/// The files of one journal.
+#[derive(Debug)]
+pub(super) struct Ring {
+    geometry: Geometry,
+    slots: Vec<Slot>,
+    /// Lower bound of [`Self::slots`], which must not fall while a file is retired or prepared again.
+    counted: u32,
+    free: VecDeque<u32>,
+    in_use: VecDeque<FileUse>,
+    released_below: u64,
+    preparing: Option<Preparing>,
+    out_of_space: bool,
+    prepare_retry_at: Instant,
+    /// Whether new files may be created.
+    may_grow: bool,
+    /// Number of free files, besides the reserve, that a fragmented batch waits for.
+    requested: usize,
+    /// Files in addition to `files_max` that extend the reserve, and the number that is wanted.
+    extra_reserve: usize,
+    pub(super) extra_reserve_wanted: usize,
+    demand: PeakDemand,
+}
+
+impl Ring {
+    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free.
+    pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, released_below: u64) -> Self {
+        assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
+        let used = |slot: u32| in_use.iter().any(|used| used.slot == slot);
+        let ready = (0u32..).zip(&slots).filter(|(_, state)| matches!(state, Slot::Ready(_))).map(|(slot, _)| slot);
+        let free = ready.filter(|&slot| !used(slot)).collect();
+        Self {
+            geometry,
+            slots,
+            counted: 0,
+            free,
+            in_use,
+            released_below,
+            preparing: None,
+            out_of_space: false,
+            prepare_retry_at: Instant::ZERO,
+            may_grow: true,
+            requested: 0,
+            extra_reserve: 0,
+            extra_reserve_wanted: 0,
+            demand: PeakDemand::default(),
+        }
+    }
+
+    /// Returns the number of consecutive slots, from 0, whose files durably exist.
+    pub(super) fn slots(&self) -> u32 {
+        let later = self.slots[self.counted as usize..].iter();
+        self.counted + later.take_while(|slot| matches!(slot, Slot::Ready(_) | Slot::Retired(_))).count() as u32
+    }
+
+    pub(super) fn free(&self) -> usize {
+        self.free.len()
+    }
+
+    /// Returns the number of files that are free, or will be once a commit in a later file is durable, without the extra
+    /// reserve.
+    pub(super) fn spare(&self) -> usize {
+        let last = self.in_use.len().saturating_sub(1);
+        let released = self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count();
+        (self.free.len() + released).saturating_sub(self.extra_reserve)
+    }
+
+    /// Returns whether `files` can be used now without taking the reserve.
+    pub(super) fn has_free(&self, files: usize) -> bool {
+        self.free() >= files && self.spare() > files
+    }
+
+    /// Grows the ring until it can have `files` free besides the active file and the reserve. Returns false if that
+    /// needs more than `available` bytes, or if the last attempt to add a file failed.
+    pub(super) fn request_free(&mut self, files: usize, available: u64) -> bool {
+        let missing = (files + 2).saturating_sub(self.ready()) as u64;
+        if missing * self.geometry.file_len > available {
+            return false;
+        }
+        self.requested = self.requested.max(files);
+        self.demand.record(Demand { reserve: 0, batch: files });
+        missing == 0 || !self.out_of_space && self.prepare_retry_at == Instant::ZERO
+    }
+
+    pub(super) fn awaits_files(&self) -> bool {
+        self.requested > 0 && !self.has_free(self.requested)
+    }
+
+    /// Returns the number of prepared files, without the extra reserve.
+    fn ready(&self) -> usize {
+        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() - self.extra_reserve
+    }
+
+    /// The files in use, by ordinal.
+    pub(super) fn in_use(&self) -> &VecDeque<FileUse> {
+        &self.in_use
+    }
+
+    /// The first file in use that was not released.
+    pub(super) fn first_needed(&self) -> Option<u64> {
+        self.in_use.iter().map(|used| used.ordinal).find(|&ordinal| ordinal >= self.released_below)
+    }
+
+    /// Assigns `ordinal` to a free file and returns its slot. Panics if none is free.
+    pub(super) fn begin(&mut self, ordinal: u64) -> u32 {
+        assert!(self.in_use.back().is_none_or(|used| used.ordinal < ordinal), "ordinals must increase");
+        let slot = self.free.pop_front().expect("no free journal file");
+        self.in_use.push_back(FileUse { ordinal, slot, bytes: 0 });
+        slot
+    }
+
+    /// Accounts for commit bytes added to a file.
+    pub(super) fn add_bytes(&mut self, ordinal: u64, bytes: u64) {
+        let newest = self.in_use.iter_mut().rev().find(|used| used.ordinal == ordinal);
+        newest.expect("commits go to files in use").bytes += bytes;
+    }
+
+    /// The open file of a slot.
+    pub(super) fn file(&self, slot: u32) -> FileId {
+        match self.slots[slot as usize] {
+            Slot::Ready(file) => file,
+            other => panic!("journal file {slot} is used while it is {other:?}"),
+        }
+    }
+
+    /// Releases all files below `ordinal`.
+    pub(super) fn release(&mut self, ordinal: u64) {
+        self.released_below = self.released_below.max(ordinal);
+    }
+
+    /// Frees released files older than the one holding the last durable commit.
+    pub(super) fn reclaim(&mut self, durable_ordinal: u64) {
+        let below = self.released_below.min(durable_ordinal);
+        while let Some(used) = self.in_use.pop_front_if(|used| used.ordinal < below) {
+            self.free.push_back(used.slot);
+        }
+    }
+
+    /// Starts preparing a file if only the reserve is left. The small metadata journal grows to full size eagerly,
+    /// because startup must be able to write to it on a full disk.
+    pub(super) fn prepare_ahead(&mut self, now: Instant, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.out_of_space {
+            self.out_of_space = false;
+            self.prepare_retry_at = now + PREPARE_RETRY;
+        }
+        if !self.awaits_files() {
+            self.requested = 0;
+        }
+        while self.extra_reserve < self.extra_reserve_wanted && self.ready() > ROTATION_FILES_MIN && self.spare() > 1 {
+            self.extra_reserve += 1;
+        }
+        if self.preparing.is_some() || now < self.prepare_retry_at || !self.needs_file() {
+            return;
+        }
+        let (slot, file, steps) = self.start_preparation(ids);
+        let op = ids.op();
+        let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
+        self.preparing = Some(Preparing { op, slot, file, was_open, task: Task::Prepare });
+        actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    /// Starts retiring one file if the ring has more than `files_max` and the demand of the last `delay` require.
+    pub(super) fn shrink(
+        &mut self,
+        now: Instant,
+        delay: Micros,
+        checkpoint_generation: u32,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) {
+        let demand = Demand { reserve: self.extra_reserve_wanted, batch: self.requested };
+        let Some(peak) = self.demand.advance(now, delay, demand) else { return };
+        self.extra_reserve = self.extra_reserve.min(peak.reserve);
+
+        let needed = self.geometry.files_max.max(peak.batch + 2) + peak.reserve;
+        if self.preparing.is_some() || self.allocated() <= needed {
+            return;
+        }
+        let Some((slot, file)) = self.unused_file() else { return };
+
+        self.counted = self.slots();
+        self.free.retain(|free| *free != slot);
+        self.slots[slot as usize] = Slot::Preparing(file);
+
+        let op = ids.op();
+        self.preparing = Some(Preparing { op, slot, file, was_open: true, task: Task::Retire });
+        let steps = retirement_steps(&self.geometry, slot, file, checkpoint_generation);
+        actions.push(Action::Io { op, steps: steps.into() });
+    }
+
+    /// Returns a file whose loss does not block producers: an unprepared one, or else a free one.
+    fn unused_file(&self) -> Option<(u32, FileId)> {
+        for (slot, state) in (0u32..).zip(&self.slots) {
+            // After an accepted loss, the chain may continue from a truncated file.
+            if let Slot::Unprepared(file) = state
+                && self.in_use.iter().all(|used| used.slot != slot)
+            {
+                return Some((slot, *file));
+            }
+        }
+
+        // Producers need the next file and the reserve.
+        if self.free.len() <= self.extra_reserve + 2 {
+            return None;
+        }
+        let slot = *self.free.iter().max()?;
+        Some((slot, self.file(slot)))
+    }
+
+    /// Returns the number of files that take disk space.
+    fn allocated(&self) -> usize {
+        self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing | Slot::Retired(_))).count()
+    }
+
+    /// Returns the slot to prepare next, unless it is a new one. Gaps in the file count are closed first.
+    fn next_unready(&self) -> Option<usize> {
+        let gap = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Unprepared(_)));
+        gap.or_else(|| self.slots.iter().position(|slot| matches!(slot, Slot::Retired(_))))
+    }
+
+    /// Returns whether another file is both wanted and allowed.
+    fn needs_file(&self) -> bool {
+        let extends_reserve =
+            self.extra_reserve < self.extra_reserve_wanted && self.may_grow && self.ready() <= self.geometry.files_max;
+        if extends_reserve || self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard {
+            return extends_reserve;
+        }
+        let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
+        is_requested || self.ready() < self.geometry.files_max && self.may_prepare()
+    }
+
+    /// Returns whether a preparation, its cleanup or a retirement is in flight.
+    pub(super) fn is_preparing(&self) -> bool {
+        self.preparing.is_some()
+    }
+
+    /// Returns the disk space needed to grow to `files_max`.
+    pub(super) fn growth_bytes(&self) -> u64 {
+        (self.geometry.files_max + self.extra_reserve).saturating_sub(self.allocated()) as u64 * self.geometry.file_len
+    }
+
+    /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
+    fn may_prepare(&self) -> bool {
+        let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_) | Slot::Retired(_)));
+        self.may_grow || !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
+    }
+
+    /// Whether there are enough files to free one while the next is filled.
+    fn can_rotate(&self) -> bool {
+        self.ready() >= ROTATION_FILES_MIN
+    }
+
+    /// Returns whether lack of disk space leaves too few files to rotate.
+    pub(super) fn is_stuck(&self) -> bool {
+        !self.can_rotate() && self.is_low_on_files()
+    }
+
+    pub(super) fn set_may_grow(&mut self, may_grow: bool) {
+        self.may_grow = may_grow;
+    }
+
+    /// Returns whether lack of disk space prevents preparing a needed file.
+    pub(super) fn is_low_on_files(&self) -> bool {
+        self.spare() < 2 && (self.out_of_space || self.prepare_retry_at > Instant::ZERO || !self.may_prepare())
+    }
+
+    /// Returns the time of the next preparation retry, if one is needed.
+    pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
+        (self.is_low_on_files() && self.preparing.is_none() && self.needs_file()).then_some(self.prepare_retry_at)
+    }
+
+    /// Marks the next slot as being prepared and returns the I/O steps.
+    pub(super) fn start_preparation(&mut self, ids: &mut Ids) -> (u32, FileId, Vec<Step>) {
+        self.counted = self.slots();
+        let index = self.next_unready().unwrap_or_else(|| {
+            self.slots.push(Slot::Missing);
+            self.slots.len() - 1
+        });
+        let slot = index as u32;
+        let opened = match self.slots[index] {
+            Slot::Unprepared(file) | Slot::Retired(file) => Some(file),
+            _ => None,
+        };
+        let file = opened.unwrap_or_else(|| ids.file());
+        self.slots[index] = Slot::Preparing(file);
+        (slot, file, preparation_steps(&self.geometry, slot, file, opened.is_some()))
+    }
+
+    pub(super) fn finish_preparation(&mut self, slot: u32) {
+        let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
+        self.slots[slot as usize] = Slot::Ready(file);
+        self.free.push_back(slot);
+        self.prepare_retry_at = Instant::ZERO;
+    }
+
+    /// Records a failed preparation. The next attempt rewrites the whole file.
+    pub(super) fn abort_preparation(&mut self, slot: u32, opened: Option<FileId>) {
+        self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Unprepared);
+    }
+
+    /// Handles the completion of a preparation or retirement. Returns `None` for any other operation.
+    pub(super) fn completed(
+        &mut self,
+        op: OpId,
+        result: &Result<Vec<Bytes>, IoError>,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) -> Option<Result<(), JournalError>> {
+        let preparing = self.preparing.filter(|preparing| preparing.op == op)?;
+        self.preparing = None;
+        let path = self.geometry.path(preparing.slot);
+        match (preparing.task, result) {
+            (Task::Prepare, Ok(_)) => self.finish_preparation(preparing.slot),
+            (Task::Remove, Ok(_)) => {}
+            (Task::Retire, Ok(_)) => {
+                self.slots[preparing.slot as usize] = Slot::Retired(preparing.file);
+                actions.push(Action::Mark(Mark::JournalFileRetired));
+                let message = alloc::format!("retired journal file {path}; {} files remain", self.allocated());
+                actions.push(Action::Log { level: LogLevel::Info, message });
+            }
+            (Task::Retire, Err(error)) => {
+                // The file holds nothing that is needed, and is rewritten before its next use.
+                self.slots[preparing.slot as usize] = Slot::Unprepared(preparing.file);
+                self.demand = PeakDemand::default();
+                let message = alloc::format!("cannot retire journal file {path}: {error}; retrying later");
+                actions.push(Action::Log { level: LogLevel::Warn, message });
+            }
+            (Task::Remove, Err(error)) => {
+                // Harmless: the next attempt rewrites the whole file.
+                let message = alloc::format!("cannot remove partial journal file {path}: {error}");
+                actions.push(Action::Log { level: LogLevel::Warn, message });
+            }
+            (Task::Prepare, Err(error)) if error.step == 0 || is_transient(error) => {
+                let message =
+                    alloc::format!("cannot add journal file {path}: {error}; continuing with {} files", self.ready());
+                actions.push(Action::Log { level: LogLevel::Warn, message });
+                self.out_of_space = true;
+                self.remove_unfinished(preparing, error.step, ids, actions);
+            }
+            (Task::Prepare, Err(error)) => {
+                return Some(Err(JournalError { path, context: "preparing", error: error.clone() }));
+            }
+        }
+        Some(Ok(()))
+    }
+
+    fn remove_unfinished(&mut self, failed: Preparing, at_step: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if failed.was_open {
+            // Keep a pre-existing file: headers may include it in their file count.
+            self.slots[failed.slot as usize] = Slot::Unprepared(failed.file);
+            return;
+        }
+        self.slots[failed.slot as usize] = Slot::Missing;
+        let mut steps = Vec::new();
+        if at_step > 0 {
+            steps.push(Step::Close { file: failed.file });
+        }
+        steps.push(Step::RemoveFile { path: self.geometry.path(failed.slot) });
+        steps.push(Step::SyncDir { path: self.geometry.dir.clone() });
+        let op = ids.op();
+        self.preparing = Some(Preparing { op, task: Task::Remove, ..failed });
+        actions.push(Action::Io { op, steps: steps.into() });
+    }
+}
+
+/// Returns the steps that create, allocate, zero-fill and sync a file.
+fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool) -> Vec<Step> {
+    let piece = ZERO_FILL_BYTES.max(geometry.block).min(geometry.file_len as usize);
+    let mut zeros = AlignedBuf::with_capacity_and_align(piece, geometry.block.max(ALIGN));
+    zeros.pad_with_zeros_to(piece);
+    let zeros = zeros.freeze();
+
+    let mut steps = Vec::new();
+    if !is_open {
+        steps.push(Step::Open { file, path: geometry.path(slot), mode: OpenMode::JOURNAL });
+    }
+    steps.push(Step::Allocate { file, len: geometry.file_len });
+    if is_open {
+        // The file may have a retired header, which must stay until the full length is durable.
+        steps.push(Step::Sync { file });
+    }
+    for offset in (0..geometry.file_len).step_by(piece) {
+        let len = (geometry.file_len - offset).min(piece as u64) as usize;
+        steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
+    }
+    steps.push(Step::Sync { file });
+    steps.push(Step::SyncDir { path: geometry.dir.clone() });
+    steps
+}
+
+/// Returns the steps that shorten a file to a retired header. The header is durable before the file is short.
+fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, checkpoint_generation: u32) -> Vec<Step> {
+    let Geometry { kind, shard, directory, block, .. } = *geometry;
+    let mut header = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
+    header.extend_from_slice(&RetiredHeader { kind, slot, checkpoint_generation, shard, directory }.encode());
+    header.pad_with_zeros_to(block);
+
+    Vec::from([
+        Step::Write { file, offset: 0, data: smallvec![header.freeze()], durable: true },
+        Step::SetLen { file, len: block as u64 },
+        Step::Sync { file },
+        // The name of a file whose preparation failed may still be volatile.
+        Step::SyncDir { path: geometry.dir.clone() },
+    ])
+}

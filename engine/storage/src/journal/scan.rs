@@ -1,0 +1,761 @@
+//! Journal recovery scan: locks the files and follows the commit chain across files and incarnations, read-only.
+//!
+//! Invariants:
+//! - A commit is delivered if it continues the chain. After corruption, the scan resumes at an intact commit only if
+//!   everything skipped had been durable.
+//! - A gap is a torn tail only if no durability mark anywhere in the ring covers it. Otherwise it is corruption.
+//! - Corruption does not stop the scan. All of it is reported, and the caller decides.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::fmt;
+use core::ops::Range;
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
+
+use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError, RetiredHeader};
+use super::reader::{CommitError, FileReader, ParsedEntry, commit_len, parse_entries};
+use super::{Geometry, JournalKind, SLOTS_MAX};
+
+/// Failure to open, scan or start a journal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
+pub enum OpenError {
+    /// Worth retrying briefly: a killed process holds the lock until its last write completes.
+    #[error("{path} is in use by another process")]
+    Locked { path: String },
+    #[error("error {context}: {error}")]
+    Io { context: &'static str, error: IoError },
+    #[error("cannot prepare a journal file: {0}; free disk space on this file system")]
+    DiskFull(IoError),
+    /// The file is intact but belongs to another journal, geometry or format version.
+    #[error("{path}: {reason}")]
+    Foreign { path: String, reason: String },
+}
+
+impl OpenError {
+    pub(super) fn io(context: &'static str) -> impl Fn(IoError) -> Self {
+        move |error| Self::Io { context, error }
+    }
+}
+
+/// A corrupt or missing journal range that had been durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Corruption {
+    /// The file, relative to the data directory.
+    pub path: String,
+    /// The corrupt byte range.
+    pub bytes: Range<u64>,
+    /// Affected commits. Empty if only a file header is corrupt or, when not `complete`, if they are unknown.
+    pub sequences: Range<u64>,
+    /// Lost entries whose headers are intact.
+    pub lost: Vec<EntryHeader>,
+    /// Whether `lost` lists every lost entry.
+    pub complete: bool,
+    /// Description for the operator.
+    pub reason: String,
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, bytes {} to {}: {}", self.path, self.bytes.start, self.bytes.end, self.reason)?;
+        if !self.sequences.is_empty() {
+            write!(f, "; commits {} to {} are affected", self.sequences.start, self.sequences.end - 1)?;
+        }
+        Ok(())
+    }
+}
+
+/// An intact journal entry.
+#[derive(Debug)]
+pub struct ScannedEntry<'a> {
+    /// Its header.
+    pub header: &'a EntryHeader,
+    /// Its payload. Keeps the whole read buffer alive.
+    pub payload: Bytes,
+    /// The ordinal of its file.
+    pub ordinal: u64,
+    /// The metadata offset that the shard had applied when its commit was built.
+    pub metadata_offset: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenFile {
+    pub(super) file: FileId,
+    pub(super) len: u64,
+}
+
+/// The files of a journal, open and locked.
+#[derive(Debug)]
+pub struct Files {
+    geometry: Geometry,
+    /// By slot.
+    files: Vec<Option<OpenFile>>,
+    /// Expected number of files.
+    expected_count: u32,
+}
+
+/// A file with a valid header.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UsedFile {
+    pub(super) slot: u32,
+    pub(super) header: FileHeader,
+}
+
+/// The first blocks of all files.
+#[derive(Default)]
+struct Headers {
+    /// By slot; `None` for a missing or retired file.
+    readers: Vec<Option<FileReader>>,
+    /// By ordinal.
+    uses: BTreeMap<u64, UsedFile>,
+    /// By slot.
+    retired: BTreeMap<u32, RetiredHeader>,
+}
+
+/// Result of a scan, from which the writer starts.
+#[derive(Debug)]
+pub struct RecoveredJournal {
+    pub(super) geometry: Geometry,
+    pub(super) files: Vec<Option<OpenFile>>,
+    pub(super) uses: BTreeMap<u64, UsedFile>,
+    /// The files with a retired header, by slot. They may have any length.
+    pub(super) retired: BTreeMap<u32, RetiredHeader>,
+    /// Slot and commit bytes of each file with valid commits, by ordinal.
+    pub(super) valid_files: BTreeMap<u64, (u32, u64)>,
+    pub(super) first_needed: u64,
+    pub(super) end_crc: u32,
+    pub(super) end_ordinal: u64,
+    pub(super) next_ordinal: u64,
+    pub(super) marked_durable: u64,
+    /// Expected file count according to the superblock and the file headers.
+    slots_known: u32,
+    /// Expected file count according to the commit headers.
+    slots_in_commits: u32,
+    /// Sequence of the last valid commit, or 0.
+    pub end: u64,
+    /// Metadata offset in the last valid commit. Decreases only after an accepted loss.
+    pub metadata_offset: u64,
+    /// The incarnation of that commit.
+    pub end_incarnation: u64,
+    /// The highest incarnation in any file.
+    pub incarnation: u64,
+    /// Newest checkpoint or snapshot generation recorded in a file's first commit or a retired file, or 0. Files needed
+    /// only by older generations may have been recycled.
+    pub checkpoint_generation: u32,
+    /// Whether incomplete, unacknowledged commits follow the end.
+    pub is_torn: bool,
+    /// All corruption, in scan order. Each item means data loss unless it is `complete` and its entries are in the
+    /// segments.
+    pub corruption: Vec<Corruption>,
+}
+
+impl Files {
+    /// Opens and locks all journal files, creating the directory if needed.
+    ///
+    /// Call before reading the checkpoint, which another process could otherwise still be writing.
+    pub fn open(disk: &mut dyn Disk, geometry: Geometry, ids: &mut Ids) -> Result<Self, OpenError> {
+        if let Err(error) = geometry.check() {
+            return Err(OpenError::Foreign { path: geometry.dir, reason: error.to_string() });
+        }
+        let context = OpenError::io("opening the journal");
+        disk.run(Step::CreateDir { path: geometry.dir.clone(), is_new: false }).map_err(&context)?;
+        let parent = geometry.dir.rsplit_once('/').map_or("", |(parent, _)| parent);
+        disk.run(Step::SyncDir { path: parent.to_string() }).map_err(&context)?;
+
+        let mut found = BTreeMap::new();
+        for entry in disk.list(&geometry.dir).map_err(&context)? {
+            if let Some(slot) = slot_of(&entry.name) {
+                found.insert(slot, entry.len);
+            }
+        }
+        let slots = found.last_key_value().map_or(0, |(&slot, _)| slot as usize + 1);
+        let mut this = Self { geometry, files: (0..slots).map(|_| None).collect(), expected_count: 0 };
+        for (slot, len) in found {
+            let (file, path) = (ids.file(), this.geometry.path(slot));
+            if let Err(error) = disk.run(Step::Open { file, path: path.clone(), mode: OpenMode::JOURNAL }) {
+                this.close(disk);
+                return Err(match error.errno {
+                    EWOULDBLOCK => OpenError::Locked { path },
+                    _ => context(error),
+                });
+            }
+            this.files[slot as usize] = Some(OpenFile { file, len });
+        }
+        Ok(this)
+    }
+
+    /// Sets the file count from the superblock, so that the scan detects deleted files.
+    pub fn set_expected_count(&mut self, expected_count: u32) {
+        self.expected_count = expected_count.min(SLOTS_MAX);
+    }
+
+    /// Returns the number of open files.
+    pub fn count(&self) -> usize {
+        self.files.iter().flatten().count()
+    }
+
+    /// Rejects files newer than the superblock's `incarnation`. Call before modifying the data directory.
+    pub fn check_incarnation(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
+        let newest = self.headers(disk)?.uses.values().map(|used| used.header.incarnation).max();
+        self.geometry.check_incarnation(newest.unwrap_or(0), incarnation + 1)
+    }
+
+    fn headers(&self, disk: &mut dyn Disk) -> Result<Headers, OpenError> {
+        let context = OpenError::io("reading the journal");
+        let mut headers = Headers::default();
+        headers.readers.resize_with(self.files.len(), || None);
+        for (slot, open) in (0u32..).zip(&self.files) {
+            let Some(open) = open else { continue };
+            let mut reader = FileReader::new(open.file, self.geometry.block, open.len);
+            let bytes = reader.read(disk, 0, self.geometry.block, false).map_err(&context)?;
+            if let Some(header) = RetiredHeader::decode(&bytes) {
+                self.geometry.check_owner(slot, header.directory, header.kind, header.shard)?;
+                // The header of another slot is a misdirected write, which may have hit a file in use.
+                if header.slot == slot {
+                    headers.retired.insert(slot, header);
+                    continue;
+                }
+            } else if let Some(header) = self.geometry.file_header(slot, &bytes)? {
+                headers.uses.insert(header.ordinal, UsedFile { slot, header });
+            }
+            headers.readers[slot as usize] = Some(reader);
+        }
+        Ok(headers)
+    }
+
+    /// Closes and unlocks the files.
+    pub fn close(self, disk: &mut dyn Disk) {
+        for open in self.files.into_iter().flatten() {
+            // Nothing was written, so errors can be ignored.
+            let _ = disk.run(Step::Close { file: open.file });
+        }
+    }
+
+    /// Delivers all entries in order, starting at ordinal `first_needed` (1 without a checkpoint).
+    pub fn scan(
+        self,
+        disk: &mut dyn Disk,
+        first_needed: u64,
+        deliver: &mut dyn FnMut(ScannedEntry<'_>),
+    ) -> Result<RecoveredJournal, OpenError> {
+        assert!(first_needed > 0, "ordinals begin at 1");
+        let Headers { readers, uses, retired } = self.headers(disk)?;
+        let checkpoint_generation = retired.values().map(|header| header.checkpoint_generation).max().unwrap_or(0);
+        let scanner = Scanner {
+            disk,
+            deliver,
+            readers,
+            scanned_to: BTreeMap::new(),
+            header_index: None,
+            recovered: RecoveredJournal {
+                geometry: self.geometry,
+                files: self.files,
+                uses,
+                retired,
+                valid_files: BTreeMap::new(),
+                first_needed,
+                end_crc: 0,
+                end_ordinal: 0,
+                end_incarnation: 0,
+                next_ordinal: first_needed,
+                marked_durable: 0,
+                end: 0,
+                metadata_offset: 0,
+                incarnation: 0,
+                checkpoint_generation,
+                is_torn: false,
+                slots_known: self.expected_count,
+                slots_in_commits: 0,
+                corruption: Vec::new(),
+            },
+        };
+        scanner.run()
+    }
+}
+
+/// The slot in a journal file's name.
+fn slot_of(name: &str) -> Option<u32> {
+    let digits = name.strip_prefix("journal-")?;
+    let canonical = digits.len() >= 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|&slot| canonical && slot < SLOTS_MAX)
+}
+
+impl Geometry {
+    /// Checks that the starting `incarnation` is later than the `newest` one in the journal.
+    pub(super) fn check_incarnation(&self, newest: u64, incarnation: u64) -> Result<(), OpenError> {
+        if newest < incarnation {
+            return Ok(());
+        }
+        let reason = format!(
+            "superblock is older than the journal (starting incarnation {incarnation}, found {newest}; \
+             partial restore?); restore the entire data directory from one backup"
+        );
+        Err(OpenError::Foreign { path: self.dir.clone(), reason })
+    }
+
+    /// Checks that a header in `slot` belongs to this journal.
+    fn check_owner(&self, slot: u32, directory: u64, kind: JournalKind, shard: u32) -> Result<(), OpenError> {
+        if directory == self.directory && kind == self.kind && shard == self.shard {
+            return Ok(());
+        }
+        let reason = String::from("file belongs to another data directory, shard or log; remove it");
+        Err(OpenError::Foreign { path: self.path(slot), reason })
+    }
+
+    /// Decodes a file header. Returns `None` if it is corrupt or belongs to another slot.
+    fn file_header(&self, slot: u32, bytes: &[u8]) -> Result<Option<FileHeader>, OpenError> {
+        let foreign = |reason| OpenError::Foreign { path: self.path(slot), reason };
+        let header = match FileHeader::decode(bytes) {
+            Ok(header) => header,
+            Err(error @ FormatError::Version { .. }) => {
+                return Err(foreign(format!("{error}; use the Corelog version that wrote it, or a later one")));
+            }
+            Err(_) => return Ok(None),
+        };
+        self.check_owner(slot, header.directory, header.kind, header.shard)?;
+        if header.block as usize != self.block || header.file_len != self.file_len {
+            return Err(foreign(format!(
+                "file has {} bytes in blocks of {}, but the superblock specifies {} in blocks of {}",
+                header.file_len, header.block, self.file_len, self.block
+            )));
+        }
+        Ok((header.slot == slot).then_some(header))
+    }
+}
+
+/// Location and expected identity of the next commit.
+#[derive(Clone, Copy, Debug)]
+struct Cursor {
+    /// `None` before the first file.
+    slot: Option<u32>,
+    ordinal: u64,
+    incarnation: u64,
+    offset: u64,
+    sequence: u64,
+    predecessor: u32,
+}
+
+/// A commit with valid headers. Its payloads may be corrupt.
+struct Commit {
+    header: CommitHeader,
+    crc: u32,
+    len: u64,
+    bytes: Bytes,
+    entries: Vec<ParsedEntry>,
+}
+
+impl Commit {
+    fn is_intact(&self) -> bool {
+        self.entries.iter().all(|entry| entry.intact)
+    }
+}
+
+/// A commit header anywhere in the ring.
+#[derive(Clone, Copy, Debug)]
+struct LocatedHeader {
+    slot: u32,
+    offset: u64,
+    header: CommitHeader,
+}
+
+/// Evidence of how far the journal had been durable.
+#[derive(Clone, Copy, Debug)]
+struct DurabilityMark {
+    sequence: u64,
+    /// The later incarnation that continued after `sequence`, if any.
+    successor: Option<u64>,
+}
+
+struct Scanner<'a> {
+    disk: &'a mut dyn Disk,
+    deliver: &'a mut dyn FnMut(ScannedEntry<'_>),
+    readers: Vec<Option<FileReader>>,
+    /// End offset of the last valid commit, by slot.
+    scanned_to: BTreeMap<u32, u64>,
+    header_index: Option<Vec<LocatedHeader>>,
+    recovered: RecoveredJournal,
+}
+
+impl Scanner<'_> {
+    fn run(mut self) -> Result<RecoveredJournal, OpenError> {
+        let headers = self.recovered.uses.values().map(|used| used.header.slots).max().unwrap_or(0);
+        let slots = headers.max(self.recovered.slots_known);
+        self.check_files(0, slots);
+        self.recovered.slots_known = slots;
+        let mut at = self.first()?;
+        loop {
+            let reason = match self.commit_at(&at)? {
+                Ok(commit) if commit.is_intact() => {
+                    at = self.accept_commit(&at, &commit);
+                    continue;
+                }
+                Ok(commit) => {
+                    if at.sequence <= self.mark(&at)?.sequence {
+                        self.report_corrupt_payloads(&at, &commit);
+                        at = self.accept_commit(&at, &commit);
+                        continue;
+                    }
+                    self.recovered.is_torn = true;
+                    CommitError::PayloadChecksum
+                }
+                Err(reason) => reason,
+            };
+            match self.next_file(&at) {
+                Some(next) => at = next,
+                None => match self.handle_gap(&mut at, reason)? {
+                    Some(next) => at = next,
+                    None => return self.finish(&at),
+                },
+            }
+        }
+    }
+
+    /// Reports missing or truncated files from slot `first` on, given that `slots` files are expected.
+    fn check_files(&mut self, first: u32, slots: u32) {
+        let recovered = &mut self.recovered;
+        let geometry = &recovered.geometry;
+        for slot in first..slots.max(recovered.files.len() as u32) {
+            let used = recovered.uses.values().find(|used| used.slot == slot).map(|used| used.header.ordinal);
+            let needed = used.is_some_and(|ordinal| ordinal >= recovered.first_needed);
+            let free = used.is_some_and(|ordinal| ordinal < recovered.first_needed);
+            let len = recovered.files.get(slot as usize).copied().flatten().map(|open| open.len);
+            let whole = len.is_some_and(|len| len >= geometry.file_len);
+            // A file that no header counts may come from an interrupted preparation.
+            if whole || free || recovered.retired.contains_key(&slot) || !(needed || slot < slots) {
+                continue;
+            }
+            let reason = match len {
+                None => String::from("file is missing (put it back if it was moved)"),
+                Some(len) => format!("file is truncated at {len} bytes"),
+            };
+            let (path, bytes) = (geometry.path(slot), len.unwrap_or(0)..geometry.file_len);
+            let (lost, sequences) = (Vec::new(), 0..0);
+            recovered.corruption.push(Corruption { path, bytes, sequences, lost, complete: false, reason });
+        }
+    }
+
+    /// Finds the start of the chain. In order of preference: the first needed file, a later file that needs no
+    /// predecessor, the newest earlier file, or a needed file that lost its header.
+    fn first(&mut self) -> Result<Cursor, OpenError> {
+        let recovered = &self.recovered;
+        let needed = recovered.first_needed;
+        if let Some((&ordinal, used)) = recovered.uses.range(needed..).next()
+            && (ordinal == needed || used.header.first_needed == ordinal)
+        {
+            return Ok(used.start());
+        }
+        if let Some((_, used)) = recovered.uses.range(..=needed).next_back() {
+            return Ok(used.start());
+        }
+        let block = recovered.geometry.block as u64;
+        let is_first_commit = |seen: &&LocatedHeader| seen.header.ordinal == needed && seen.offset == block;
+        if let Some(seen) =
+            self.all_headers()?.iter().filter(is_first_commit).max_by_key(|seen| seen.header.incarnation)
+        {
+            // The durability marks decide whether it is valid.
+            let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = seen.header;
+            return Ok(Cursor { slot: None, ordinal, incarnation, offset: 0, sequence, predecessor });
+        }
+        let recovered = &mut self.recovered;
+        // If no file has a header, the commits' durability marks decide instead.
+        if needed > 1 && (!recovered.uses.is_empty() || recovered.files.is_empty()) {
+            recovered.corruption.push(Corruption {
+                path: recovered.geometry.dir.clone(),
+                bytes: 0..0,
+                sequences: 0..0,
+                lost: Vec::new(),
+                complete: false,
+                reason: format!("file of ordinal {needed} and its predecessor are missing"),
+            });
+            if let Some((_, used)) = recovered.uses.first_key_value() {
+                return Ok(used.start());
+            }
+        }
+        let incarnation = recovered.uses.values().map(|used| used.header.incarnation).min().unwrap_or(0);
+        Ok(Cursor { slot: None, ordinal: 0, incarnation, offset: 0, sequence: 1, predecessor: 0 })
+    }
+
+    /// Reads the commit at the cursor. The inner error explains why the chain does not continue there.
+    fn commit_at(&mut self, at: &Cursor) -> Result<Result<Commit, CommitError>, OpenError> {
+        let Some(slot) = at.slot else { return Ok(Err(CommitError::MissingFile)) };
+        self.read_commit(slot, at.offset, |header| {
+            if header.ordinal != at.ordinal || header.incarnation != at.incarnation {
+                return Err(CommitError::Stale(header.ordinal));
+            }
+            if header.sequence != at.sequence {
+                return Err(CommitError::Sequence { expected: at.sequence, found: header.sequence });
+            }
+            if header.predecessor != at.predecessor {
+                return Err(CommitError::Unchained(header.sequence));
+            }
+            Ok(())
+        })
+    }
+
+    /// Reads the commit at `offset` if its header passes `check` and its entry headers are valid.
+    fn read_commit(
+        &mut self,
+        slot: u32,
+        offset: u64,
+        check: impl FnOnce(&CommitHeader) -> Result<(), CommitError>,
+    ) -> Result<Result<Commit, CommitError>, OpenError> {
+        let context = OpenError::io("reading the journal");
+        let RecoveredJournal { geometry, .. } = &self.recovered;
+        let Some(reader) = self.readers[slot as usize].as_mut() else { return Ok(Err(CommitError::MissingFile)) };
+        if offset >= geometry.file_len {
+            return Ok(Err(CommitError::MissingNextFile));
+        }
+        let block = reader.read(self.disk, offset, geometry.block, true).map_err(&context)?;
+        let (header, crc) = match CommitHeader::decode(&block) {
+            Ok(decoded) => decoded,
+            Err(error @ FormatError::Version { .. }) => {
+                let reason =
+                    format!("at byte {offset}: {error}; use the Corelog version that wrote it, or a later one");
+                return Err(OpenError::Foreign { path: geometry.path(slot), reason });
+            }
+            Err(_) if reader.unreadable.contains(&offset) => return Ok(Err(CommitError::Unreadable)),
+            Err(error) => return Ok(Err(CommitError::Header(error))),
+        };
+        if header.directory != geometry.directory {
+            return Ok(Err(CommitError::Foreign));
+        }
+        if let Err(reason) = check(&header) {
+            return Ok(Err(reason));
+        }
+        let len = commit_len(&header, geometry.block).filter(|&len| len <= geometry.file_len - offset);
+        let Some(len) = len else { return Ok(Err(CommitError::Truncated)) };
+        let bytes = reader.read(self.disk, offset, len as usize, true).map_err(&context)?;
+        Ok(parse_entries(&header, &bytes).map(|entries| Commit { header, crc, len, bytes, entries }))
+    }
+
+    /// Delivers a commit's intact entries and returns the cursor after it.
+    fn accept_commit(&mut self, at: &Cursor, commit: &Commit) -> Cursor {
+        if at.ordinal >= self.recovered.first_needed {
+            for entry in commit.entries.iter().filter(|entry| entry.intact) {
+                (self.deliver)(ScannedEntry {
+                    header: &entry.header,
+                    payload: commit.bytes.slice(entry.payload()),
+                    ordinal: at.ordinal,
+                    metadata_offset: commit.header.metadata_offset,
+                });
+            }
+        }
+        let slot = at.slot.expect("a commit was read from a file");
+        self.scanned_to.insert(slot, at.offset + commit.len);
+        let recovered = &mut self.recovered;
+        recovered.end_ordinal = at.ordinal;
+        recovered.marked_durable = recovered.marked_durable.max(commit.header.durable_sequence);
+        recovered.metadata_offset = commit.header.metadata_offset;
+        recovered.end_incarnation = at.incarnation;
+        recovered.observe_commit(at.offset, &commit.header);
+        recovered.valid_files.entry(at.ordinal).or_insert((slot, 0)).1 += commit.len;
+        Cursor { offset: at.offset + commit.len, sequence: at.sequence + 1, predecessor: commit.crc, ..*at }
+    }
+
+    /// Finds the file whose first commit continues the chain at the cursor.
+    fn next_file(&self, at: &Cursor) -> Option<Cursor> {
+        let later = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
+        later.into_iter().find(|next| {
+            next.sequence == at.sequence && next.predecessor == at.predecessor && next.incarnation >= at.incarnation
+        })
+    }
+
+    /// Returns the highest sequence that was durable in the cursor's incarnation. Uses the file header of a later
+    /// incarnation if there is one; otherwise searches every block of the ring.
+    fn mark(&mut self, at: &Cursor) -> Result<DurabilityMark, OpenError> {
+        let uses = &self.recovered.uses;
+        let later = uses.range(at.ordinal + 1..).map(|(_, used)| used.header);
+        let later = later.filter(|header| header.incarnation > at.incarnation);
+        if let Some(header) = later.min_by_key(|header| (header.previous_end, header.incarnation)) {
+            return Ok(DurabilityMark { sequence: header.previous_end, successor: Some(header.incarnation) });
+        }
+        let of_files = uses.values().map(|used| (used.header.incarnation, used.header.durable_sequence));
+        let mut marks: Vec<(u64, u64)> = of_files.collect();
+        marks.extend(self.all_headers()?.iter().map(|seen| (seen.header.incarnation, seen.header.durable_sequence)));
+        let marks = marks.into_iter().filter(|&(incarnation, _)| incarnation >= at.incarnation);
+        Ok(DurabilityMark { sequence: marks.map(|(_, mark)| mark).max().unwrap_or(0), successor: None })
+    }
+
+    /// Returns all commit headers in the unscanned part of the ring, except those known to be stale. Cached.
+    fn all_headers(&mut self) -> Result<&[LocatedHeader], OpenError> {
+        if self.header_index.is_none() {
+            let mut found = Vec::new();
+            let geometry = &self.recovered.geometry;
+            for (slot, reader) in (0u32..).zip(&mut self.readers) {
+                let Some(reader) = reader else { continue };
+                let used = self.recovered.uses.values().find(|used| used.slot == slot);
+                let newest = used.map_or(0, |used| used.header.ordinal);
+                let end = reader.len().min(geometry.file_len);
+                let begin = self.scanned_to.get(&slot).copied().unwrap_or(geometry.block as u64);
+                for offset in (begin..end).step_by(geometry.block) {
+                    let block = reader.read(self.disk, offset, geometry.block, true);
+                    let block = block.map_err(OpenError::io("reading the journal"))?;
+                    if !block.starts_with(&COMMIT_MAGIC) {
+                        continue;
+                    }
+                    if let Ok((header, _)) = CommitHeader::decode(&block)
+                        && header.directory == geometry.directory
+                        && header.ordinal >= newest
+                    {
+                        found.push(LocatedHeader { slot, offset, header });
+                    }
+                }
+            }
+            found.iter().for_each(|seen| self.recovered.observe_commit(seen.offset, &seen.header));
+            self.header_index = Some(found);
+        }
+        Ok(self.header_index.as_deref().expect("initialized above"))
+    }
+
+    /// Handles a break in the chain, recording it as corruption unless it is the torn tail. Returns the cursor at which
+    /// to resume, if any.
+    fn handle_gap(&mut self, at: &mut Cursor, reason: CommitError) -> Result<Option<Cursor>, OpenError> {
+        let mark = loop {
+            let mark = self.mark(at)?;
+            match mark.successor {
+                // This incarnation is complete; the start of the next one is missing.
+                Some(successor) if at.sequence == mark.sequence + 1 => at.incarnation = successor,
+                None if at.sequence > mark.sequence => return Ok(None),
+                _ => break mark,
+            }
+        };
+        let next = self.resume_point(at, mark)?;
+        let geometry = &self.recovered.geometry;
+        // A gap that ends before the first needed file only affects checkpointed data.
+        let needed = self.recovered.first_needed;
+        let below = next.is_some_and(|next| (next.ordinal, next.offset) <= (needed, geometry.block as u64));
+        let lacks_header = next.is_some_and(|next| !self.recovered.uses.contains_key(&next.ordinal));
+        let end = match next {
+            // Earlier files may have been recycled, so only the header is lost.
+            Some(_) if below && lacks_header => at.sequence,
+            next => next.map_or(mark.sequence + 1, |next| next.sequence).max(at.sequence),
+        };
+        let whole = end == at.sequence;
+        let here = at.slot.filter(|_| at.offset < geometry.file_len && !whole);
+        let (path, bytes) = match (here, next) {
+            (Some(slot), Some(next)) if next.slot == at.slot => (geometry.path(slot), at.offset..next.offset),
+            (Some(slot), _) => (geometry.path(slot), at.offset..geometry.file_len),
+            (None, Some(Cursor { slot: Some(slot), offset, .. })) => (geometry.path(slot), 0..offset),
+            (None, _) => (geometry.dir.clone(), 0..0),
+        };
+        let complete = next.is_some_and(|_| whole || below);
+        let reason = if whole { String::from("corrupt file header") } else { reason.to_string() };
+        self.recovered.corruption.push(Corruption {
+            path,
+            bytes,
+            sequences: at.sequence..end,
+            lost: Vec::new(),
+            complete,
+            reason,
+        });
+        Ok(next)
+    }
+
+    /// Finds the first commit after a gap whose predecessors had all been durable.
+    fn resume_point(&mut self, at: &Cursor, mark: DurabilityMark) -> Result<Option<Cursor>, OpenError> {
+        let wanted = at.sequence..=mark.sequence + 1;
+        let is_after = |seen: &&LocatedHeader| {
+            let header = &seen.header;
+            // A later incarnation supersedes commits past the end that it recovered.
+            let superseded =
+                mark.successor.is_some() && header.incarnation == at.incarnation && header.sequence > mark.sequence;
+            (header.ordinal, seen.offset) > (at.ordinal, at.offset)
+                && header.incarnation >= at.incarnation
+                && wanted.contains(&header.sequence)
+                && !superseded
+        };
+        let mut seen: Vec<LocatedHeader> = self.all_headers()?.iter().filter(is_after).copied().collect();
+        seen.sort_by_key(|seen| (seen.header.sequence, Reverse((seen.header.incarnation, seen.header.ordinal))));
+        let files = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
+        let files: Vec<Cursor> = files.filter(|next| next.incarnation >= at.incarnation).collect();
+        let by_file = files.iter().filter(|next| wanted.contains(&next.sequence)).min_by_key(|next| next.sequence);
+        let by_file = by_file.or_else(|| files.iter().find(|next| next.incarnation > at.incarnation)).copied();
+
+        for LocatedHeader { slot, offset, header } in seen {
+            if by_file.is_some_and(|file| file.sequence < header.sequence) {
+                break;
+            }
+            let same = |other: &CommitHeader| (*other == header).then_some(()).ok_or(CommitError::Unreadable);
+            if self.read_commit(slot, offset, same)?.is_ok_and(|commit| commit.is_intact()) {
+                let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = header;
+                return Ok(Some(Cursor { slot: Some(slot), ordinal, incarnation, offset, sequence, predecessor }));
+            }
+        }
+        Ok(by_file)
+    }
+
+    /// Records exactly which entries of a durable commit have corrupt payloads.
+    fn report_corrupt_payloads(&mut self, at: &Cursor, commit: &Commit) {
+        let slot = at.slot.expect("a commit was read from a file");
+        let lost: Vec<EntryHeader> =
+            commit.entries.iter().filter(|entry| !entry.intact).map(|entry| entry.header).collect();
+        self.recovered.corruption.push(Corruption {
+            path: self.recovered.geometry.path(slot),
+            bytes: at.offset..at.offset + commit.len,
+            sequences: at.sequence..at.sequence + 1,
+            reason: format!("payload checksum mismatch in {} entries", lost.len()),
+            lost,
+            complete: true,
+        });
+    }
+
+    fn finish(mut self, at: &Cursor) -> Result<RecoveredJournal, OpenError> {
+        // Recently prepared files are counted only in commit headers.
+        let (expected_count, in_commits) = (self.recovered.slots_known, self.recovered.slots_in_commits);
+        if in_commits > expected_count {
+            self.check_files(expected_count, in_commits);
+        }
+        let is_after =
+            |seen: &LocatedHeader| seen.header.incarnation == at.incarnation && seen.header.sequence >= at.sequence;
+        let mut recovered = self.recovered;
+        recovered.is_torn |= self.header_index.is_some_and(|seen| seen.iter().any(is_after));
+        recovered.end = at.sequence - 1;
+        recovered.end_crc = at.predecessor;
+        for header in recovered.uses.values().map(|used| used.header) {
+            recovered.next_ordinal = recovered.next_ordinal.max(header.ordinal + 1);
+            recovered.incarnation = recovered.incarnation.max(header.incarnation);
+        }
+        recovered.incarnation = recovered.incarnation.max(at.incarnation);
+        recovered.next_ordinal = recovered.next_ordinal.max(recovered.end_ordinal + 1);
+        Ok(recovered)
+    }
+}
+
+impl RecoveredJournal {
+    /// Returns whether a file has a valid header with this ordinal.
+    pub fn contains_ordinal(&self, ordinal: u64) -> bool {
+        self.uses.contains_key(&ordinal)
+    }
+
+    /// Returns the highest file count recorded anywhere.
+    pub(super) fn files_known(&self) -> u32 {
+        self.slots_known.max(self.slots_in_commits)
+    }
+
+    /// Records the checkpoint generation and file count from a commit header.
+    fn observe_commit(&mut self, offset: u64, header: &CommitHeader) {
+        if offset == self.geometry.block as u64 {
+            self.checkpoint_generation = self.checkpoint_generation.max(header.checkpoint_generation);
+        }
+        self.slots_in_commits = self.slots_in_commits.max(header.slots);
+    }
+}
+
+impl UsedFile {
+    fn start(&self) -> Cursor {
+        Cursor {
+            slot: Some(self.slot),
+            ordinal: self.header.ordinal,
+            incarnation: self.header.incarnation,
+            offset: u64::from(self.header.block),
+            sequence: self.header.first_sequence,
+            predecessor: self.header.predecessor,
+        }
+    }
+}

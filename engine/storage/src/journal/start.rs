@@ -1,0 +1,162 @@
+//! Creates a journal writer from the result of a scan.
+//!
+//! All recovered commits are synced before anything is appended. The file with the last valid commit is retained, and
+//! later files without valid commits are invalidated so that a future scan cannot chain to them.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use corelog_base::ids::Ids;
+use corelog_base::io::{Disk, EWOULDBLOCK, FileId, Step, is_full};
+use corelog_wire::buffer::{ALIGN, AlignedBuf};
+use smallvec::smallvec;
+
+use super::JournalKind;
+use super::ring::{FileUse, Ring, Slot};
+use super::scan::{OpenError, RecoveredJournal};
+use super::writer::{Journal, StartState};
+
+impl Journal {
+    /// Starts a new incarnation in a fresh file, preparing files until one is free and one is in reserve.
+    ///
+    /// `incarnation` must already be durable in the superblock. Corrupt ranges in `recovered` are abandoned.
+    pub fn start(
+        disk: &mut dyn Disk,
+        recovered: RecoveredJournal,
+        incarnation: u64,
+        ids: &mut Ids,
+    ) -> Result<Self, OpenError> {
+        recovered.make_durable(disk, incarnation)?;
+        let anchor_ordinal = recovered.anchor_ordinal();
+        let mut in_use: BTreeMap<u64, (u32, u64)> = recovered.valid_files.clone();
+        in_use.retain(|&ordinal, _| ordinal >= recovered.first_needed || Some(ordinal) == anchor_ordinal);
+        for (&ordinal, used) in &recovered.uses {
+            if Some(ordinal) == anchor_ordinal {
+                in_use.entry(ordinal).or_insert((used.slot, 0));
+            } else if !in_use.contains_key(&ordinal)
+                && (ordinal >= recovered.first_needed
+                    || anchor_ordinal.is_some_and(|anchor_ordinal| ordinal > anchor_ordinal))
+            {
+                let open = recovered.files[used.slot as usize].expect("a header was read from an open file");
+                recovered.wipe_header(disk, open.file)?;
+            }
+        }
+        let in_use: VecDeque<FileUse> =
+            in_use.into_iter().map(|(ordinal, (slot, bytes))| FileUse { ordinal, slot, bytes }).collect();
+        let slots = recovered.slots();
+        let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
+        let mut ring = Ring::new(recovered.geometry.clone(), slots, in_use, recovered.first_needed);
+        let kind = recovered.geometry.kind;
+        // Recreate missing files, or the next start would report them again.
+        let wanted = if recovered.corruption.is_empty() { 0 } else { recovered.files_known() };
+        while ring.free() == 0 || ring.spare() < 2 || ring.slots() < wanted {
+            match prepare(disk, &recovered, &mut ring, ids) {
+                Ok(()) => {}
+                // A shard can serve reads while retention frees space. The metadata log cannot wait, because every
+                // start appends to it.
+                Err(OpenError::Io { error, .. })
+                    if is_full(&error) && ring.free() > 0 && kind == JournalKind::Shard =>
+                {
+                    break;
+                }
+                Err(OpenError::Io { error, .. }) if is_full(&error) => return Err(OpenError::DiskFull(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        let origin = StartState {
+            incarnation,
+            end: recovered.end,
+            end_crc: recovered.end_crc,
+            end_ordinal,
+            marked_durable: recovered.marked_durable.min(recovered.end),
+            next_ordinal: recovered.next_ordinal,
+            files: recovered.complete_files(),
+        };
+        Ok(Self::new(recovered.geometry, ring, origin))
+    }
+}
+
+fn prepare(disk: &mut dyn Disk, recovered: &RecoveredJournal, ring: &mut Ring, ids: &mut Ids) -> Result<(), OpenError> {
+    let (slot, file, steps) = ring.start_preparation(ids);
+    for step in steps {
+        let opening = matches!(step, Step::Open { .. });
+        disk.run(step).map_err(|error| match error.errno {
+            EWOULDBLOCK if opening => OpenError::Locked { path: recovered.geometry.path(slot) },
+            _ => {
+                ring.abort_preparation(slot, (!opening).then_some(file));
+                OpenError::Io { context: "preparing a journal file", error }
+            }
+        })?;
+    }
+    ring.finish_preparation(slot);
+    Ok(())
+}
+
+impl RecoveredJournal {
+    /// Syncs the recovered files, after checking that they predate `incarnation`.
+    pub fn make_durable(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
+        self.geometry.check_incarnation(self.incarnation, incarnation)?;
+        let context = OpenError::io("starting the journal");
+        for open in self.files.iter().flatten() {
+            disk.run(Step::Sync { file: open.file }).map_err(&context)?;
+        }
+        disk.run(Step::SyncDir { path: self.geometry.dir.clone() }).map_err(&context)?;
+        Ok(())
+    }
+
+    /// Closes the files of a journal that will not be written any more.
+    pub fn close(self, disk: &mut dyn Disk) {
+        for open in self.files.into_iter().flatten() {
+            // Nothing was written, so errors can be ignored.
+            let _ = disk.run(Step::Close { file: open.file });
+        }
+    }
+
+    /// Returns the ordinal of the file that the chain continues from: the one with the last valid commit, else the
+    /// newest released file, else the oldest file.
+    fn anchor_ordinal(&self) -> Option<u64> {
+        if self.end_ordinal > 0 {
+            return Some(self.end_ordinal);
+        }
+        let below = self.uses.range(..self.first_needed).next_back();
+        below.or_else(|| self.uses.first_key_value()).map(|(&ordinal, _)| ordinal)
+    }
+
+    /// Returns the number of consecutive full-length or retired files from slot 0.
+    fn complete_files(&self) -> u32 {
+        let is_complete = |(slot, open): &(u32, &Option<super::scan::OpenFile>)| {
+            open.is_some_and(|open| open.len >= self.geometry.file_len) || self.retired.contains_key(slot)
+        };
+        (0u32..).zip(&self.files).take_while(is_complete).count() as u32
+    }
+
+    /// Zeroes a file header so that later scans ignore the file.
+    fn wipe_header(&self, disk: &mut dyn Disk, file: FileId) -> Result<(), OpenError> {
+        let context = OpenError::io("starting the journal");
+        let block = self.geometry.block;
+        let mut zeros = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
+        zeros.pad_with_zeros_to(block);
+        let data = smallvec![zeros.freeze()];
+        disk.run(Step::Write { file, offset: 0, data, durable: true }).map_err(context)?;
+        Ok(())
+    }
+
+    /// Classifies the files. One that has been used must have been fully prepared.
+    fn slots(&self) -> Vec<Slot> {
+        let prepared = |slot: u32| {
+            let long = self.files[slot as usize].is_some_and(|open| open.len >= self.geometry.file_len);
+            let counted = self.valid_files.values().any(|&(counted, _)| counted == slot);
+            counted || (long && self.uses.values().any(|used| used.slot == slot))
+        };
+        // A longer file with a retired header still takes disk space, so it counts as unprepared.
+        let is_retired = |slot: u32, len: u64| self.retired.contains_key(&slot) && len <= self.geometry.block as u64;
+        let files = (0u32..).zip(&self.files);
+        let state = |(slot, open): (u32, &Option<_>)| match open {
+            None => Slot::Missing,
+            Some(super::scan::OpenFile { file, len }) if is_retired(slot, *len) => Slot::Retired(*file),
+            Some(super::scan::OpenFile { file, .. }) if prepared(slot) => Slot::Ready(*file),
+            Some(super::scan::OpenFile { file, .. }) => Slot::Unprepared(*file),
+        };
+        files.map(state).collect()
+    }
+}

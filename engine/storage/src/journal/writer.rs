@@ -1,0 +1,792 @@
+//! Journal writer: the sans-I/O group commit state machine.
+//!
+//! Entries accumulate in the open commit. At the end of each event loop iteration, commits are submitted, up to `depth`
+//! at a time. A commit with an `fsync` entry uses a durable write. That covers only its own blocks, so earlier
+//! non-durable commits are synced separately once their writes complete.
+//!
+//! Invariants: `durable_sequence <= written_sequence < next_sequence`, and each advances only over a gapless prefix. A
+//! commit's location is fixed when it is opened, so `append` can return the entry's sequence and file.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, CommitPhase, IoError, OpId, Step};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
+use smallvec::smallvec;
+
+use super::commit::{CommitBufferPool, CommitLocation, PendingCommit};
+use super::format::{
+    COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
+};
+use super::ring::Ring;
+use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
+
+/// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
+#[derive(Clone, Copy, Debug)]
+pub struct NewEntry {
+    /// Payload type.
+    pub kind: EntryKind,
+    /// Durability required before acknowledgement.
+    pub level: Durability,
+    /// The topic; all zero in the metadata log.
+    pub topic_id: [u8; 16],
+    /// The partition.
+    pub partition: i32,
+    /// The leader epoch in the batch.
+    pub leader_epoch: LeaderEpoch,
+    /// The offset of the batch's first record, or the new log start offset.
+    pub base_offset: Offset,
+    /// The offset of the batch's last record.
+    pub last_offset: Offset,
+    /// Base offset of the batch's segment.
+    pub segment_base_offset: Offset,
+    /// Payload checksum. For a record batch, the batch's CRC field.
+    pub payload_crc: u32,
+}
+
+/// Location of an appended entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryLocation {
+    /// The sequence of its commit.
+    pub sequence: u64,
+    /// The ordinal of its file.
+    pub ordinal: u64,
+}
+
+/// Recovered state from which the writer continues.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StartState {
+    pub(super) incarnation: u64,
+    /// Last recovered sequence, already durable; 0 in a new journal.
+    pub(super) end: u64,
+    /// The checksum field of that commit.
+    pub(super) end_crc: u32,
+    /// The ordinal of its file; 0 in a new journal.
+    pub(super) end_ordinal: u64,
+    /// The highest sequence that is marked as durable on disk.
+    pub(super) marked_durable: u64,
+    /// The ordinal of the next file.
+    pub(super) next_ordinal: u64,
+    /// Number of consecutive full-length or retired files from slot 0.
+    pub(super) files: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    InFlight,
+    /// Written, but may be lost on power failure.
+    Written,
+    Durable,
+}
+
+/// A submitted commit, tracked until it and all its predecessors are durable.
+struct Commit {
+    sequence: u64,
+    ordinal: u64,
+    slot: u32,
+    state: State,
+    /// Whether durability was requested.
+    awaiting_sync: bool,
+    durable_write: bool,
+    has_entries: bool,
+    mark: u64,
+    write_len: usize,
+    memory: Option<Bytes>,
+}
+
+#[derive(Clone, Copy)]
+struct Position {
+    ordinal: u64,
+    slot: u32,
+    offset: u64,
+}
+
+struct PendingSync {
+    op: OpId,
+    upto: u64,
+    slot: u32,
+}
+
+/// The writing side of one journal.
+pub struct Journal {
+    geometry: Geometry,
+    ring: Ring,
+    pool: CommitBufferPool,
+    incarnation: u64,
+    previous_end: u64,
+    /// The sequence of the next commit that is opened.
+    next_sequence: u64,
+    next_ordinal: u64,
+    /// The checksum field of the commit that was submitted last.
+    predecessor: u32,
+    /// End of the last sealed commit. `None` if the next commit starts a file.
+    position: Option<Position>,
+    sealed: VecDeque<PendingCommit>,
+    open: Option<PendingCommit>,
+    /// Submitted commits from sequence `durable + 1` on.
+    commits: VecDeque<Commit>,
+    writes: Vec<(OpId, u64)>,
+    unwritten_bytes: usize,
+    /// Total since startup.
+    submitted_bytes: u64,
+    awaiting_sync: usize,
+    syncing: Option<PendingSync>,
+    written: u64,
+    durable: u64,
+    durable_ordinal: u64,
+    /// The last durable commit that carries entries.
+    durable_entries: u64,
+    marked_durable: u64,
+    last_submit: Instant,
+    /// The generation of the newest checkpoint or snapshot that is durable.
+    checkpoint_generation: u32,
+    /// Number of full-length or retired files found by recovery.
+    files_found: u32,
+    /// Set at the end of a clean shutdown to stop file preparation.
+    closed: bool,
+    failed: bool,
+}
+
+impl Journal {
+    pub(super) fn new(geometry: Geometry, ring: Ring, start: StartState) -> Self {
+        let buffers_max = geometry.depth + 2;
+        Self {
+            pool: CommitBufferPool::new(geometry.block, geometry.file_len, buffers_max),
+            writes: Vec::with_capacity(geometry.depth),
+            geometry,
+            ring,
+            incarnation: start.incarnation,
+            previous_end: start.end,
+            next_sequence: start.end + 1,
+            next_ordinal: start.next_ordinal,
+            predecessor: start.end_crc,
+            position: None,
+            sealed: VecDeque::new(),
+            open: None,
+            commits: VecDeque::new(),
+            unwritten_bytes: 0,
+            submitted_bytes: 0,
+            awaiting_sync: 0,
+            syncing: None,
+            written: start.end,
+            durable: start.end,
+            durable_ordinal: start.end_ordinal,
+            durable_entries: start.end,
+            marked_durable: start.marked_durable,
+            last_submit: Instant::ZERO,
+            checkpoint_generation: 0,
+            files_found: start.files,
+            closed: false,
+            failed: false,
+        }
+    }
+
+    /// Returns the sequence up to which commits survive a process crash.
+    pub fn written_sequence(&self) -> u64 {
+        self.written
+    }
+
+    /// Returns the sequence up to which commits survive a power failure.
+    pub fn durable_sequence(&self) -> u64 {
+        self.durable
+    }
+
+    /// Returns whether commit `sequence` may be acknowledged at `level`.
+    pub fn reached(&self, sequence: u64, level: Durability) -> bool {
+        match level {
+            Durability::Fsync => sequence <= self.durable,
+            Durability::Write => sequence <= self.written,
+            Durability::Memory => true,
+        }
+    }
+
+    /// The last commit that was submitted.
+    pub fn submitted_sequence(&self) -> u64 {
+        self.commits.back().map_or(self.durable, |commit| commit.sequence)
+    }
+
+    /// Bytes of the commits that were submitted since the start.
+    pub fn submitted_bytes(&self) -> u64 {
+        self.submitted_bytes
+    }
+
+    /// Returns the bytes buffered or in flight.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten_bytes
+    }
+
+    /// The ordinal of the oldest file in use.
+    pub fn oldest_ordinal(&self) -> Option<u64> {
+        self.ring.in_use().front().map(|used| used.ordinal)
+    }
+
+    /// The ordinal of the newest file in use.
+    pub fn newest_ordinal(&self) -> Option<u64> {
+        self.ring.in_use().back().map(|used| used.ordinal)
+    }
+
+    /// Returns the ordinal of the next file. A checkpoint that needs no replay records it.
+    pub fn next_ordinal(&self) -> u64 {
+        self.next_ordinal
+    }
+
+    /// Returns the number of consecutive slots, from 0, whose files durably exist.
+    pub fn files(&self) -> u32 {
+        self.ring.slots().max(self.files_found)
+    }
+
+    /// Returns the number of files in use.
+    pub fn files_in_use(&self) -> usize {
+        self.ring.in_use().len()
+    }
+
+    /// Returns the number of free files.
+    pub fn files_free(&self) -> usize {
+        self.ring.free()
+    }
+
+    /// Returns the on-disk size of all sealed commits in the files in use.
+    pub fn bytes_in_use(&self) -> u64 {
+        self.ring.in_use().iter().map(|used| used.bytes).sum()
+    }
+
+    /// Returns the journal's geometry.
+    pub fn geometry(&self) -> &Geometry {
+        &self.geometry
+    }
+
+    /// Whether nothing waits to be written and nothing is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
+    }
+
+    /// Returns the progress of the group commit.
+    pub fn commit_phase(&self) -> CommitPhase {
+        let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
+        if !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
+            return CommitPhase::Other;
+        }
+        match (self.commits.front(), self.writes.len()) {
+            (None, _) if self.open.is_some() => CommitPhase::Open,
+            (Some(commit), 1) if commit.durable_write && self.commits.len() == 1 => CommitPhase::Writing,
+            _ => CommitPhase::Other,
+        }
+    }
+
+    /// Returns the disk space needed to grow to the maximum number of files.
+    pub fn growth_bytes(&self) -> u64 {
+        self.ring.growth_bytes()
+    }
+
+    /// Returns whether lack of disk space leaves too few files to rotate.
+    pub fn is_stuck(&self) -> bool {
+        self.ring.is_stuck()
+    }
+
+    /// Extends the reserve, as disk space permits, until it has room for `commits` of one block and half a file besides.
+    pub(crate) fn request_reserve(&mut self, commits: usize) {
+        let per_file = self.geometry.file_len as usize / self.geometry.block - 2;
+        self.ring.extra_reserve_wanted = commits.saturating_sub(per_file / 2).div_ceil(per_file);
+    }
+
+    /// Starts returning the disk space of one file above `files_max`, if it was not needed for at least `delay`. Call this
+    /// periodically.
+    pub fn shrink(&mut self, now: Instant, delay: Micros, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if !self.failed && !self.closed {
+            self.ring.shrink(now, delay, self.checkpoint_generation, ids, actions);
+        }
+    }
+
+    /// Allows or forbids creating files. Allowed by default.
+    pub fn set_may_grow(&mut self, may_grow: bool) {
+        self.ring.set_may_grow(may_grow);
+    }
+
+    /// Returns whether a producer may append a payload of `bytes`. False while only the reserve file is left or too
+    /// much is unwritten; retry after a completion or a release.
+    pub fn has_capacity(&self, bytes: usize) -> bool {
+        if self.failed || (self.unwritten_bytes > 0 && self.unwritten_bytes + bytes > UNWRITTEN_BYTES_MAX) {
+            return false;
+        }
+        if self.fits_in_current_file(bytes) {
+            self.ring.spare() >= 1
+        } else {
+            self.ring.free() >= 1 && self.ring.spare() >= 2
+        }
+    }
+
+    /// Like [`Self::has_capacity`], for a record batch, which may need fragments.
+    pub(crate) fn has_capacity_for_batch(&self, bytes: usize) -> bool {
+        if bytes <= self.geometry.whole_batch_max() {
+            return self.has_capacity(bytes);
+        }
+        !self.failed
+            && self.unwritten_bytes <= UNWRITTEN_BYTES_MAX
+            && self.ring.has_free(self.geometry.files_for(bytes))
+    }
+
+    /// Has the ring provide the files for a fragmented batch, beyond its usual size if necessary. Returns false if the
+    /// new files and the batch's segment data would exceed `available` bytes of disk space.
+    pub(crate) fn request_files(&mut self, bytes: usize, available: u64) -> bool {
+        self.ring.request_free(self.geometry.files_for(bytes), available.saturating_sub(bytes as u64))
+    }
+
+    /// Returns whether a fragmented batch waits for files.
+    pub(crate) fn awaits_files(&self) -> bool {
+        self.ring.awaits_files()
+    }
+
+    /// Returns whether `count` payloads totalling `bytes`, none above `largest`, may be appended.
+    pub fn has_capacity_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
+        let block = self.geometry.block;
+        let entries = bytes + count * (self.geometry.entry_len(largest) - largest);
+        // Bound the number of commits, each padded to a block: of two consecutive commits, one is at least half full or
+        // ends its file.
+        let usual = COMMIT_BYTES_MAX.min(self.geometry.file_len as usize);
+        let commits = count.min(4 * entries / usual + 4);
+        let total = entries + commits * (COMMIT_HEADER_LEN + block);
+        if count <= 1 || self.fits_in_current_file(total) {
+            return self.has_capacity(if count <= 1 { largest } else { total });
+        }
+        // Any two consecutive files hold more than one file's worth of data.
+        let usable = self.geometry.file_len as usize - 2 * block;
+        let files = 2 * total / usable + 1;
+        !self.failed && self.ring.free() >= files && self.ring.spare() > files
+    }
+
+    /// Returns whether an internal entry (carried records, log start) may be appended. These may use the reserve file.
+    pub fn has_reserve(&self, bytes: usize) -> bool {
+        !self.failed && (self.fits_in_current_file(bytes) || self.ring.free() >= 1)
+    }
+
+    /// As [`Self::has_reserve`], for `count` entries of `bytes` bytes together, less than half a file.
+    pub fn has_reserve_for(&self, count: usize, bytes: usize) -> bool {
+        let overhead = count * (ENTRY_HEADER_LEN + COMMIT_HEADER_LEN) + 2 * self.geometry.block;
+        self.has_reserve(bytes + overhead)
+    }
+
+    fn fits_in_current_file(&self, bytes: usize) -> bool {
+        if let Some(open) = &self.open
+            && open.fits(self.geometry.entry_len(bytes), ENTRY_HEADER_LEN + bytes.max(self.zero_copy_overhead()))
+        {
+            return true;
+        }
+        let gathered = self.open.as_ref().map_or(0, PendingCommit::blocks_len);
+        self.position.is_some_and(|at| {
+            let available = self.geometry.file_len.saturating_sub(at.offset + gathered);
+            available >= self.commit_len(bytes) + self.geometry.block as u64
+        })
+    }
+
+    /// Returns the most bytes buffered for a zero-copy batch: padding and two partial blocks.
+    fn zero_copy_overhead(&self) -> usize {
+        3 * self.geometry.block
+    }
+
+    /// Returns the on-disk size of a commit with a single payload of `bytes`.
+    fn commit_len(&self, bytes: usize) -> u64 {
+        (COMMIT_HEADER_LEN + self.geometry.entry_len(bytes)).next_multiple_of(self.geometry.block) as u64
+    }
+
+    /// Copies an entry into the open commit. Nothing is written until [`Self::submit_pending`].
+    ///
+    /// The caller must first check [`Self::has_capacity`] or [`Self::has_reserve`].
+    pub fn append(&mut self, entry: NewEntry, payload: &[&[u8]]) -> EntryLocation {
+        let len = payload.iter().map(|piece| piece.len()).sum::<usize>();
+        assert!(len <= self.geometry.payload_max(), "an entry of {len} bytes does not fit into a journal file");
+        let placed = self.reserve(ENTRY_HEADER_LEN + len, ENTRY_HEADER_LEN + len);
+        self.push(&entry, len, |open, header| open.push(&header, payload));
+        placed
+    }
+
+    /// Returns whether a batch of `len` bytes should use [`Self::reserve_zero_copy`] and [`Self::push_zero_copy`].
+    pub fn is_zero_copy(&self, len: usize) -> bool {
+        len >= self.geometry.zero_copy_bytes
+    }
+
+    /// Reserves space for a batch of `len` bytes. The caller must first check [`Self::has_capacity`], and must call
+    /// [`Self::push_zero_copy`] before any other append.
+    pub fn reserve_zero_copy(&mut self, len: usize) -> EntryLocation {
+        self.reserve(self.geometry.entry_len(len), ENTRY_HEADER_LEN + self.zero_copy_overhead())
+    }
+
+    /// Like [`Self::reserve_zero_copy`], for one fragment. Repeating the call changes nothing.
+    pub(crate) fn reserve_fragment(&mut self) -> EntryLocation {
+        let len = ENTRY_HEADER_LEN + self.geometry.block + self.geometry.fragment_bytes();
+        self.reserve(len, ENTRY_HEADER_LEN + self.zero_copy_overhead())
+    }
+
+    /// Appends the reserved batch, located at `position` in its segment. Its pieces must be split at segment block
+    /// boundaries and must not change afterwards.
+    pub fn push_zero_copy(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) {
+        let len = batch.iter().map(Bytes::len).sum::<usize>();
+        self.push(entry, len, |open, header| open.push_zero_copy(header, position, batch));
+    }
+
+    /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
+    fn reserve(&mut self, len: usize, copied: usize) -> EntryLocation {
+        if self.failed {
+            return EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal };
+        }
+        if !self.open.as_ref().is_some_and(|open| open.fits(len, copied)) {
+            self.seal_open_commit();
+            let block = self.geometry.block as u64;
+            let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
+            self.open_commit(place, len, copied);
+        }
+        let open = self.open.as_ref().expect("a commit was just opened");
+        EntryLocation { sequence: open.sequence, ordinal: open.ordinal }
+    }
+
+    fn push(&mut self, entry: &NewEntry, len: usize, push: impl FnOnce(&mut PendingCommit, EntryHeader)) {
+        if self.failed {
+            return;
+        }
+        let open = self.open.as_mut().expect("space was reserved");
+        let before = open.write_len();
+        open.durable |= entry.level == Durability::Fsync;
+        open.awaited |= entry.level != Durability::Memory;
+        let header = EntryHeader {
+            kind: entry.kind,
+            level: entry.level,
+            payload_len: len as u32,
+            payload_crc: entry.payload_crc,
+            sequence: open.sequence,
+            incarnation: self.incarnation,
+            topic_id: entry.topic_id,
+            partition: entry.partition,
+            leader_epoch: entry.leader_epoch,
+            base_offset: entry.base_offset,
+            last_offset: entry.last_offset,
+            segment_base_offset: entry.segment_base_offset,
+            gap: 0,
+        };
+        push(open, header);
+        self.unwritten_bytes += open.write_len() - before;
+    }
+
+    /// Locates a commit of `len` bytes, rolling to the next file unless `spare` bytes would remain.
+    fn place(&mut self, len: u64, spare: u64) -> CommitLocation {
+        let file_len = self.geometry.file_len;
+        let here = self.position.filter(|at| at.offset + len + spare <= file_len);
+        let at = here.unwrap_or_else(|| {
+            let ordinal = self.next_ordinal;
+            self.next_ordinal += 1;
+            Position { ordinal, slot: self.ring.begin(ordinal), offset: self.geometry.block as u64 }
+        });
+        self.position = Some(at);
+        CommitLocation {
+            ordinal: at.ordinal,
+            slot: at.slot,
+            offset: at.offset,
+            available: file_len - at.offset - spare,
+        }
+    }
+
+    fn open_commit(&mut self, place: CommitLocation, first: usize, copied: usize) {
+        assert!(self.open.is_none(), "one commit is open at a time");
+        let open = PendingCommit::open(&mut self.pool, self.geometry.block, self.next_sequence, place, first, copied);
+        self.unwritten_bytes += open.write_len();
+        self.next_sequence += 1;
+        self.open = Some(open);
+    }
+
+    /// Queues the open commit for submission.
+    fn seal_open_commit(&mut self) {
+        let Some(open) = self.open.take() else { return };
+        let at = self.position.as_mut().expect("an open commit has a position");
+        assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
+        at.offset += open.blocks_len();
+        self.ring.add_bytes(open.ordinal, open.blocks_len());
+        self.sealed.push_back(open);
+    }
+
+    /// Makes the next commit start a new file, so that the current one can be released.
+    pub fn roll_file(&mut self) {
+        self.seal_open_commit();
+        self.position = None;
+    }
+
+    /// Submits pending commits until `depth` are in flight. Call at the end of each iteration and after completions.
+    pub fn submit_pending(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.failed {
+            return;
+        }
+        if self.open.is_some() || !self.sealed.is_empty() {
+            self.last_submit = now;
+        }
+        // Even with nothing to write: producers may be blocked waiting for a file.
+        if !self.closed {
+            self.ring.prepare_ahead(now, ids, actions);
+        }
+        while self.writes.len() < self.geometry.depth {
+            if self.sealed.is_empty() {
+                // Group commit: let a small commit grow until the in-flight write completes.
+                let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.batch_bytes);
+                if small && (!self.writes.is_empty() || self.should_linger(now)) {
+                    break;
+                }
+                self.seal_open_commit();
+            }
+            let Some(pending) = self.sealed.pop_front() else { break };
+            self.submit(pending, metadata_offset, ids, actions);
+        }
+    }
+
+    /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
+    fn should_linger(&mut self, now: Instant) -> bool {
+        let waiting = self.open.as_mut().filter(|open| !open.durable && !open.awaited && !open.is_empty());
+        waiting.is_some_and(|open| now < *open.linger_deadline.get_or_insert(now + LINGER))
+    }
+
+    fn submit(&mut self, pending: PendingCommit, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        let (sequence, ordinal, slot, offset) = (pending.sequence, pending.ordinal, pending.slot, pending.offset);
+        let (durable, has_entries, write_len) = (pending.durable, !pending.is_empty(), pending.write_len());
+        self.submitted_bytes += write_len as u64;
+        assert_eq!(sequence, self.submitted_sequence() + 1, "commits are submitted in order");
+        assert!(self.durable < sequence);
+        let header = CommitHeader {
+            flags: if has_entries { 0 } else { FLAG_CLOSING },
+            entries: 0,
+            ordinal,
+            incarnation: self.incarnation,
+            sequence,
+            durable_sequence: self.durable,
+            metadata_offset,
+            predecessor: self.predecessor,
+            body_len: 0,
+            entry_headers_crc: 0,
+            checkpoint_generation: self.checkpoint_generation,
+            slots: self.ring.slots(),
+            directory: self.geometry.directory,
+        };
+        let file_header = pending.starts_file().then(|| FileHeader {
+            kind: self.geometry.kind,
+            slot,
+            ordinal,
+            incarnation: self.incarnation,
+            first_sequence: sequence,
+            predecessor: self.predecessor,
+            block: self.geometry.block as u32,
+            previous_end: self.previous_end,
+            file_len: self.geometry.file_len,
+            durable_sequence: self.durable,
+            first_needed: self.ring.first_needed().unwrap_or(ordinal).min(ordinal),
+            shard: self.geometry.shard,
+            slots: self.ring.slots(),
+            directory: self.geometry.directory,
+        });
+        let (memory, data, crc) = pending.finish(header, file_header);
+        self.predecessor = crc;
+        let op = ids.op();
+        let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
+        actions.push(Action::Io { op, steps: smallvec![step] });
+        self.writes.push((op, sequence));
+        self.awaiting_sync += usize::from(durable);
+        self.commits.push_back(Commit {
+            sequence,
+            ordinal,
+            slot,
+            state: State::InFlight,
+            awaiting_sync: durable,
+            durable_write: durable,
+            has_entries,
+            mark: self.durable,
+            write_len,
+            memory: Some(memory),
+        });
+    }
+
+    /// Handles an I/O completion and returns whether it belonged to this journal. Errors are fatal.
+    pub fn completed(
+        &mut self,
+        op: OpId,
+        result: &Result<Vec<Bytes>, IoError>,
+        ids: &mut Ids,
+        actions: &mut Vec<Action>,
+    ) -> Result<bool, JournalError> {
+        if let Some(index) = self.writes.iter().position(|&(write, _)| write == op) {
+            let (_, sequence) = self.writes.swap_remove(index);
+            self.write_completed(sequence, result)?;
+        } else if let Some(syncing) = self.syncing.take_if(|syncing| syncing.op == op) {
+            self.sync_completed(&syncing, result)?;
+        } else if let Some(outcome) = self.ring.completed(op, result, ids, actions) {
+            self.failed |= outcome.is_err();
+            return outcome.map(|()| true);
+        } else {
+            return Ok(false);
+        }
+        if !self.failed {
+            self.advance();
+            self.sync_if_needed(ids, actions);
+        }
+        Ok(true)
+    }
+
+    fn write_completed(&mut self, sequence: u64, result: &Result<Vec<Bytes>, IoError>) -> Result<(), JournalError> {
+        let index = (sequence - self.durable - 1) as usize;
+        let commit = &mut self.commits[index];
+        assert!(commit.sequence == sequence && commit.state == State::InFlight, "a write completes once");
+        if let Err(error) = result {
+            self.failed = true;
+            let path = self.geometry.path(commit.slot);
+            return Err(JournalError { path, context: "writing", error: error.clone() });
+        }
+        commit.state = if commit.durable_write { State::Durable } else { State::Written };
+        if commit.durable_write {
+            self.marked_durable = self.marked_durable.max(commit.mark);
+        }
+        self.unwritten_bytes -= commit.write_len;
+        if let Some(memory) = commit.memory.take() {
+            self.pool.recycle(memory);
+        }
+        Ok(())
+    }
+
+    fn sync_completed(&mut self, sync: &PendingSync, result: &Result<Vec<Bytes>, IoError>) -> Result<(), JournalError> {
+        if let Err(error) = result {
+            self.failed = true;
+            let path = self.geometry.path(sync.slot);
+            return Err(JournalError { path, context: "syncing", error: error.clone() });
+        }
+        for commit in self.commits.iter_mut().take_while(|commit| commit.sequence <= sync.upto) {
+            assert_ne!(commit.state, State::InFlight, "a sync follows the writes that it covers");
+            commit.state = State::Durable;
+            self.marked_durable = self.marked_durable.max(commit.mark);
+        }
+        Ok(())
+    }
+
+    /// Advances the written and durable sequences.
+    fn advance(&mut self) {
+        while let Some(commit) = self.commits.get((self.written - self.durable) as usize)
+            && commit.state != State::InFlight
+        {
+            self.written = commit.sequence;
+        }
+        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == State::Durable) {
+            self.durable = commit.sequence;
+            self.durable_ordinal = commit.ordinal;
+            self.awaiting_sync -= usize::from(commit.awaiting_sync);
+            if commit.has_entries {
+                self.durable_entries = commit.sequence;
+            }
+        }
+        assert!(self.durable <= self.written && self.written < self.next_sequence);
+        self.ring.reclaim(self.durable_ordinal);
+    }
+
+    /// Submits a sync if the written prefix contains a commit awaiting durability, or too many unsynced commits.
+    fn sync_if_needed(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.syncing.is_some() || self.written == self.durable {
+            return;
+        }
+        let unsynced = (self.written - self.durable) as usize;
+        let due = match self.commits.iter().take(unsynced).any(|commit| commit.awaiting_sync) {
+            true => self.awaiting_sync > 0,
+            false => unsynced >= UNSYNCED_COMMITS_MAX,
+        };
+        if !due {
+            return;
+        }
+        let mut slots: Vec<u32> = Vec::new();
+        for commit in self.commits.iter().take(unsynced).filter(|commit| commit.state == State::Written) {
+            if !slots.contains(&commit.slot) {
+                slots.push(commit.slot);
+            }
+        }
+        let Some(&slot) = slots.first() else { return };
+        let steps = slots.iter().map(|&slot| Step::Sync { file: self.ring.file(slot) }).collect();
+        let op = ids.op();
+        self.syncing = Some(PendingSync { op, upto: self.written, slot });
+        actions.push(Action::Io { op, steps });
+    }
+
+    /// Requests durability for everything appended so far and returns the sequence to wait for. Buffered entries are
+    /// written by the next [`Self::submit_pending`].
+    pub fn request_sync(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) -> u64 {
+        for pending in self.sealed.iter_mut().chain(self.open.as_mut()) {
+            pending.durable = true;
+        }
+        if self.sealed.is_empty()
+            && self.open.is_none()
+            && let Some(last) = self.commits.back_mut()
+        {
+            self.awaiting_sync += usize::from(!last.awaiting_sync);
+            last.awaiting_sync = true;
+        }
+        if !self.failed {
+            self.sync_if_needed(ids, actions);
+        }
+        self.next_sequence - 1
+    }
+
+    /// Releases the files below `ordinal`. Call once the checkpoint covering them is durable. They are recycled when a
+    /// later file holds a durable commit.
+    pub fn release(&mut self, ordinal: u64) {
+        assert!(ordinal <= self.next_ordinal, "cannot release a future ordinal");
+        self.ring.release(ordinal);
+        self.ring.reclaim(self.durable_ordinal);
+    }
+
+    /// Records a durable checkpoint or snapshot generation in future commits. Call before [`Self::release`], so that
+    /// recovery can detect the loss of that checkpoint.
+    pub fn set_checkpoint_generation(&mut self, generation: u64) {
+        self.checkpoint_generation = u32::try_from(generation).unwrap_or(u32::MAX);
+    }
+
+    /// Whether the ring is short of files because there was no space for another one.
+    pub fn is_low_on_files(&self) -> bool {
+        self.ring.is_low_on_files()
+    }
+
+    /// Returns when [`Self::close_if_idle`] or [`Self::submit_pending`] must next be called.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
+        // An in-flight write triggers the next submission when it completes.
+        let gathered = self.open.as_ref().filter(|_| self.writes.is_empty()).and_then(|open| open.linger_deadline);
+        self.closing_due().into_iter().chain(prepare).chain(gathered).min()
+    }
+
+    fn closing_due(&self) -> Option<Instant> {
+        self.needs_closing_commit().then_some(self.last_submit + CLOSE_AFTER)
+    }
+
+    /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
+    fn needs_closing_commit(&self) -> bool {
+        !self.failed && self.is_idle() && self.marked_durable < self.durable_entries && self.has_block()
+    }
+
+    /// Whether a commit of one block fits, here or in a free file.
+    fn has_block(&self) -> bool {
+        let len = self.geometry.block as u64;
+        self.position.is_some_and(|at| at.offset + len <= self.geometry.file_len) || self.ring.free() > 0
+    }
+
+    /// Writes a closing commit when the journal has been idle for [`CLOSE_AFTER`] and needs one.
+    pub fn close_if_idle(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.closing_due().is_some_and(|deadline| deadline <= now) {
+            self.write_closing(now, metadata_offset, ids, actions);
+        }
+    }
+
+    /// Closes the journal for a clean shutdown, writing a closing commit if needed. Call repeatedly until it returns
+    /// true, which means that no I/O is in flight and no further file will be prepared.
+    pub fn close(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
+        if self.needs_closing_commit() {
+            self.write_closing(now, metadata_offset, ids, actions);
+        }
+        self.closed = !self.failed && self.is_idle() && !self.ring.is_preparing();
+        self.closed
+    }
+
+    fn write_closing(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        // Each file keeps its last block for this.
+        let place = self.place(self.geometry.block as u64, 0);
+        self.open_commit(place, 0, 0);
+        self.open.as_mut().expect("a commit was just opened").durable = true;
+        self.submit_pending(now, metadata_offset, ids, actions);
+    }
+}

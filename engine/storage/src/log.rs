@@ -1,0 +1,13 @@
+//! The log of one partition: segments, indexes, in-memory tail, leader epochs, producers and transactions.
+
+pub mod aborted;
+pub mod compaction_state;
+pub mod index;
+pub mod index_files;
+pub mod leader_epochs;
+pub mod partition_log;
+pub mod producer_snapshot;
+pub mod producer_state;
+pub mod segment;
+pub mod tail;
+pub mod unstable;

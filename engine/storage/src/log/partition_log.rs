@@ -1,0 +1,757 @@
+//! In-memory state of one partition's log. It performs no I/O.
+//!
+//! Invariants:
+//! - log start <= durable end <= log end.
+//! - The flushed offset covers only batches that are durable in the journal.
+//! - Segment offset ranges are contiguous. The last segment is active; those before the flushed segment are sealed.
+//! - `flushed_producers` is the producer state at the flushed offset, less producers that expired or were evicted. Its open
+//!   transactions are exact, because replay derives the aborted transactions from them.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::config::TopicConfig;
+use corelog_base::metrics::PartitionCounts;
+use corelog_base::types::{Durability, LeaderEpoch, Offset, ProducerEpoch};
+use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::RecordBatch;
+
+use crate::log::aborted::{self, AbortedTransaction};
+use crate::log::compaction_state::CompactionState;
+use crate::log::leader_epochs::LeaderEpochs;
+use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
+use crate::log::segment::{AppendedToSegment, Segment};
+use crate::log::tail::{Batch, ChunkPool, Tail};
+use crate::log::unstable::UnstableMarkers;
+use crate::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
+
+/// Maximum size of one write-back job, for fairness between partitions.
+pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
+
+/// The offsets, segments, cached tail and producer state of a partition.
+#[derive(Debug)]
+pub struct PartitionLog {
+    /// Shard-local id.
+    pub id: PartitionId,
+    /// Topic id.
+    pub topic_id: TopicId,
+    /// Topic name.
+    pub topic: String,
+    /// Partition index within the topic.
+    pub index: i32,
+    /// The topic's configuration.
+    pub config: TopicConfig,
+    /// The epoch in which this node leads it.
+    pub leader_epoch: LeaderEpoch,
+    /// Log start offset. Earlier records are deleted or awaiting deletion.
+    pub log_start: Offset,
+    /// Offset of the next record.
+    pub log_end: Offset,
+    /// Wall-clock time of the last append, or of recovery if there was none.
+    pub appended_ms: i64,
+    /// Every batch below this offset has reached its durability level.
+    pub durable_end: Offset,
+    /// The journal position at which the durable end reaches the current log end.
+    pub durable_at: AckPoint,
+    /// All segments, oldest first; never empty.
+    pub segments: VecDeque<Segment>,
+    /// Progress of write-back.
+    pub flushed: FlushPoint,
+    /// Recently appended batches.
+    pub tail: Tail,
+    /// Leader epochs with records.
+    pub epochs: LeaderEpochs,
+    /// Idempotent producers at the log end.
+    pub producers: ProducerState,
+    /// Idempotent producers at the flushed offset.
+    pub flushed_producers: ProducerState,
+    /// Recent markers, for the last stable offset.
+    pub unstable_markers: UnstableMarkers,
+    /// The number of the log directory that holds the partition directory.
+    pub log_dir: u8,
+    /// Whether the partition directory exists durably.
+    pub has_dir: bool,
+    /// Whether a failed job left the directory partly initialized.
+    pub has_partial_dir: bool,
+    /// Whether a background job has locked the directory.
+    pub busy: bool,
+    /// Whether a truncation, reset, assignment or drop is running.
+    pub is_truncating: bool,
+    /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
+    pub assigned_at: u64,
+    /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
+    pub replicated_end: Offset,
+    /// Whether appends are reported in [`crate::LogEvents::appended`].
+    pub is_replicated: bool,
+    /// A lower bound on the high watermark, saved with each checkpoint.
+    pub high_watermark_hint: Offset,
+    /// The newest journal file ordinal under which write-back tracks this partition.
+    pub tracked_ordinal: u64,
+    /// Whether the tail cache counts it among the partitions with unflushed batches.
+    pub(crate) is_counted_dirty: bool,
+    /// Whether a follower has no room for new idempotent producers.
+    pub(crate) refuses_new_producers: bool,
+    /// Records appended since the last fsync-level batch, for `flush.messages`.
+    pub unflushed_records: u64,
+    /// Compaction progress.
+    pub compaction: CompactionState,
+    /// The newest journaled log start offset that is not yet durable.
+    pub log_start_pending: Option<(Offset, AckPoint)>,
+    /// Traffic counters.
+    pub counts: PartitionCounts,
+}
+
+/// Metadata of a validated batch to append.
+#[derive(Clone, Copy, Debug)]
+pub struct NewBatch {
+    /// Size in bytes.
+    pub size: u32,
+    /// Last offset minus base offset.
+    pub last_offset_delta: i32,
+    /// Largest timestamp in milliseconds, or -1.
+    pub max_timestamp_ms: i64,
+    /// A lower bound on the offset delta of the record with that timestamp, or -1 if the batch has no records.
+    pub max_timestamp_delta: i32,
+    /// Its CRC field.
+    pub crc: u32,
+    /// The producer, when idempotent or transactional.
+    pub producer: Option<ProducerBatch>,
+}
+
+impl NewBatch {
+    /// Describes a batch that already has its offsets, without decompressing it.
+    pub fn of(batch: &RecordBatch<'_>) -> Self {
+        let last_offset_delta = batch.last_offset_delta();
+        Self {
+            size: batch.size() as u32,
+            last_offset_delta,
+            max_timestamp_ms: batch.max_timestamp(),
+            max_timestamp_delta: if batch.record_count() == 0 { -1 } else { 0 },
+            crc: batch.crc(),
+            producer: ProducerBatch::of(batch),
+        }
+    }
+}
+
+/// The byte range of a segment that one write-back job flushes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteBackPlan {
+    /// Base offset of the segment.
+    pub segment: Offset,
+    /// First byte, a multiple of the block size.
+    pub from: u64,
+    /// End position, a multiple of the block size. Includes padding if the job seals the segment.
+    pub to: u64,
+    /// The segment's final length when this write-back seals it.
+    pub seal: Option<u64>,
+    /// The flush point once the write is durable.
+    pub after: FlushPoint,
+}
+
+impl PartitionLog {
+    /// A partition without records.
+    pub fn new(
+        id: PartitionId,
+        topic_id: TopicId,
+        topic: String,
+        index: i32,
+        block: usize,
+        config: TopicConfig,
+    ) -> Self {
+        let mut segments = VecDeque::with_capacity(1);
+        segments.push_back(Segment::new(Offset(0), 0));
+        Self {
+            id,
+            topic_id,
+            topic,
+            index,
+            config,
+            leader_epoch: LeaderEpoch(0),
+            log_start: Offset(0),
+            log_end: Offset(0),
+            appended_ms: 0,
+            durable_end: Offset(0),
+            durable_at: AckPoint::NOW,
+            segments,
+            flushed: FlushPoint::begin(Offset(0)),
+            tail: Tail::new(block),
+            epochs: LeaderEpochs::default(),
+            producers: ProducerState::default(),
+            flushed_producers: ProducerState::default(),
+            unstable_markers: UnstableMarkers::default(),
+            log_dir: 0,
+            has_dir: false,
+            has_partial_dir: false,
+            busy: false,
+            is_truncating: false,
+            assigned_at: 0,
+            replicated_end: Offset::MAX,
+            is_replicated: false,
+            high_watermark_hint: Offset(0),
+            tracked_ordinal: 0,
+            is_counted_dirty: false,
+            refuses_new_producers: false,
+            unflushed_records: 0,
+            compaction: CompactionState::default(),
+            log_start_pending: None,
+            counts: PartitionCounts::default(),
+        }
+    }
+
+    /// Returns a new log of the same partition that starts at `offset`.
+    pub(crate) fn empty_at(&self, offset: Offset, block: usize) -> Self {
+        Self {
+            log_start: offset,
+            log_end: offset,
+            durable_end: offset,
+            segments: [Segment::new(offset, 0)].into(),
+            flushed: FlushPoint::begin(offset),
+            log_dir: self.log_dir,
+            ..Self::new(self.id, self.topic_id, self.topic.clone(), self.index, block, self.config.clone())
+        }
+    }
+
+    /// Returns the producer's epoch if it has an open transaction at the log end.
+    pub fn open_transaction(&self, producer_id: i64) -> Option<ProducerEpoch> {
+        self.producers.get(producer_id).filter(|p| p.transaction_first_offset.is_some()).map(|p| p.epoch)
+    }
+
+    /// Returns the producer's epoch at the log end, if it is known.
+    pub fn producer_epoch(&self, producer_id: i64) -> Option<ProducerEpoch> {
+        self.producers.get(producer_id).map(|producer| producer.epoch)
+    }
+
+    /// Returns the first offset of the oldest transaction without a marker below `high_watermark`, or else the high
+    /// watermark. A transaction that began below the log start offset counts as beginning there.
+    #[inline]
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
+        match self.unstable_markers.first_unstable(high_watermark).or_else(|| self.producers.first_open_offset()) {
+            Some(first_unstable) => first_unstable.max(self.log_start).min(high_watermark),
+            None => high_watermark,
+        }
+    }
+
+    /// Iterates over the transactions aborted by the unflushed markers below `end`.
+    pub(crate) fn unflushed_aborted(&self, end: Offset) -> impl Iterator<Item = &AbortedTransaction> {
+        self.tail.aborted_from(self.flushed.offset).take_while(move |aborted| aborted.last_offset < end)
+    }
+
+    /// Returns the active segment.
+    pub fn active(&self) -> &Segment {
+        self.segments.back().expect("a partition has a segment")
+    }
+
+    /// Returns the sealed segment that starts at `base_offset`.
+    pub(crate) fn sealed(&self, base_offset: Offset) -> Option<&Segment> {
+        let segment = &self.segments[self.segment_of(base_offset)];
+        (segment.base_offset == base_offset && base_offset < self.flushed.segment).then_some(segment)
+    }
+
+    /// Returns the partition directory.
+    pub fn dir(&self) -> String {
+        paths::in_log_dir(self.log_dir, paths::partition_dir(&self.topic, self.index))
+    }
+
+    /// Returns the directory's name while it awaits removal. It uses the topic id, since the name may be too long to extend.
+    pub fn deleted_dir(&self) -> String {
+        format!(
+            "{}/{:032x}-{}{}",
+            paths::topics(self.log_dir),
+            u128::from_be_bytes(self.topic_id.0),
+            self.index,
+            paths::DELETED_SUFFIX
+        )
+    }
+
+    /// Returns the path of a segment's `.log` file.
+    pub(crate) fn segment_path(&self, base_offset: Offset) -> String {
+        paths::file(&self.dir(), base_offset, "log")
+    }
+
+    /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
+    pub fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
+        let active = self.active();
+        if active.len == 0 {
+            return false;
+        }
+        let config = &self.config;
+        let size = active.len + u64::from(batch.size) > config.segment_bytes;
+        let span = self.log_end + i64::from(batch.last_offset_delta) - active.base_offset > i64::from(i32::MAX);
+        let index_full = (active.index_entries() as u64 + 1) * crate::log::index::OFFSET_ENTRY_BYTES as u64
+            > config.segment_index_bytes
+            || active.aborted.count + active.aborted_unflushed >= aborted::ENTRIES_MAX;
+        let age_ms = if active.first_timestamp_ms >= 0 && batch.max_timestamp_ms >= 0 {
+            batch.max_timestamp_ms.saturating_sub(active.first_timestamp_ms)
+        } else {
+            now_ms.saturating_sub(active.created_ms)
+        };
+        // Deterministic per-segment jitter.
+        let [.., a, b, c, d] = self.topic_id.0;
+        let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
+        let jitter = (partition ^ active.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+        let due = size || span || index_full || age_ms > config.roll_ms(jitter);
+        if due {
+            self.roll(now_ms);
+        }
+        due
+    }
+
+    /// Ends the active segment and begins a new one at the log end.
+    pub fn roll(&mut self, now_ms: i64) {
+        let old = self.segments.back_mut().expect("a partition has a segment");
+        assert!(old.len > 0, "an empty segment is not rolled");
+        old.complete();
+        let base = old.base_offset;
+        self.tail.pad(base);
+        self.segments.push_back(Segment::new(self.log_end, now_ms));
+    }
+
+    /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
+    pub fn restart_at(&mut self, offset: Offset, now_ms: i64) {
+        assert!(offset > self.log_end, "the offset must be past the log end");
+        self.log_end = offset;
+        if self.active().len > 0 {
+            self.roll(now_ms);
+            return;
+        }
+        let empty = self.segments.pop_back().expect("a partition has a segment");
+        if self.flushed.segment == empty.base_offset {
+            self.flushed = FlushPoint::begin(offset);
+        }
+        self.segments.push_back(Segment::new(offset, now_ms));
+    }
+
+    /// Skips ahead to `offset` within the active segment, over a gap left by the leader's compaction. The gap is empty if
+    /// only the batch at `offset` has lost records.
+    pub fn skip_to(&mut self, offset: Offset) {
+        self.log_end = offset;
+        // Only the batch after the gap shows which leader epoch is current there.
+        self.compaction.raise_compacted_end(offset + 1);
+        let active = self.segments.back_mut().expect("a partition has a segment");
+        (active.next_offset, active.has_gaps) = (offset, true);
+    }
+
+    /// Begins a segment at `offset`, after a gap too wide for the active one. An empty active segment is kept, with a
+    /// range of one offset, because a running write-back may refer to it.
+    pub fn roll_at(&mut self, offset: Offset, now_ms: i64) {
+        if self.active().len > 0 {
+            return self.restart_at(offset, now_ms);
+        }
+        self.skip_to(self.log_end + 1);
+        self.log_end = offset;
+        self.segments.push_back(Segment::new(offset, now_ms));
+    }
+
+    /// Returns the end of the first batch that reaches `offset`, or the log end, if the tail has all batches from `from` on.
+    pub fn cached_batch_end(&self, from: Offset, offset: Offset) -> Option<Offset> {
+        self.cached_from().filter(|first| *first <= from)?;
+        Some(self.tail.batches().get(self.tail.find(offset)).map_or(self.log_end, |batch| batch.last_offset + 1))
+    }
+
+    /// Returns the offset from which all batches are in the tail, or `None` if it is empty.
+    pub(crate) fn cached_from(&self) -> Option<Offset> {
+        // A gap may separate the flushed offset from the first unflushed batch.
+        self.tail.first_offset().map(|first| first.min(self.flushed.offset))
+    }
+
+    /// After accepted data loss, discards the flushed prefix of a lost batch by rolling or restarting its segment.
+    pub fn truncate_lost_batch(&mut self) {
+        let active = self.active();
+        if active.base_offset != self.flushed.segment || active.len >= self.flushed.position {
+            return;
+        }
+        match active.len {
+            0 => self.flushed = FlushPoint::begin(self.flushed.segment),
+            _ => self.roll(0),
+        }
+    }
+
+    /// Counts `records` and returns their durability level: the topic's, or fsync if `flush.messages` or `flush.ms`
+    /// requires it.
+    pub fn next_durability(&mut self, records: u64) -> Durability {
+        let config = &self.config;
+        self.unflushed_records = self.unflushed_records.saturating_add(records);
+        if config.durability == Durability::Fsync
+            || config.flush_ms == 0
+            || self.unflushed_records >= config.flush_messages
+        {
+            self.unflushed_records = 0;
+            return Durability::Fsync;
+        }
+        config.durability
+    }
+
+    /// Appends a batch that was journaled at `placement`. Returns the number of tail chunks it filled.
+    pub fn append(
+        &mut self,
+        batch: &NewBatch,
+        placement: JournalPlacement,
+        pieces: &[&[u8]],
+        now_ms: i64,
+        pool: &mut ChunkPool,
+    ) -> usize {
+        let base_offset = self.log_end;
+        let last_offset = base_offset + i64::from(batch.last_offset_delta);
+        let offset_of_max_timestamp = base_offset + i64::from(batch.max_timestamp_delta);
+        let interval = self.config.index_interval_bytes;
+        let segment = self.segments.back_mut().expect("a partition has a segment");
+        if segment.len == 0 {
+            segment.created_ms = now_ms;
+        }
+        let tail_batch = Batch {
+            base_offset,
+            last_offset,
+            segment: segment.base_offset,
+            position: segment.len,
+            size: batch.size,
+            crc: batch.crc,
+            leader_epoch: placement.leader_epoch,
+            ordinal: placement.ordinal,
+            sequence: placement.sequence,
+            level: placement.level,
+            max_timestamp_ms: batch.max_timestamp_ms,
+            offset_of_max_timestamp,
+            producer: batch.producer,
+        };
+        segment.append(
+            AppendedToSegment {
+                base_offset,
+                last_offset,
+                size: u64::from(batch.size),
+                max_timestamp_ms: tail_batch.record_timestamp_ms(),
+                offset_of_max_timestamp,
+            },
+            interval,
+        );
+        if let Some(producer) = batch.producer
+            && let Some(ended) =
+                self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.last_write)
+        {
+            self.unstable_markers.push(last_offset, ended.first_unstable);
+            if let Some(aborted) = ended.aborted {
+                segment.aborted_unflushed += 1;
+                self.tail.push_aborted(aborted);
+            }
+        }
+        self.epochs.append(placement.leader_epoch, base_offset);
+        self.durable_at = self.durable_at.and(AckPoint::of(placement.sequence, placement.level));
+        self.log_end = last_offset + 1;
+        self.appended_ms = now_ms;
+        self.tail.append(tail_batch, pieces, pool)
+    }
+
+    /// Advances the durable end over the batches that reached their durability level. Returns whether it moved.
+    pub fn advance_durable_end(&mut self, reached: JournalWatermarks) -> bool {
+        let before = self.durable_end;
+        let batches = self.tail.batches();
+        let first = self.tail.find(before);
+        for batch in batches.range(first..) {
+            if !reached.is_reached(AckPoint::of(batch.sequence, batch.level)) {
+                break;
+            }
+            self.durable_end = batch.last_offset + 1;
+        }
+        assert!(self.durable_end <= self.log_end, "the durable end does not exceed the log end");
+        self.durable_end > before
+    }
+
+    /// Reads whole cached batches from offset `from` up to `bound`, within `max_bytes` (except the first batch if
+    /// `min_one_batch`). Returns the data and its length, or `None` on a cache miss.
+    pub fn read_tail(
+        &self,
+        from: Offset,
+        bound: Offset,
+        max_bytes: usize,
+        min_one_batch: bool,
+    ) -> Option<(Slices, usize)> {
+        let in_memory = self.cached_from().is_some_and(|first| first <= from);
+        if !in_memory {
+            return None;
+        }
+        let mut out = Slices::new();
+        let (batches, mut total) = (self.tail.batches(), 0_usize);
+        let mut at = self.tail.find(from);
+        // One run of consecutive bytes per segment.
+        while let Some(first) = batches.get(at).filter(|first| first.last_offset < bound) {
+            let limit = first.position.saturating_add(max_bytes.saturating_sub(total) as u64);
+            let fits = |b: &Batch| b.segment == first.segment && b.last_offset < bound && b.end() <= limit;
+            let end = self.tail.end_of_run(at, fits).max(at + usize::from(total == 0 && min_one_batch));
+            if end == at {
+                break;
+            }
+            let end_position = batches[end - 1].end();
+            self.tail.slices(first.segment, first.position, end_position, &mut out);
+            (total, at) = (total + (end_position - first.position) as usize, end);
+        }
+        Some((out, total))
+    }
+
+    /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.
+    pub fn available_bytes(&self, from: Offset, bound: Offset) -> u64 {
+        if from >= bound {
+            return 0;
+        }
+        let batches = self.tail.batches();
+        let visible_end = match self.tail.find(bound) {
+            0 => None,
+            n => batches.get(n - 1),
+        };
+        let in_memory = self.cached_from().is_some_and(|first| first <= from);
+        let start = if in_memory { batches.get(self.tail.find(from)).map(|b| (b.segment, b.position)) } else { None };
+        match (start, visible_end) {
+            (Some((segment, position)), Some(end)) if segment == end.segment => end.end() - position,
+            _ => {
+                let first = self.segment_of(start.map_or(from, |(segment, _)| segment));
+                let skipped = start.map_or(0, |(_, position)| position);
+                let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
+                total - skipped
+            }
+        }
+    }
+
+    /// Returns the index of the last segment starting at or before `offset`, or 0.
+    pub fn segment_of(&self, offset: Offset) -> usize {
+        self.segments.partition_point(|s| s.base_offset <= offset).saturating_sub(1)
+    }
+
+    /// Returns the unflushed bytes, plus [`Tail::segment_memory`] for each segment after the flushed one.
+    pub fn dirty_bytes(&self) -> u64 {
+        let first = self.segment_of(self.flushed.segment);
+        let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
+        let later_segments = self.segments.len() - first - 1;
+        total.saturating_sub(self.flushed.position) + later_segments as u64 * self.tail.segment_memory()
+    }
+
+    /// Returns the ordinal of the oldest journal file holding an unflushed batch.
+    pub fn oldest_needed_ordinal(&self) -> Option<u64> {
+        self.unflushed().map(|b| b.ordinal).min()
+    }
+
+    /// Returns whether a pass that releases the journal files before `ordinal` must handle an unflushed batch. That
+    /// includes any batch above `whole_batch_max` bytes, which stays in memory until its last block is written.
+    pub fn is_needed_below(&self, ordinal: u64, whole_batch_max: usize) -> bool {
+        self.unflushed().any(|b| b.ordinal < ordinal || b.size as usize > whole_batch_max)
+    }
+
+    /// Iterates over the batches that recovery would replay from the journal.
+    pub fn unflushed(&self) -> impl Iterator<Item = &Batch> {
+        self.tail.batches().range(self.tail.find(self.flushed.offset)..)
+    }
+
+    /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
+    pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
+        let FlushPoint { segment, position: from, .. } = self.flushed;
+        let complete = self.active().base_offset != segment;
+        let limit = from + WRITE_BACK_BYTES_MAX;
+        let mut data_end = from;
+        let mut all_durable = true;
+        for batch in self.unflushed().take_while(|b| b.segment == segment) {
+            if batch.sequence > durable_sequence {
+                all_durable = false;
+                break;
+            }
+            data_end = data_end.max(batch.end().min(limit));
+            if batch.end() > limit {
+                all_durable = false;
+                break;
+            }
+        }
+        if complete && all_durable {
+            let next = self.segments[self.segment_of(segment) + 1].base_offset;
+            let len = self.segments[self.segment_of(segment)].len;
+            // After accepted data loss, a segment may be shorter than its flushed length.
+            assert!(data_end == len || len < from, "a sealed segment is written to its end");
+            let (data_end, to) = (len, data_end.next_multiple_of(block).max(from));
+            return Some(WriteBackPlan { segment, from, to, seal: Some(data_end), after: FlushPoint::begin(next) });
+        }
+        let to = data_end - data_end % block;
+        if to <= from {
+            return None;
+        }
+        let mut after = FlushPoint { position: to, ..self.flushed };
+        for batch in self.unflushed().take_while(|b| b.segment == segment && b.end() <= to) {
+            after.advance_past(batch);
+        }
+        Some(WriteBackPlan { segment, from, to, seal: None, after })
+    }
+
+    /// Advances the flush point, and the producer state kept for it.
+    pub fn written_back(&mut self, after: FlushPoint) {
+        assert!(
+            after.segment > self.flushed.segment || after.position > self.flushed.position,
+            "the flush point advances"
+        );
+        let first = self.tail.find(self.flushed.offset);
+        for batch in self.tail.batches().range(first..) {
+            if batch.base_offset >= after.offset {
+                break;
+            }
+            // Do not resurrect expired or evicted producers, except to track their transactions.
+            let is_needed =
+                |p: &ProducerBatch| p.kind != BatchKind::Idempotent || self.producers.contains(p.producer_id);
+            if let Some(producer) = batch.producer.filter(is_needed) {
+                let ts = batch.max_timestamp_ms;
+                self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, LastWrite::Unknown);
+            }
+        }
+        self.flushed = after;
+    }
+
+    /// Removes the producers that match `is_removed`, except those with an open transaction.
+    pub fn remove_producers(&mut self, is_removed: impl Fn(&Producer) -> bool) {
+        self.producers.remove(is_removed);
+        self.flushed_producers.retain_known(&self.producers);
+    }
+
+    /// Returns whether the partition directory may exist.
+    pub fn may_have_files(&self) -> bool {
+        self.has_dir || self.has_partial_dir
+    }
+
+    /// Returns the total size of all segments, including unflushed data.
+    pub fn size_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.len).sum()
+    }
+
+    /// Returns a segment's largest timestamp. Without record timestamps, the creation time of the next segment or the
+    /// time of the last append stands in for the file modification time that Kafka uses.
+    pub fn newest_ms(&self, index: usize) -> i64 {
+        let segment = &self.segments[index];
+        if segment.max_timestamp_ms >= 0 {
+            return segment.max_timestamp_ms;
+        }
+        self.segments.range(index + 1..).find(|later| later.len > 0).map_or(self.appended_ms, |later| later.created_ms)
+    }
+
+    /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
+    /// and may equal the log end.
+    pub fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
+        if !self.config.cleanup_policy.delete || self.config.is_migrating {
+            return None;
+        }
+        let mut target = self.log_start;
+        let mut size = self.size_bytes();
+        for (index, segment) in self.segments.iter().enumerate().filter(|(_, s)| s.len > 0) {
+            let over_size = u64::try_from(self.config.retention_bytes).is_ok_and(|limit| size - segment.len >= limit);
+            let age_ms = now_ms.saturating_sub(self.newest_ms(index));
+            let over_age = self.config.retention_ms >= 0 && age_ms > self.config.retention_ms;
+            if !(over_size || over_age) || segment.next_offset > bound {
+                break;
+            }
+            size -= segment.len;
+            target = target.max(segment.next_offset);
+        }
+        (target > self.log_start).then_some(target)
+    }
+
+    /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
+    /// directory must not be locked.
+    pub fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
+        assert!(!self.busy, "no job is running on the partition");
+        assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
+        self.log_start = self.log_start.max(offset);
+        let active = self.active();
+        if active.len > 0 && active.next_offset <= offset {
+            self.roll(now_ms);
+        }
+        let mut deleted = Vec::new();
+        while self.segments.len() > 1 && self.segments[0].next_offset <= offset {
+            deleted.extend(self.segments.pop_front());
+        }
+        let first = self.segments[0].base_offset;
+        if self.flushed.segment < first {
+            self.written_back(FlushPoint::begin(first));
+        }
+        self.tail.drop_before(first, pool);
+        self.epochs.drop_before(self.log_start);
+        deleted
+    }
+}
+
+/// The journal location and attributes of an appended batch.
+#[derive(Clone, Copy, Debug)]
+pub struct JournalPlacement {
+    /// Ordinal of the journal file.
+    pub ordinal: u64,
+    /// Commit sequence.
+    pub sequence: u64,
+    /// Durability required before the batch is acknowledged.
+    pub level: Durability,
+    /// The leader epoch stamped on it.
+    pub leader_epoch: LeaderEpoch,
+    /// The time at which its producer wrote it.
+    pub last_write: LastWrite,
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::types::ProducerEpoch;
+
+    use super::*;
+
+    const DAY_MS: i64 = 86_400_000;
+
+    fn partition() -> PartitionLog {
+        let topic = String::from("t");
+        PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default())
+    }
+
+    /// Appends a batch without timestamps.
+    fn append(p: &mut PartitionLog, now_ms: i64, producer: Option<ProducerBatch>) {
+        let new = NewBatch {
+            size: 100,
+            last_offset_delta: 0,
+            max_timestamp_ms: -1,
+            max_timestamp_delta: 0,
+            crc: 0,
+            producer,
+        };
+        let placement = JournalPlacement {
+            ordinal: 1,
+            sequence: 0,
+            level: Durability::Memory,
+            leader_epoch: LeaderEpoch(0),
+            last_write: LastWrite::Unknown,
+        };
+        p.append(&new, placement, &[&[0; 100]], now_ms, &mut ChunkPool::default());
+        p.durable_end = p.log_end;
+    }
+
+    #[test]
+    fn retention_uses_append_time_without_timestamps() {
+        let mut p = partition();
+        p.config.retention_ms = 7 * DAY_MS;
+        append(&mut p, 0, None);
+        append(&mut p, 10 * DAY_MS, None);
+        assert_eq!(p.retention_target(11 * DAY_MS, p.log_end), None, "the newest record is a day old");
+        p.roll(12 * DAY_MS);
+        assert_eq!(
+            (p.newest_ms(0), p.retention_target(17 * DAY_MS, p.log_end)),
+            (10 * DAY_MS, None),
+            "nothing is in the new one"
+        );
+        append(&mut p, 13 * DAY_MS, None);
+        append(&mut p, 19 * DAY_MS, None);
+        assert_eq!(p.retention_target(20 * DAY_MS, p.log_end), None);
+        assert_eq!(
+            p.retention_target(20 * DAY_MS + 1, p.log_end),
+            Some(Offset(2)),
+            "the next segment began seven days ago"
+        );
+        assert_eq!(p.retention_target(26 * DAY_MS + 1, p.log_end), Some(Offset(4)));
+    }
+
+    #[test]
+    fn write_back_does_not_resurrect_expired_producer() {
+        let mut p = partition();
+        append(&mut p, 0, ProducerBatch::new(7, ProducerEpoch(0), 0, 0));
+        p.remove_producers(|_| true);
+        append(&mut p, 0, ProducerBatch::new(8, ProducerEpoch(0), 0, 0));
+        p.roll(0);
+        let plan = p.plan_write_back(u64::MAX, 4_096).expect("a segment is complete");
+        p.written_back(plan.after);
+        assert!(p.flushed_producers.iter().map(|(id, _)| id).eq([8]));
+    }
+}

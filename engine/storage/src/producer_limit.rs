@@ -1,0 +1,195 @@
+//! Shard-wide memory limit on idempotent producer state.
+//!
+//! A producer may retry a batch for `corelog.producer.id.expiration.min.ms`, the *retry window*, so its state is kept at
+//! least that long. The limit is enforced in stages:
+//!
+//! | states | effect |
+//! |---|---|
+//! | above 1/2 of the limit | the producers that have been idle for the retry window are evicted, oldest first |
+//! | above 7/8 | so are recovered and copied producers that are that old by their timestamps |
+//! | the limit | the partitions that the shard leads or follows refuse new producers |
+//! | 3/2 | followers stop copying a partition at a new producer, and states without a batch are evicted |
+//!
+//! Eviction starts early because a restart renews every window, and must leave room for new producers. Producers with an
+//! open transaction are never evicted; instead, a leader refuses to open transactions beyond half of the limit.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use corelog_base::io::{Action, LogLevel};
+use corelog_base::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
+use corelog_base::types::{Instant, Micros, Now};
+
+use crate::LogLimits;
+use crate::log::producer_state::{LastWrite, Producer};
+use crate::partitions::Partitions;
+
+/// Minimum interval between warnings.
+const WARNING_INTERVAL: Micros = Micros::from_secs(60);
+
+/// Scans for idle producers per retry window, and per growth by the limit. They visit every producer.
+const SCANS: usize = 32;
+
+/// Counts producers across partitions and evicts the idle ones.
+#[derive(Debug)]
+pub(crate) struct ProducerLimit {
+    pub(crate) limit: usize,
+    pub(crate) retry_window: Micros,
+    /// Upper bound on the number of producers; exact after a scan.
+    count: usize,
+    /// Likewise for open transactions.
+    open: usize,
+    /// The result of the last scan.
+    scanned_count: usize,
+    next_scan: Instant,
+    next_warning: Instant,
+}
+
+impl ProducerLimit {
+    pub(crate) fn new(limits: &LogLimits) -> Self {
+        // The tail cache is half of the shard's memory.
+        let by_memory = 2 * limits.tail_bytes / PRODUCER_STATE_MEMORY_DIVISOR / PRODUCER_STATE_BYTES;
+        Self {
+            limit: limits.producers_max.unwrap_or(by_memory.max(PRODUCER_STATE_LIMIT_MIN)),
+            retry_window: Micros::from_millis(limits.producer_expiration_min_ms),
+            count: 0,
+            open: 0,
+            scanned_count: 0,
+            next_scan: Instant::ZERO,
+            next_warning: Instant::ZERO,
+        }
+    }
+
+    pub(crate) fn add(&mut self, producers: usize) {
+        self.count += producers;
+    }
+
+    pub(crate) fn add_open(&mut self, transactions: usize) {
+        self.open += transactions;
+    }
+
+    /// Makes the next poll count the producers, because some were removed.
+    pub(crate) fn request_scan(&mut self) {
+        self.next_scan = Instant::ZERO;
+    }
+
+    /// Returns whether leaders must refuse new producers.
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.count >= self.limit
+    }
+
+    /// Returns whether followers must wait too. Their margin covers the time until their leaders learn of the limit.
+    #[inline]
+    pub(crate) fn is_full_for_followers(&self) -> bool {
+        self.count >= self.follower_limit()
+    }
+
+    fn follower_limit(&self) -> usize {
+        self.limit + self.limit / 2
+    }
+
+    /// Returns whether another transaction may be opened.
+    pub(crate) fn can_open(&mut self, partitions: &Partitions) -> bool {
+        if self.open >= self.limit / 2 {
+            self.count_open(partitions);
+        }
+        self.open < self.limit / 2
+    }
+
+    /// Returns the number of open transactions, counting each partition.
+    pub(crate) fn count_open(&mut self, partitions: &Partitions) -> usize {
+        if self.open > 0 {
+            self.open = partitions.iter().map(|p| p.producers.open_transactions()).sum();
+        }
+        self.open
+    }
+
+    /// Evicts idle producers if there are many.
+    #[inline]
+    pub(crate) fn poll(&mut self, now: Now, partitions: &mut Partitions, actions: &mut Vec<Action>) {
+        if self.count <= self.limit / 2 {
+            return;
+        }
+        if self.next_scan <= now.monotonic || self.count > self.scanned_count + self.limit / SCANS {
+            self.scan(now, partitions);
+            self.warn_if_full(now.monotonic, actions);
+        }
+    }
+
+    #[cold]
+    fn scan(&mut self, now: Now, partitions: &mut Partitions) {
+        self.count = 0;
+        for log in partitions.iter_mut() {
+            log.producers.start_windows(now.monotonic);
+            self.count += log.producers.len();
+        }
+
+        // Each stage evicts an extra eighth to amortize the scan.
+        let (limit, window) = (self.limit, self.retry_window);
+        if self.count > limit / 2 {
+            self.evict(now, partitions, limit * 3 / 8, |producer, _| producer.idle_since(now.monotonic, window));
+        }
+        if self.count > limit * 7 / 8 {
+            // Without this, a replica that reads a long history would take all of its producers for active ones.
+            self.evict(now, partitions, limit * 3 / 4, |producer, newest_ms| {
+                let age_ms = newest_ms.saturating_sub(producer.last_timestamp_ms);
+                let is_old = u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= window.0 / 1_000);
+                let is_observed = matches!(producer.last_write, LastWrite::At(_));
+                (is_old && !is_observed).then_some(producer.last_timestamp_ms)
+            });
+        }
+        if self.count > self.follower_limit() {
+            // Markers cannot be refused. The states that they create have no batch that could be retried.
+            self.evict(now, partitions, limit, |producer, _| {
+                producer.batches.is_empty().then_some(producer.last_timestamp_ms)
+            });
+        }
+
+        self.scanned_count = self.count;
+        self.next_scan = now.monotonic.saturating_add(Micros(window.0 / SCANS as u64));
+    }
+
+    /// Evicts the producers of lowest rank until about `target` are left, but none without a rank.
+    ///
+    /// `rank` also gets the newest timestamp of the partition's producers, limited to the current time.
+    fn evict<R: Copy + Ord>(
+        &mut self,
+        now: Now,
+        partitions: &mut Partitions,
+        target: usize,
+        rank: impl Fn(&Producer, i64) -> Option<R>,
+    ) {
+        let mut ranks = Vec::new();
+        for log in partitions.iter() {
+            let newest_ms = log.producers.newest_timestamp_ms().min(now.wall_ms);
+            for (_, producer) in log.producers.iter() {
+                if producer.transaction_first_offset.is_none() {
+                    ranks.extend(rank(producer, newest_ms));
+                }
+            }
+        }
+        let Some(last_surplus) = (self.count - target).min(ranks.len()).checked_sub(1) else { return };
+        let cutoff = *ranks.select_nth_unstable(last_surplus).1;
+
+        self.count = 0;
+        for log in partitions.iter_mut() {
+            let newest_ms = log.producers.newest_timestamp_ms().min(now.wall_ms);
+            log.remove_producers(|producer| rank(producer, newest_ms).is_some_and(|rank| rank <= cutoff));
+            self.count += log.producers.len();
+        }
+    }
+
+    fn warn_if_full(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if !self.is_full() || now < self.next_warning {
+            return;
+        }
+        self.next_warning = now.saturating_add(WARNING_INTERVAL);
+        let message = format!(
+            "refusing new idempotent producers: the shard has {} producer states that may still be needed, and its \
+             limit is {}; reuse producers, increase --memory or lower corelog.producer.id.expiration.min.ms",
+            self.count, self.limit
+        );
+        actions.push(Action::Log { level: LogLevel::Warn, message });
+    }
+}

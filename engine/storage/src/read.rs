@@ -1,0 +1,776 @@
+//! Disk reads for fetches and timestamp lookups that miss the tail cache.
+//!
+//! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every batch that is read
+//! for a [`fetch`] is verified (CRC, offsets, leader epoch). Segment [`files`] stay open, and sequential fetches read
+//! [`ahead`].
+//!
+//! Invariants:
+//! - Buffers in flight, and the reads started per iteration, are limited; further jobs queue in FIFO order.
+//! - A read never passes the flushed offset; later data is in the tail cache.
+//! - No read starts during a compaction swap, and reads that overlap one are repeated.
+//! - An index entry is trusted only if the batch at its position matches; otherwise the whole segment is scanned.
+//! - The page cache is not assumed to be coherent with direct writes. A file range covers only bytes that were
+//!   [`verified`] through it after they were flushed, and only a direct read can declare a batch corrupt.
+
+mod ahead;
+mod cache;
+mod fetch;
+mod files;
+mod lookup;
+mod search;
+mod timestamps;
+mod verified;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use corelog_base::io::{
+    ENOENT, FileId, IoResult, LogLevel, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error, is_transient,
+};
+use corelog_base::metrics::ReadCounts;
+use corelog_base::types::{Instant, Micros, Offset};
+use corelog_wire::error_code::ErrorCode;
+
+pub(crate) use self::search::check_batch;
+use self::search::{Next, advance};
+use crate::log::aborted::{AbortedFile, AbortedSearch};
+use crate::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
+use crate::log::index_files;
+use crate::log::partition_log::PartitionLog;
+use crate::log::segment::Segment;
+use crate::partitions::Partitions;
+use crate::read::ahead::ReadAhead;
+use crate::read::cache::{ReadCache, is_corrupt};
+use crate::read::fetch::Gathered;
+use crate::read::files::OpenSegments;
+use crate::read::timestamps::find_in_tail;
+use crate::read::verified::VerifiedRanges;
+use crate::submit::{Io, opened_files};
+use crate::{Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, Read, ReadId, ReadRequest, TimestampTarget};
+
+/// Maximum size of one read, unless a single batch is larger.
+const READ_BYTES_MAX: u64 = 1 << 20;
+/// Minimum size of one read.
+const READ_BYTES_MIN: u64 = 64 << 10;
+/// Bytes of cached batches that timestamp lookups may scan per iteration. A compressed batch uses the whole budget.
+const LOOKUP_BYTES_PER_ITERATION: usize = 64 << 10;
+/// Bytes of reads started per iteration; the last may exceed it. The kernel copies cached pages during submission.
+const READ_BYTES_PER_ITERATION: usize = 1 << 20;
+/// Limits on the reads in flight, which may all complete in the same iteration.
+const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_MAX: usize = 128;
+/// Interval between checks for unused files and read-ahead.
+const EXPIRY_INTERVAL: Micros = Micros::from_secs(1);
+
+/// A partition and the base offset of one of its segments.
+type SegmentKey = (PartitionId, Offset);
+
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    Fetch {
+        from: Offset,
+        max_bytes: usize,
+        min_one_batch: bool,
+    },
+    Time {
+        at_ms: i64,
+    },
+    /// The largest timestamp in the on-disk part of one segment, at or after offset `from`.
+    MaxTimestamp {
+        from: Offset,
+        best: Option<FoundOffset>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Index,
+    /// Reading batches. Unless `trusted`, `position` is an unverified index entry, and an error restarts the scan.
+    Data {
+        position: u64,
+        len: u64,
+        trusted: bool,
+    },
+    /// Reading a transaction index, after the batches.
+    Aborted(AbortedFile),
+}
+
+#[derive(Debug)]
+struct Job {
+    id: ReadId,
+    partition: PartitionId,
+    purpose: Purpose,
+    /// Exclusive upper bound on the offsets returned.
+    end: Offset,
+    segment: Offset,
+    stage: Stage,
+    /// Base offset of the next batch, if known; only a lower bound in a compacted segment.
+    expected: Option<Offset>,
+    /// Last offset of the first batch, according to the offset index.
+    offset_hint: Option<Offset>,
+    /// Last offset and largest timestamp of a batch at or after the start position, according to the time index.
+    time_hint: Option<(Offset, i64)>,
+    reserved: usize,
+    /// The partition's file generation when the job started.
+    file_generation: u64,
+    /// Files opened by the operation in flight.
+    opened: Vec<FileId>,
+    /// Whether the result may be a file range.
+    is_zero_copy: bool,
+    is_follower: bool,
+    /// Whether the reads bypass the page cache.
+    is_direct: bool,
+    /// Whether the fetch starts where an earlier one ended.
+    is_sequential: bool,
+    /// Whether the operation in flight opens the segment.
+    is_opening: bool,
+    /// The segment file, while it is being read.
+    file: Option<SharedFile>,
+    gathered: Option<Gathered>,
+    /// Whether the result includes the aborted transactions.
+    is_read_committed: bool,
+    /// In [`Stage::Aborted`], the batches and the search for their aborted transactions.
+    unfiltered: Option<Box<(Fetched, AbortedSearch)>>,
+}
+
+impl Job {
+    fn new(id: ReadId, partition: &PartitionLog, purpose: Purpose, end: Offset, segment: Offset) -> Self {
+        Self {
+            id,
+            partition: partition.id,
+            purpose,
+            end,
+            segment,
+            stage: Stage::Index,
+            expected: None,
+            offset_hint: None,
+            time_hint: None,
+            reserved: 0,
+            file_generation: partition.compaction.file_generation,
+            opened: Vec::new(),
+            is_zero_copy: false,
+            is_follower: false,
+            is_direct: true,
+            is_sequential: false,
+            is_opening: false,
+            file: None,
+            gathered: None,
+            is_read_committed: false,
+            unfiltered: None,
+        }
+    }
+
+    fn key(&self) -> SegmentKey {
+        (self.partition, self.segment)
+    }
+
+    /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
+    fn refresh_bound(&mut self, p: &PartitionLog, bound: Bound<'_>) {
+        if !matches!(self.purpose, Purpose::Fetch { .. }) {
+            self.end = bound(p);
+        }
+    }
+}
+
+/// The start of a scan, as suggested by the indexes.
+struct IndexHint {
+    /// `None` means the start of the segment.
+    entry: Option<OffsetEntry>,
+    /// See [`Job::time_hint`].
+    time_hint: Option<(Offset, i64)>,
+}
+
+/// The parts of the store that reads borrow.
+pub(crate) struct ReadContext<'a> {
+    pub(crate) io: Io<'a>,
+    pub(crate) events: &'a mut LogEvents,
+}
+
+/// The disk reads of a shard, queued and in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    limit_bytes: usize,
+    reserved_bytes: usize,
+    next_id: u64,
+    jobs: BTreeMap<OpId, Job>,
+    /// Jobs in flight whose partition was removed.
+    abandoned: BTreeMap<OpId, Job>,
+    /// Completed read-ahead that a job has claimed.
+    claimed: VecDeque<(OpId, IoResult)>,
+    waiting: VecDeque<Job>,
+    /// Jobs waiting for a compaction swap to finish.
+    awaiting_swap: Vec<Job>,
+    cache: ReadCache,
+    files: OpenSegments,
+    verified: VerifiedRanges,
+    ahead: ReadAhead,
+    /// Whether `corelog.segment.reads` is `splice`.
+    uses_page_cache: bool,
+    /// Bytes of the reads started since the last poll.
+    started_bytes: usize,
+    /// The time of the last poll.
+    now: Instant,
+    expire_at: Instant,
+    pub(crate) counts: ReadCounts,
+    /// Index reads in flight whose files have since been written.
+    outdated: BTreeSet<OpId>,
+    /// Segments with missing or corrupt index files.
+    suspects: Vec<(PartitionId, Offset)>,
+    /// Segments with a missing or corrupt transaction index.
+    pub(crate) corrupt_aborted: Vec<(PartitionId, Offset)>,
+    /// Timestamp lookups deferred by the scan budget.
+    lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
+    /// Scan budget used in this iteration.
+    searched_bytes: usize,
+}
+
+impl Reads {
+    pub(crate) fn new(memory_bytes: usize, uses_page_cache: bool) -> Self {
+        Self {
+            limit_bytes: memory_bytes.min(IN_FLIGHT_BYTES_MAX),
+            cache: ReadCache::new(memory_bytes),
+            verified: VerifiedRanges::new(memory_bytes),
+            ahead: ReadAhead::new(memory_bytes),
+            uses_page_cache,
+            ..Self::default()
+        }
+    }
+
+    /// Memory of reads in flight and of read-ahead.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.reserved_bytes + self.ahead.memory()
+    }
+
+    /// Memory of cached indexes and verified ranges.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.cache.index_bytes + self.verified.memory
+    }
+
+    /// Number of segment files that are open for reading.
+    pub(crate) fn open_files(&self) -> usize {
+        self.files.open()
+    }
+
+    /// Returns the partition of an operation in flight, and whether it reads for a follower.
+    pub(crate) fn reader_of(&self, op: OpId) -> Option<(PartitionId, bool)> {
+        self.jobs.get(&op).map(|job| (job.partition, job.is_follower))
+    }
+
+    /// Starts a fetch from the segment files.
+    pub(crate) fn fetch(
+        &mut self,
+        partition: &PartitionLog,
+        request: ReadRequest,
+        is_read_committed: bool,
+        cx: &mut ReadContext<'_>,
+    ) -> Read {
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower } = request;
+        let (id, purpose) = (self.new_id(), Purpose::Fetch { from, max_bytes, min_one_batch });
+        let mut job = Job::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
+        (job.is_zero_copy, job.is_follower) = (zero_copy, is_follower);
+        job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
+        self.read_segment(partition, job, cx);
+        Read::Pending(id)
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
+        (can_start || !self.lookups.is_empty() || !self.claimed.is_empty()).then_some(Instant::ZERO)
+    }
+
+    fn new_id(&mut self) -> ReadId {
+        self.next_id += 1;
+        ReadId(self.next_id)
+    }
+
+    /// Whether a read of `bytes` fits the limits on reads in flight.
+    fn fits(&self, bytes: usize) -> bool {
+        self.reserved_bytes == 0 || self.reserved_bytes + bytes <= self.limit_bytes && self.jobs.len() < IN_FLIGHT_MAX
+    }
+
+    fn may_start(&self, bytes: usize) -> bool {
+        self.started_bytes < READ_BYTES_PER_ITERATION && self.fits(bytes)
+    }
+
+    fn is_direct(&self, key: SegmentKey) -> bool {
+        !self.uses_page_cache || self.verified.is_suspect(key, self.now)
+    }
+
+    /// Makes the reads of a segment bypass the page cache and verify every batch, for some time.
+    pub(crate) fn set_suspect(&mut self, key: SegmentKey) {
+        self.verified.set_suspect(key, self.now);
+        self.ahead.remove(|segment| segment == key);
+        self.files.remove(key);
+    }
+
+    fn set_first_stage(&self, p: &PartitionLog, job: &mut Job, block: usize) {
+        let Some(IndexHint { entry, time_hint }) = self.indexed_position(p, job.segment, &job.purpose) else {
+            job.stage = Stage::Index;
+            return;
+        };
+        let position = entry.map_or(0, |entry| entry.position.into());
+        job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
+        job.time_hint = time_hint;
+        job.stage = Stage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
+    }
+
+    /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
+    /// the files must be loaded first.
+    fn indexed_position(&self, p: &PartitionLog, base_offset: Offset, purpose: &Purpose) -> Option<IndexHint> {
+        let segment = &p.segments[p.segment_of(base_offset)];
+        let empty = SegmentIndex::default();
+        let in_files = !segment.index_loaded || segment.index_written != (0, 0);
+        let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&empty) };
+        let (relative, time_hint) = match *purpose {
+            Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => {
+                (u32::try_from(from.max(base_offset) - base_offset).unwrap_or(u32::MAX), None)
+            }
+            Purpose::Time { at_ms } => {
+                let entry = match segment.index.entry_before_time(at_ms) {
+                    Some(entry) => Some(entry),
+                    None => files?.entry_before_time(at_ms),
+                };
+                let to_hint = |entry: TimeEntry| (base_offset + i64::from(entry.relative_offset), entry.timestamp_ms);
+                (entry.map_or(0, |entry| entry.relative_offset), entry.map(to_hint))
+            }
+        };
+        let entry = match segment.index.entry_before_offset(relative) {
+            Some(entry) => Some(entry),
+            None => files?.entry_before_offset(relative),
+        };
+        Some(IndexHint { entry, time_hint })
+    }
+
+    fn submit(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+        // Strict FIFO order keeps large reads from starving.
+        let is_first = self.waiting.is_empty();
+        self.submit_as(is_first, p, job, cx);
+    }
+
+    fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+        job.file = None;
+        if p.compaction.is_swapping {
+            return self.awaiting_swap.push(job);
+        }
+        job.is_direct = self.is_direct(job.key());
+        let file = self.files.get(job.key(), job.is_direct, self.now);
+        let read_bytes = |steps: Vec<Step>| {
+            let bytes = steps.iter().map(|s| if let Step::Read { len, .. } = s { *len } else { 0 }).sum();
+            (steps, bytes)
+        };
+        let steps;
+        (steps, job.reserved) = match job.stage {
+            Stage::Index => {
+                read_bytes(index_files::read_steps(&p.dir(), &p.segments[p.segment_of(job.segment)], cx.io.ids))
+            }
+            Stage::Aborted(file) => read_bytes(file.read_steps(p, cx.io.ids)),
+            Stage::Data { position, len, .. } => {
+                let id = file.as_ref().map_or_else(|| cx.io.ids.file(), SharedFile::id);
+                let (read, bytes) = data_step(p, job.segment, id, (position, len), cx.io.block);
+                if file.is_some() {
+                    (vec![read], bytes)
+                } else {
+                    let mode = if job.is_direct { OpenMode::READ } else { OpenMode::READ_BUFFERED };
+                    let open = Step::Open { file: id, path: p.segment_path(job.segment), mode };
+                    // The memory of the read is reserved already, which also bounds the files being opened.
+                    (vec![open, Step::Share { file: id }], bytes)
+                }
+            }
+        };
+        match (is_first, self.may_start(job.reserved)) {
+            (true, true) => {}
+            (true, false) => return self.waiting.push_front(job),
+            (false, _) => return self.waiting.push_back(job),
+        }
+        (job.is_opening, job.file) = (matches!(steps.last(), Some(Step::Share { .. })), file);
+        self.start(job, steps, cx);
+    }
+
+    fn start(&mut self, mut job: Job, steps: Vec<Step>, cx: &mut ReadContext<'_>) {
+        self.reserved_bytes += job.reserved;
+        self.started_bytes += if job.is_opening { 0 } else { job.reserved };
+        job.opened = opened_files(&steps);
+        self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
+    }
+
+    /// Continues a job whose segment was opened.
+    fn handle_opened(&mut self, p: &PartitionLog, mut job: Job, lease: bytes::Bytes, cx: &mut ReadContext<'_>) {
+        let opened = (job.opened[0], p.segment_path(job.segment), lease);
+        let file = self.files.insert(job.key(), job.is_direct, opened, self.now);
+        match self.find_verified(p, &job) {
+            Some(extent) => self.handle_verified(p, job, file, extent, cx),
+            None if self.started_bytes >= READ_BYTES_PER_ITERATION => self.waiting.push_front(job),
+            None => {
+                let Stage::Data { position, len, .. } = job.stage else { unreachable!("only data reads open") };
+                let step;
+                (step, job.reserved) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
+                job.file = Some(file);
+                self.start(job, vec![step], cx);
+            }
+        }
+    }
+
+    /// Returns the next result of claimed read-ahead, unless those returned in this poll, `bytes`, exhaust the budget.
+    pub(crate) fn poll_claimed(&mut self, bytes: &mut usize) -> Option<(OpId, IoResult)> {
+        let (op, result) = self.claimed.pop_front_if(|_| *bytes < READ_BYTES_PER_ITERATION)?;
+        *bytes += result.iter().flatten().map(bytes::Bytes::len).sum::<usize>();
+        self.counts.read_ahead_hits += 1;
+        Some((op, result))
+    }
+
+    /// Starts deferred lookups and queued reads as far as the scan budget and the memory limit allow.
+    #[inline]
+    pub(crate) fn poll(&mut self, now: Instant, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
+        self.now = now;
+        if now >= self.expire_at {
+            self.expire_at = now.saturating_add(EXPIRY_INTERVAL);
+            self.files.expire(now);
+            self.ahead.expire(now);
+        }
+        while let Some((id, partition, target)) =
+            self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
+        {
+            let p = &partitions[partition];
+            report(self.start_lookup(id, p, target, bound(p), cx), id, cx.events);
+        }
+        while self.waiting.front().is_some_and(|job| self.may_start(job.reserved))
+            && let Some(mut job) = self.waiting.pop_front()
+        {
+            let p = &partitions[job.partition];
+            job.refresh_bound(p, bound);
+            if job.file_generation != p.compaction.file_generation {
+                self.restart(p, job, cx);
+            } else if is_deleted(p, job.segment) {
+                self.handle_deleted_segment(p, job, cx);
+            } else {
+                self.submit_as(true, p, job, cx);
+            }
+        }
+        self.started_bytes = 0;
+    }
+
+    /// Restarts the jobs that waited for a compaction swap.
+    pub(crate) fn segments_replaced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
+        let awaiting_swap = core::mem::take(&mut self.awaiting_swap);
+        let (unblocked, others) = awaiting_swap.into_iter().partition(|job| job.partition == p.id);
+        self.awaiting_swap = others;
+        let unblocked: Vec<Job> = unblocked;
+        unblocked.into_iter().for_each(|job| self.restart(p, job, cx));
+    }
+
+    /// Restarts a job whose segment may have been replaced by compaction, or must be read again.
+    fn restart(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+        job.unfiltered = None;
+        if let Some(gathered) = job.gathered.take() {
+            job.purpose = gathered.purpose;
+        }
+        (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
+        match job.purpose {
+            Purpose::Fetch { from, .. } if from < p.log_start => {
+                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events);
+            }
+            Purpose::Fetch { from, .. } => {
+                job.segment = segment_for(p, from).base_offset;
+                let from = from.max(job.segment);
+                self.continue_fetch(p, job, from, cx);
+            }
+            Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => {
+                job.segment = p.segments[p.segment_of(job.segment.max(p.log_start))].base_offset;
+                self.set_first_stage(p, &mut job, cx.io.block);
+                self.submit(p, job, cx);
+            }
+        }
+    }
+
+    /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
+    fn continue_fetch(&mut self, p: &PartitionLog, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
+        let Purpose::Fetch { max_bytes, min_one_batch, .. } = job.purpose else { unreachable!("the job is a fetch") };
+        if let Some(cached) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
+            return self.finish_from_tail(p, job, at, cached, cx);
+        }
+        self.set_first_stage(p, &mut job, cx.io.block);
+        self.submit(p, job, cx);
+    }
+
+    /// Handles a job whose segment was deleted by retention.
+    fn handle_deleted_segment(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+        match job.purpose {
+            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events),
+            Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
+        }
+    }
+
+    /// Handles a completion that no job waits for: it is read-ahead, or its partition was removed.
+    pub(crate) fn handle_unclaimed(&mut self, op: OpId, result: IoResult, cx: &mut ReadContext<'_>) {
+        let Some(job) = self.abandoned.remove(&op) else { return self.ahead.handle_completion(op, result) };
+        self.reserved_bytes -= job.reserved;
+        if result.is_err() {
+            cx.io.close(job.opened);
+        }
+    }
+
+    /// Advances or finishes the job of a completed operation.
+    pub(crate) fn handle_completion(
+        &mut self,
+        partition: &PartitionLog,
+        op: OpId,
+        result: IoResult,
+        bound: Bound<'_>,
+        cx: &mut ReadContext<'_>,
+    ) {
+        let mut job = self.jobs.remove(&op).expect("the operation is in flight");
+        job.refresh_bound(partition, bound);
+        self.reserved_bytes -= job.reserved;
+        let is_opening = core::mem::take(&mut job.is_opening);
+        let is_outdated = job.file_generation != partition.compaction.file_generation;
+        if is_outdated || is_deleted(partition, job.segment) {
+            if result.is_err() {
+                cx.io.close(core::mem::take(&mut job.opened));
+            }
+            if is_outdated {
+                self.outdated.remove(&op);
+                return self.restart(partition, job, cx);
+            }
+            return self.handle_deleted_segment(partition, job, cx);
+        }
+        let files = match result {
+            Ok(files) => files,
+            Err(error) => {
+                cx.io.close(core::mem::take(&mut job.opened));
+                if job.stage == Stage::Index {
+                    if error.errno != ENOENT {
+                        cx.io.log(LogLevel::Warn, format!("{error}"));
+                    }
+                    self.suspects.push((partition.id, job.segment));
+                    Vec::new()
+                } else {
+                    cx.io.log(LogLevel::Error, format!("{error}"));
+                    if is_transient(&error) {
+                        // The process may have run out of descriptors.
+                        self.files.clear();
+                    }
+                    match job.stage {
+                        _ if !is_data_error(&error) => {}
+                        Stage::Aborted(file) => self.corrupt_aborted.push((partition.id, file.segment)),
+                        _ => {
+                            self.set_suspect(job.key());
+                            cx.events.corrupt.push(partition.id);
+                        }
+                    }
+                    return self.fail(partition, job, cx);
+                }
+            }
+        };
+        if job.stage == Stage::Index {
+            // Entries written during the read are neither in its result nor in memory, so it must be repeated.
+            if !self.outdated.remove(&op) {
+                let index = SegmentIndex::from_files(&files, on_disk_len(partition, job.segment));
+                if is_corrupt(partition, job.segment, &index) {
+                    self.suspects.push((partition.id, job.segment));
+                }
+                self.cache.insert_index(partition.id, job.segment, index);
+            }
+            self.set_first_stage(partition, &mut job, cx.io.block);
+            return self.submit(partition, job, cx);
+        }
+        let data = files.into_iter().next().unwrap_or_default();
+        if is_opening {
+            return self.handle_opened(partition, job, data, cx);
+        }
+        if let Stage::Aborted(file) = job.stage {
+            return self.handle_aborted(partition, job, file, &data, cx);
+        }
+        match advance(partition, &mut job, &data, cx.io.block) {
+            Next::At { position, len, expected } => {
+                job.stage = Stage::Data { position, len, trusted: true };
+                job.expected = expected;
+                self.submit(partition, job, cx);
+            }
+            // The cached pages may be stale, so neither the index nor the segment is blamed yet.
+            Next::Restart | Next::Corrupt(_) if !job.is_direct => {
+                self.counts.page_cache_bypasses += 1;
+                self.set_suspect(job.key());
+                self.restart(partition, job, cx);
+            }
+            Next::Restart => {
+                self.suspects.push((partition.id, job.segment));
+                self.cache.remove_segment(partition.id, job.segment);
+                let len = read_len(&job.purpose, cx.io.block);
+                (job.expected, job.time_hint) = (None, None);
+                job.stage = Stage::Data { position: 0, len, trusted: true };
+                self.submit(partition, job, cx);
+            }
+            Next::Batches(bytes, end, next) => self.handle_batches(partition, job, (bytes, end as u64, next), cx),
+            Next::Found(found) => finish(&job, Ok(Some(found)), cx.events),
+            Next::Exhausted if job.gathered.is_some() => self.finish_gathered(partition, job, cx),
+            Next::Exhausted => self.next_segment(partition, job, cx),
+            Next::Corrupt(message) => {
+                cx.io.log(LogLevel::Error, message);
+                cx.events.corrupt.push(partition.id);
+                self.fail(partition, job, cx);
+            }
+        }
+    }
+
+    /// Ends a job whose read failed. A fetch returns the batches before the failure, if there are any.
+    fn fail(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+        match job.gathered {
+            Some(_) => self.finish_gathered(p, job, cx),
+            None => finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events),
+        }
+    }
+
+    /// Continues a job that reached the end of its segment's on-disk data.
+    fn next_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+        let at_ms = match job.purpose {
+            Purpose::Time { at_ms } => at_ms,
+            Purpose::Fetch { from, max_bytes, min_one_batch } => {
+                // A compacted segment may end before its offset range does, so try the next one. The rest of an
+                // unsealed segment is in the tail cache.
+                let is_sealed = job.segment < p.flushed.segment;
+                let is_later = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
+                let Some(next) = p.segments.iter().find(is_later).map(|s| s.base_offset) else {
+                    let at = from.max(job.segment);
+                    let cached = p.read_tail(at, job.end, max_bytes, min_one_batch).unwrap_or_default();
+                    return self.finish_from_tail(p, job, at, cached, cx);
+                };
+                (job.segment, job.expected, job.time_hint) = (next, None, None);
+                return self.continue_fetch(p, job, from.max(next), cx);
+            }
+            Purpose::MaxTimestamp { best, .. } => {
+                return report(self.find_max(job.id, p, best, job.segment, job.end, cx), job.id, cx.events);
+            }
+        };
+        let in_memory_from = p.cached_from().unwrap_or(p.log_end);
+        let next = (p.segments.iter())
+            .find(|s| s.base_offset > job.segment && s.max_timestamp_ms >= at_ms && s.base_offset < in_memory_from);
+        if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment && s.base_offset < job.end) {
+            job.segment = next.base_offset;
+            job.expected = None;
+            self.set_first_stage(p, &mut job, cx.io.block);
+            return self.submit(p, job, cx);
+        }
+        let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes);
+        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.events);
+    }
+
+    /// Takes the segments whose index files were found missing or corrupt.
+    pub(crate) fn take_suspects(&mut self) -> Vec<(PartitionId, Offset)> {
+        core::mem::take(&mut self.suspects)
+    }
+
+    /// Invalidates the cached index of a segment, and any reads of it in flight.
+    pub(crate) fn index_written(&mut self, partition: PartitionId, segment: Offset) {
+        self.cache.remove_index(partition, segment);
+        let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
+        self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
+    }
+
+    /// Drops the state of a removed segment.
+    pub(crate) fn segment_removed(&mut self, partition: PartitionId, segment: Offset) {
+        self.cache.remove_segment(partition, segment);
+        self.files.remove((partition, segment));
+        self.verified.remove_segment((partition, segment));
+        self.ahead.remove(|key| key == (partition, segment));
+    }
+
+    /// Fails all reads of a removed or truncated partition with `error` and drops its state.
+    pub(crate) fn remove_partition(&mut self, partition: PartitionId, error: ErrorCode, cx: &mut ReadContext<'_>) {
+        let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
+        for op in ended {
+            self.outdated.remove(&op);
+            if let Some(job) = self.jobs.remove(&op) {
+                finish(&job, Err(error), cx.events);
+                self.abandoned.insert(op, job);
+            }
+        }
+        let (cancelled, retained) =
+            core::mem::take(&mut self.waiting).into_iter().partition(|j| j.partition == partition);
+        self.waiting = retained;
+        let mut cancelled: VecDeque<Job> = cancelled;
+        let (awaiting_swap, others) =
+            core::mem::take(&mut self.awaiting_swap).into_iter().partition(|j| j.partition == partition);
+        self.awaiting_swap = others;
+        let awaiting_swap: Vec<Job> = awaiting_swap;
+        cancelled.extend(awaiting_swap);
+        cancelled.iter().for_each(|job| finish(job, Err(error), cx.events));
+        for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
+            cx.events.lookups.push((*id, Err(error)));
+        }
+        self.lookups.retain(|(_, of, _)| *of != partition);
+        self.files.remove_partition(partition);
+        self.verified.remove_partition(partition);
+        self.ahead.remove(|key| key.0 == partition);
+        self.cache.remove_partition(partition);
+    }
+
+    /// Whether nothing is being read.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.lookups.is_empty()
+            && self.jobs.is_empty()
+            && self.abandoned.is_empty()
+            && self.ahead.is_idle()
+            && self.waiting.is_empty()
+            && self.awaiting_swap.is_empty()
+    }
+}
+
+/// Reports the result of a lookup, or the failure of any job.
+fn finish(job: &Job, found: Result<Option<FoundOffset>, ErrorCode>, events: &mut LogEvents) {
+    match job.purpose {
+        Purpose::Fetch { .. } => events.reads.push((job.id, Err(found.expect_err("a fetch finds no offset")))),
+        Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => events.lookups.push((job.id, found)),
+    }
+}
+
+/// Reports the result of a deferred lookup, unless it is still pending.
+fn report(lookup: Lookup, id: ReadId, events: &mut LogEvents) {
+    match lookup {
+        Lookup::Done(found) => events.lookups.push((id, Ok(found))),
+        Lookup::Failed(error) => events.lookups.push((id, Err(error))),
+        Lookup::Pending(_) => {}
+    }
+}
+
+/// Returns the step that reads the blocks covering `len` bytes at `position` of a segment, and its size.
+fn data_step(
+    p: &PartitionLog,
+    segment: Offset,
+    file: FileId,
+    (position, len): (u64, u64),
+    block: usize,
+) -> (Step, usize) {
+    let (block, on_disk) = (block as u64, on_disk_len(p, segment));
+    // In-memory index entries may point past the file. The read is then empty and the search continues in the tail.
+    let offset = position.min(on_disk) / block * block;
+    let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
+    (Step::Read { file, offset, len }, len)
+}
+
+fn read_len(purpose: &Purpose, block: usize) -> u64 {
+    let wanted = match *purpose {
+        Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
+        Purpose::Time { .. } => READ_BYTES_MIN,
+        Purpose::MaxTimestamp { .. } => READ_BYTES_MAX,
+    };
+    wanted + block as u64
+}
+
+/// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
+pub(crate) fn segment_for(p: &PartitionLog, from: Offset) -> &Segment {
+    let at = p.segment_of(from);
+    let found = p.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
+    found.unwrap_or(&p.segments[at])
+}
+
+/// Whether the partition no longer has the segment that begins at `base_offset`.
+fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
+    p.segments[p.segment_of(base_offset)].base_offset != base_offset
+}
+
+/// Bytes of whole batches that the file of a segment holds.
+pub(crate) fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
+    if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
+}

@@ -1,0 +1,110 @@
+//! Timestamp lookups served from the tail cache and segment metadata.
+
+use core::cmp::Ordering;
+
+use corelog_base::types::Offset;
+use corelog_wire::compression::Compression;
+use corelog_wire::record_batch::{self, RecordBatch};
+
+use crate::FoundOffset;
+use crate::log::partition_log::PartitionLog;
+use crate::log::segment::Segment;
+use crate::log::tail::Batch;
+use crate::read::LOOKUP_BYTES_PER_ITERATION;
+
+/// Decompression limit per batch.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// Finds the first cached record below `end` with a timestamp of at least `at_ms`. Adds the cost to `searched_bytes`.
+pub(super) fn find_in_tail(
+    p: &PartitionLog,
+    at_ms: i64,
+    end: Offset,
+    searched_bytes: &mut usize,
+) -> Result<Option<FoundOffset>, record_batch::RecordsError> {
+    let visible = |b: &&Batch| b.last_offset < end;
+    for batch in p.tail.batches().iter().take_while(visible) {
+        if batch.max_timestamp_ms < at_ms || batch.last_offset < p.log_start {
+            continue;
+        }
+        let bytes = p.tail.copy(batch);
+        let Ok((view, _)) = RecordBatch::split_from(&bytes) else { continue };
+        *searched_bytes += scan_cost(&view);
+        let found = record_batch::find_offset_by_timestamp(&view, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX)?;
+        if let Some((offset, timestamp_ms)) = found {
+            return Ok(Some(FoundOffset { offset: Offset(offset), timestamp_ms, leader_epoch: batch.leader_epoch }));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the scan budget that a batch consumes.
+fn scan_cost(batch: &RecordBatch<'_>) -> usize {
+    match batch.attributes().compression() {
+        Some(Compression::None) => batch.size(),
+        _ => LOOKUP_BYTES_PER_ITERATION,
+    }
+}
+
+/// Finds the largest timestamp below `end` (KIP-734) and a lower bound on the offset of its first record, using only
+/// in-memory state. See [`segment_to_scan`] for the cases that need a disk read. Adds the cost to `searched_bytes`.
+pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
+    let from_segments = (p.segments.iter())
+        .filter(|s| (p.log_start..end).contains(&s.offset_of_max_timestamp))
+        .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
+    let from_tail = (p.tail.batches().iter())
+        .filter(|b| b.last_offset < end && b.offset_of_max_timestamp >= p.log_start)
+        .map(|b| (b.record_timestamp_ms(), b.offset_of_max_timestamp));
+    let from_trimmed_batch = (p.tail.batches().get(p.tail.find(p.log_start)))
+        .filter(|b| b.base_offset < p.log_start && b.offset_of_max_timestamp < p.log_start)
+        .filter(|b| b.last_offset < end)
+        .and_then(|batch| largest_in(&p.tail.copy(batch), p.log_start, searched_bytes));
+    let from_flushed = Some((p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp))
+        .filter(|(_, offset)| (p.log_start..end).contains(offset));
+    let all = from_segments
+        .chain(from_flushed)
+        .chain(from_tail)
+        .chain(from_trimmed_batch)
+        .filter(|(timestamp, _)| *timestamp >= 0);
+    let (timestamp_ms, offset) = all.max_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)))?;
+    let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch);
+    Some(FoundOffset { offset, timestamp_ms, leader_epoch })
+}
+
+/// The largest timestamp in a batch from an offset on, and the first offset with it.
+fn largest_in(bytes: &[u8], from: Offset, searched_bytes: &mut usize) -> Option<(i64, Offset)> {
+    let (batch, _) = RecordBatch::split_from(bytes).ok()?;
+    *searched_bytes += scan_cost(&batch);
+    let found = record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX).ok()?;
+    found.map(|(offset, timestamp_ms)| (timestamp_ms, Offset(offset)))
+}
+
+/// Returns the base offset of the next segment above `after` that must be scanned: its recorded maximum is below the log
+/// start or at or above `end`, and its records in between could match or exceed `known`.
+pub(super) fn segment_to_scan(
+    p: &PartitionLog,
+    known: Option<FoundOffset>,
+    after: Offset,
+    end: Offset,
+) -> Option<Offset> {
+    let needs_scan = |segment: &&Segment| {
+        let begin = segment.base_offset.max(p.log_start);
+        let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= begin;
+        let (max_ms, offset) = match segment.base_offset.cmp(&p.flushed.segment) {
+            Ordering::Less => (segment.max_timestamp_ms, segment.offset_of_max_timestamp),
+            Ordering::Equal => (p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp),
+            Ordering::Greater => return false,
+        };
+        let is_hidden = max_ms >= 0 && !(p.log_start..end).contains(&offset);
+        let may_exceed = known.is_none_or(|known| known.timestamp_ms <= max_ms);
+        segment.base_offset > after && begin < end && segment.len > 0 && !in_memory && is_hidden && may_exceed
+    };
+    let boundaries = [p.log_start, end].map(|offset| &p.segments[p.segment_of(offset)]);
+    boundaries.into_iter().find(needs_scan).map(|segment| segment.base_offset)
+}
+
+/// Returns the record with the larger timestamp, or the lower offset on a tie.
+pub(super) fn later(a: Option<FoundOffset>, b: Option<FoundOffset>) -> Option<FoundOffset> {
+    let key = |found: &FoundOffset| (found.timestamp_ms, core::cmp::Reverse(found.offset));
+    a.into_iter().chain(b).max_by_key(key)
+}

@@ -1,0 +1,86 @@
+//! Background removal of segment files and partition directories.
+
+mod dirs;
+mod files;
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use corelog_base::io::{ENOENT, IoResult, LogLevel, OpId, Step, StorageTask};
+use dirs::{DirRemovals, Removal};
+use files::FileRemovals;
+
+use crate::PartitionId;
+use crate::log::partition_log::PartitionLog;
+use crate::submit::Io;
+
+#[derive(Debug)]
+enum Job {
+    Files(PartitionId),
+    Dir(Removal),
+}
+
+/// Queued and running removals. Failures are logged; recovery removes the remaining files.
+#[derive(Debug, Default)]
+pub(crate) struct Removals {
+    pub(crate) files: FileRemovals,
+    pub(crate) dirs: DirRemovals,
+    jobs: BTreeMap<OpId, Job>,
+}
+
+impl Removals {
+    pub(crate) fn in_flight(&self) -> usize {
+        self.jobs.len()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.files.is_empty() && self.dirs.is_empty()
+    }
+
+    /// Queues steps that remove files of a partition. The names must never be reused.
+    pub(crate) fn remove_files(&mut self, id: PartitionId, steps: Vec<Step>, io: &mut Io<'_>) {
+        self.files.add(id, steps);
+        self.poll(io);
+    }
+
+    /// Queues the directory of a deleted partition, to be removed after the jobs running in it.
+    pub(crate) fn remove_dir(&mut self, log: &PartitionLog) {
+        if log.busy || log.may_have_files() {
+            self.dirs.add(
+                log.id,
+                log.dir(),
+                log.deleted_dir(),
+                usize::from(log.busy) + self.files.pending_count(log.id),
+            );
+        }
+    }
+
+    /// Starts queued removals, up to the concurrency limits.
+    pub(crate) fn poll(&mut self, io: &mut Io<'_>) {
+        while let Some((id, steps)) = self.files.begin() {
+            self.jobs.insert(io.submit(StorageTask::Removal, steps), Job::Files(id));
+        }
+        while let Some(removal) = self.dirs.begin() {
+            self.jobs.insert(io.submit(StorageTask::Removal, vec![removal.step()]), Job::Dir(removal));
+        }
+    }
+
+    pub(crate) fn handle_completion(&mut self, op: OpId, result: IoResult, io: &mut Io<'_>) {
+        let job = self.jobs.remove(&op).expect("the operation is in flight");
+        // A failed rename falls back to removal in place, and a failed write may never have created its files.
+        if let Err(error) = &result
+            && error.errno != ENOENT
+            && !matches!(job, Job::Dir(Removal::Rename { .. }))
+        {
+            io.log(LogLevel::Warn, format!("{error}: files of deleted data remain"));
+        }
+        match job {
+            Job::Files(id) => {
+                self.files.ended(id);
+                self.dirs.job_ended(id);
+            }
+            Job::Dir(removal) => self.dirs.ended(removal, result.err().map(|error| error.errno)),
+        }
+    }
+}

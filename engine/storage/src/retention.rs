@@ -1,0 +1,185 @@
+//! Advancing the log start offset (retention and DeleteRecords), segment deletion and producer expiration.
+//!
+//! Invariant: a log start offset is durable in the journal before it takes effect, and takes effect before segments are
+//! deleted. It therefore never moves backwards across a crash.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use corelog_base::io::Step;
+use corelog_base::types::{Instant, Micros, Now, Offset};
+
+use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::log::partition_log::PartitionLog;
+use crate::partitions::Partitions;
+use crate::read::Reads;
+use crate::removal::Removals;
+use crate::submit::Io;
+use crate::tail_cache::TailCache;
+use crate::writeback::steps::removal_steps;
+use crate::{AckPoint, Bound, Durability, PartitionId};
+
+/// The parts of the store that segment deletion borrows.
+pub(crate) struct RetentionContext<'a> {
+    pub(crate) io: Io<'a>,
+    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) tails: &'a mut TailCache,
+    pub(crate) removals: &'a mut Removals,
+    pub(crate) reads: &'a mut Reads,
+}
+
+#[derive(Debug)]
+pub(crate) struct Retention {
+    check_interval_ms: u64,
+    pub(crate) producer_expiration_ms: u64,
+    retry_window: Micros,
+    next_check: Instant,
+    /// Log start offsets that are not yet durable: commit sequence, partition, offset.
+    pending: VecDeque<(u64, PartitionId, Offset)>,
+    /// Partitions whose segments are deleted once their running job ends.
+    deferred: Vec<PartitionId>,
+}
+
+impl Retention {
+    pub(crate) fn new(check_interval_ms: u64, producer_expiration_ms: u64, retry_window: Micros) -> Self {
+        Self {
+            check_interval_ms,
+            producer_expiration_ms,
+            retry_window,
+            next_check: Instant::ZERO,
+            pending: VecDeque::new(),
+            deferred: Vec::new(),
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        Some(self.next_check)
+    }
+
+    /// Cancels further checks, so that no deletion starts after the final write-back pass.
+    pub(crate) fn stop(&mut self) {
+        self.next_check = Instant::MAX;
+    }
+
+    /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
+    #[inline]
+    pub(crate) fn poll(&mut self, now: Now, bound: Bound<'_>, partitions: &mut Partitions, journal: &mut Journal) {
+        if now.monotonic < self.next_check {
+            return;
+        }
+        self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
+        let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
+        // Timestamps alone would expire an active producer that writes old ones, and its retry would be stored twice.
+        let idle_min = self.retry_window.min(Micros(self.producer_expiration_ms.saturating_mul(1_000)));
+        for log in partitions.iter_mut().filter(|log| !log.is_truncating) {
+            log.producers.start_windows(now.monotonic);
+            log.remove_producers(|producer| {
+                producer.last_timestamp_ms <= expired_ms && producer.idle_since(now.monotonic, idle_min).is_some()
+            });
+            log.unstable_markers.drop_before(bound(log));
+            // If the journal is full, the next check retries.
+            if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
+                self.begin_log_start(log, target, journal);
+            }
+        }
+    }
+
+    /// Journals a new log start offset, unless the current or a pending one already covers it.
+    pub(crate) fn begin_log_start(
+        &mut self,
+        log: &mut PartitionLog,
+        offset: Offset,
+        journal: &mut Journal,
+    ) -> AckPoint {
+        assert!(!log.is_truncating, "the log start does not move during a truncation");
+        assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
+        if offset <= log.log_start {
+            return AckPoint::NOW;
+        }
+        if let Some((_, ack)) = log.log_start_pending.filter(|(pending, _)| offset <= *pending) {
+            return ack;
+        }
+        let placed = journal.append(log_start_entry(log, offset), &[]);
+        self.pending.push_back((placed.sequence, log.id, offset));
+        let ack = AckPoint::of(placed.sequence, Durability::Fsync);
+        log.log_start_pending = Some((offset, ack));
+        ack
+    }
+
+    /// Applies the log start offsets of commits up to sequence `durable`, and adds their partitions to `advanced`.
+    #[inline]
+    pub(crate) fn handle_durable(
+        &mut self,
+        now: Now,
+        durable: u64,
+        advanced: &mut Vec<PartitionId>,
+        cx: &mut RetentionContext<'_>,
+    ) {
+        while let Some((_, id, offset)) = self.pending.pop_front_if(|(sequence, ..)| *sequence <= durable) {
+            let Some(log) = cx.partitions.get_mut(id) else { continue };
+            log.log_start = log.log_start.max(offset);
+            log.log_start_pending.take_if(|(pending, _)| *pending == offset);
+            advanced.push(id);
+            self.trim(now, id, cx);
+        }
+    }
+
+    /// Retries the deletions that a running job blocked.
+    #[inline]
+    pub(crate) fn trim_deferred(&mut self, now: Now, cx: &mut RetentionContext<'_>) {
+        for id in core::mem::take(&mut self.deferred) {
+            self.trim(now, id, cx);
+        }
+    }
+
+    /// Deletes the segments below the log start offset, in memory and on disk.
+    fn trim(&mut self, now: Now, id: PartitionId, cx: &mut RetentionContext<'_>) {
+        let Some(log) = cx.partitions.get_mut(id) else { return };
+        if log.busy {
+            return self.deferred.push(id);
+        }
+        let (dirty, memory) = (log.dirty_bytes(), log.tail.memory());
+        let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
+        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
+        cx.tails.update_dirty(log);
+        cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
+        if !deleted.is_empty() && log.may_have_files() {
+            let mut steps = removal_steps(log, &deleted);
+            steps.push(Step::SyncDir { path: log.dir() });
+            cx.removals.remove_files(id, steps, &mut cx.io);
+        }
+        for segment in &deleted {
+            cx.reads.segment_removed(id, segment.base_offset);
+        }
+    }
+
+    /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
+    /// already be gone.
+    pub(crate) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
+        for log in partitions
+            .iter_mut()
+            .filter(|log| log.segments[0].next_offset <= log.log_start && log.log_start > Offset(0))
+        {
+            if log.active().len > 0 && log.active().next_offset <= log.log_start {
+                let dirty = log.dirty_bytes();
+                log.roll(0);
+                tails.dirty_bytes = tails.dirty_bytes - dirty + log.dirty_bytes();
+            }
+            self.deferred.push(log.id);
+        }
+    }
+}
+
+pub(crate) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEntry {
+    NewEntry {
+        kind: EntryKind::LogStart,
+        level: Durability::Fsync,
+        topic_id: partition.topic_id.0,
+        partition: partition.index,
+        leader_epoch: partition.leader_epoch,
+        base_offset: offset,
+        last_offset: offset,
+        segment_base_offset: partition.active().base_offset,
+        payload_crc: 0,
+    }
+}

@@ -1,0 +1,352 @@
+//! The scrubber: verifies all flushed data in the background, so that corruption is found while another replica is intact.
+//!
+//! A pass visits every replica, from one chosen at random. It applies the checks of a fetch to each batch, using direct
+//! I/O, and then verifies the segment's transaction index. Invariants:
+//! - One operation is in flight at a time.
+//! - Corruption is reported only after two reads in a row have failed, neither of which overlapped a change of the files.
+//! - A pass ends: it skips the data that is flushed to a partition after it got there.
+//!
+//! A *check* is an unthrottled pass over one replica, for another broker that is about to discard its own copy. It
+//! interrupts the regular pass.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_base::config::ScrubConfig;
+use corelog_base::io::{FileId, IoResult, LogLevel, StorageTask, is_data_error};
+use corelog_base::metrics::ScrubStats;
+use corelog_base::types::{Instant, Micros, Offset};
+use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
+
+use crate::PartitionId;
+use crate::index_repair::RepairContext;
+use crate::log::aborted::AbortedFile;
+use crate::log::partition_log::PartitionLog;
+use crate::log::segment::Segment;
+use crate::read::{check_batch, on_disk_len};
+use crate::submit::opened_files;
+use crate::throttle::Throttle;
+
+/// Size of one read, unless a batch is larger.
+const READ_BYTES: u64 = 256 << 10;
+/// The least that an operation is charged, which limits their rate.
+const CHARGE_BYTES_MIN: u64 = 32 << 10;
+/// The first pass starts after this long at most, so that it also runs on a broker that restarts often.
+const FIRST_PASS_DELAY: Micros = Micros::from_secs(600);
+/// Delay after a failure, or while a partition's files are being changed.
+const RETRY_DELAY: Micros = Micros::from_millis(100);
+/// Partitions and segments that one poll may skip.
+const SKIPS_MAX: usize = 256;
+/// The least time for which the result of a check is kept.
+const VERDICT_LIFETIME: Micros = Micros::from_secs(10);
+/// A failed check is not repeated for this many times its duration.
+const FAILED_CHECK_PAUSE: u64 = 10;
+
+/// The state of a replica's check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Integrity {
+    /// The check is queued or running.
+    Unknown,
+    Intact,
+    /// A segment is corrupt or unreadable.
+    Corrupt,
+}
+
+#[derive(Debug)]
+pub(crate) struct Scrubber {
+    config: ScrubConfig,
+    seed: u64,
+    throttle: Throttle,
+    /// `None` before the first poll, and while a read is in flight.
+    wake_at: Option<Instant>,
+    /// The start of the next pass. `None` before the first poll.
+    pass_at: Option<Instant>,
+    pass: Option<Pass>,
+    /// The running check, the queued ones, and the state of each with its expiry.
+    check: Option<(PartitionId, Pass)>,
+    queued: VecDeque<PartitionId>,
+    verdicts: BTreeMap<PartitionId, (Integrity, Instant)>,
+    in_flight: Option<InFlight>,
+    pub(crate) stats: ScrubStats,
+}
+
+#[derive(Debug)]
+struct Pass {
+    started_at: Instant,
+    /// The number of partition ids at the start, and how many of them are done.
+    ids: usize,
+    visited: usize,
+    cursor: Option<Cursor>,
+    corrupt_files: u64,
+    has_unreadable_segment: bool,
+}
+
+impl Pass {
+    fn new(started_at: Instant, ids: usize, cursor: Option<Cursor>) -> Self {
+        Self { started_at, ids, visited: 0, cursor, corrupt_files: 0, has_unreadable_segment: false }
+    }
+}
+
+/// The progress within a partition.
+#[derive(Debug)]
+struct Cursor {
+    id: PartitionId,
+    /// Segments from this offset on are skipped.
+    end: Offset,
+    /// See [`identity`].
+    segment: (Offset, u64, i64),
+    /// The position and offset of the next batch.
+    position: u64,
+    expected: Offset,
+    read_bytes: u64,
+    /// Whether the segment's batches are done, so that its transaction index is next.
+    is_log_done: bool,
+    /// Whether the previous read found corruption.
+    is_confirming: bool,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    opened: Vec<FileId>,
+    file_generation: u64,
+    /// The end of the bytes requested from the segment.
+    end: u64,
+    /// Set if it reads the transaction index instead.
+    aborted: Option<AbortedFile>,
+}
+
+/// Distinguishes a segment from one that replaces it at the same base offset.
+fn identity(segment: &Segment) -> (Offset, u64, i64) {
+    (segment.base_offset, segment.cleaned, segment.created_ms)
+}
+
+impl Cursor {
+    /// Returns the start of the first segment after offset `after` that is to be verified.
+    fn first(p: &PartitionLog, after: Offset, end: Offset) -> Option<Self> {
+        let is_live = |s: &&Segment| s.base_offset > after && s.next_offset > p.log_start;
+        let segment = p.segments.range(p.segment_of(after)..).find(is_live)?;
+        (segment.base_offset < end.min(p.flushed.offset)).then(|| Self {
+            id: p.id,
+            end,
+            segment: identity(segment),
+            position: 0,
+            expected: segment.base_offset,
+            read_bytes: READ_BYTES,
+            is_log_done: false,
+            is_confirming: false,
+        })
+    }
+
+    fn is_current(&self, p: &PartitionLog) -> bool {
+        identity(&p.segments[p.segment_of(self.segment.0)]) == self.segment && self.segment.0 < p.flushed.offset
+    }
+
+    /// Advances over the batches in `data`, which was requested from the position up to byte `end`.
+    fn verify(&mut self, p: &PartitionLog, mut data: &[u8], end: u64) -> Result<(), String> {
+        self.read_bytes = READ_BYTES;
+        while self.position < end {
+            let (batch, rest) = match RecordBatch::split_from(data) {
+                Ok(split) => split,
+                Err(MalformedBatch::Incomplete(needed)) => {
+                    let batch_end = self.position + needed as u64;
+                    if batch_end > on_disk_len(p, self.segment.0) || needed > p.config.stored_batch_bytes_max() {
+                        return Err("invalid length".into());
+                    }
+                    self.read_bytes = READ_BYTES.max(needed as u64);
+                    return if batch_end > end { Ok(()) } else { Err("unexpected end of file".into()) };
+                }
+                Err(error) => return Err(error.to_string()),
+            };
+            check_batch(p, self.segment.0, &batch, Some(self.expected), true).map_err(|error| error.to_string())?;
+            (self.position, self.expected) = (self.position + batch.size() as u64, Offset(batch.next_offset()));
+            (data, self.is_confirming) = (rest, false);
+        }
+        Ok(())
+    }
+}
+
+impl Scrubber {
+    pub(crate) fn new(config: ScrubConfig, seed: u64) -> Self {
+        let (throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats) = Default::default();
+        Self { config, seed, throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats }
+    }
+
+    /// Returns the result of a replica's check, and starts one if there is none. `Intact` is returned once per check.
+    pub(crate) fn check(&mut self, now: Instant, id: PartitionId) -> Integrity {
+        match self.verdicts.get(&id).filter(|(_, expires_at)| now < *expires_at) {
+            Some((Integrity::Intact, _)) => {
+                self.verdicts.remove(&id);
+                Integrity::Intact
+            }
+            Some((integrity, _)) => *integrity,
+            None => {
+                self.verdicts.insert(id, (Integrity::Unknown, Instant::MAX));
+                self.queued.push_back(id);
+                self.wake_at = self.is_idle().then_some(now);
+                Integrity::Unknown
+            }
+        }
+    }
+
+    fn finish_check(&mut self, now: Instant) {
+        let (id, pass) = self.check.take().expect("a check is running");
+        let pause = Micros(now.saturating_duration_since(pass.started_at).0.saturating_mul(FAILED_CHECK_PAUSE));
+        let verdict = match pass.has_unreadable_segment {
+            true => (Integrity::Corrupt, now.saturating_add(pause.max(VERDICT_LIFETIME))),
+            false => (Integrity::Intact, now + VERDICT_LIFETIME),
+        };
+        self.verdicts.retain(|_, (_, expires_at)| now < *expires_at);
+        self.verdicts.insert(id, verdict);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.wake_at.filter(|at| *at < Instant::MAX)
+    }
+
+    /// Whether [`Self::poll`] has anything to do.
+    #[inline]
+    pub(crate) fn is_due(&self, now: Instant) -> bool {
+        self.wake_at.map_or(self.is_idle(), |at| at <= now)
+    }
+
+    /// Starts the next read, or a pass, or ends one. Call this only if [`Self::is_due`].
+    pub(crate) fn poll(&mut self, now: Instant, cx: &mut RepairContext<'_>) {
+        let interval = Micros(self.config.interval_ms.saturating_mul(1_000));
+        if cx.slots.is_stopping {
+            self.wake_at = Some(Instant::MAX);
+            return;
+        }
+        let pass_at = *self.pass_at.get_or_insert(match self.config.bytes_per_second {
+            0 => Instant::MAX,
+            _ => now.saturating_add(interval.min(FIRST_PASS_DELAY)),
+        });
+        let first = |id, cx: &RepairContext<'_>| {
+            cx.partitions.get(id).and_then(|p| Cursor::first(p, Offset::NONE, p.flushed.offset))
+        };
+        if let Some(id) = self.queued.pop_front_if(|_| self.check.is_none()) {
+            self.check = Some((id, Pass::new(now, 0, first(id, cx))));
+        }
+        let is_check = self.check.is_some();
+        self.wake_at = Some(if is_check { now } else { now.max(pass_at) });
+        let pass = match &mut self.check {
+            Some((_, check)) => check,
+            None if now < pass_at => return,
+            None => self.pass.get_or_insert(Pass::new(now, cx.partitions.id_count(), None)),
+        };
+        for _ in 0..SKIPS_MAX {
+            if is_check && (pass.cursor.is_none() || pass.has_unreadable_segment) {
+                return self.finish_check(now);
+            }
+            let Some(cursor) = &mut pass.cursor else {
+                if pass.visited == pass.ids {
+                    (self.stats.passes, self.stats.corrupt_files) = (self.stats.passes + 1, pass.corrupt_files);
+                    self.pass_at = Some(pass.started_at.saturating_add(interval));
+                    self.pass = None;
+                    return;
+                }
+                let id = PartitionId((((self.seed >> 32) as usize + pass.visited) % pass.ids) as u32);
+                pass.visited += 1;
+                pass.cursor = first(id, cx);
+                continue;
+            };
+            let Some(p) = cx.partitions.get(cursor.id) else {
+                pass.cursor = None;
+                continue;
+            };
+            if p.is_truncating || p.compaction.is_swapping {
+                self.wake_at = Some(now + RETRY_DELAY);
+                return;
+            }
+            let (base_offset, file_generation) = (cursor.segment.0, p.compaction.file_generation);
+            let (on_disk, aborted) = (on_disk_len(p, base_offset), AbortedFile::of(p, p.segment_of(base_offset)));
+            cursor.is_log_done |= cursor.position >= on_disk || cursor.expected >= cursor.end;
+            if !cursor.is_current(p) || cursor.is_log_done && aborted.summary.count == 0 {
+                pass.cursor = Cursor::first(p, base_offset, cursor.end);
+                continue;
+            }
+            let end = on_disk.min(cursor.position + cursor.read_bytes);
+            let (opened, bytes) = if cursor.is_log_done {
+                let steps = aborted.read_steps(p, cx.io.ids);
+                let opened = opened_files(&steps);
+                cx.io.submit(StorageTask::Scrub, steps);
+                (opened, aborted.summary.bytes() as u64)
+            } else {
+                let file = cx.io.read(StorageTask::Scrub, p.segment_path(base_offset), cursor.position, end);
+                ([file].into(), end - cursor.position)
+            };
+            self.stats.bytes += bytes;
+            if !is_check {
+                self.throttle.charge(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
+            }
+            self.in_flight =
+                Some(InFlight { opened, file_generation, end, aborted: cursor.is_log_done.then_some(aborted) });
+            self.wake_at = None;
+            return;
+        }
+    }
+
+    pub(crate) fn handle_completion(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
+        let InFlight { opened, file_generation, end, aborted } = self.in_flight.take().expect("a read is in flight");
+        if result.is_err() {
+            cx.io.close(opened);
+        }
+        let is_throttled = self.check.is_none() && self.queued.is_empty();
+        self.wake_at = Some(self.throttle.wait_until(now).filter(|_| is_throttled).unwrap_or(now));
+        let check = self.check.as_mut().map(|(_, check)| check);
+        let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
+        let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
+        let is_unchanged = |p: &&PartitionLog| {
+            p.compaction.file_generation == file_generation && !p.is_truncating && cursor.is_current(p)
+        };
+        let Some(p) = cx.partitions.get(cursor.id).filter(is_unchanged) else {
+            cursor.is_confirming = false;
+            return;
+        };
+        let base_offset = cursor.segment.0;
+        let path = aborted.map_or_else(|| p.segment_path(base_offset), |file| file.path(p));
+        let outcome = match (result.map(|mut read| read.pop().unwrap_or_default()), aborted) {
+            (Err(error), _) if !is_data_error(&error) => {
+                cx.io.log(LogLevel::Warn, format!("the scrubber skips {path}: {error}"));
+                pass.has_unreadable_segment |= aborted.is_none();
+                pass.cursor = Cursor::first(p, base_offset, cursor.end);
+                return;
+            }
+            (Err(error), _) => Err(error.to_string()),
+            (Ok(data), Some(file)) => {
+                file.summary.verify(&data).map(drop).ok_or_else(|| "invalid length or checksum".into())
+            }
+            (Ok(data), None) => {
+                let data = data.get((cursor.position % cx.io.block as u64) as usize..).unwrap_or_default();
+                cursor.verify(p, data, end).map_err(|reason| format!("batch at byte {}: {reason}", cursor.position))
+            }
+        };
+        match outcome {
+            Ok(()) if aborted.is_none() => return,
+            Ok(()) => {}
+            Err(_) if !core::mem::replace(&mut cursor.is_confirming, true) => {
+                self.wake_at = self.wake_at.max(Some(now + RETRY_DELAY));
+                return;
+            }
+            Err(reason) => {
+                cx.io.log(LogLevel::Error, format!("the scrubber found that {path} is corrupt: {reason}"));
+                pass.corrupt_files += 1;
+                self.stats.corrupt_files = self.stats.corrupt_files.max(pass.corrupt_files);
+                self.stats.errors += 1;
+                if aborted.is_some() {
+                    cx.reads.corrupt_aborted.push((p.id, base_offset));
+                } else {
+                    pass.has_unreadable_segment = true;
+                    cx.reads.set_suspect((p.id, base_offset));
+                    cx.events.corrupt.push(p.id);
+                }
+            }
+        }
+        pass.cursor = Cursor::first(p, base_offset, cursor.end);
+    }
+}

@@ -1,0 +1,1030 @@
+//! The log store: all partition logs of a shard on one journal.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::config::{CleanerConfig, SegmentReads, TopicConfig};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask};
+use corelog_base::limits;
+use corelog_base::metrics::{CommitStats, LogCounts, LogStats};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
+
+use crate::aborted_repair::AbortedRepair;
+use crate::append::{AppendContext, Appender};
+use crate::compaction::{CleanerStats, CompactionContext, Compactor};
+use crate::disk_space::DiskSpace;
+use crate::index_repair::{IndexRepair, RepairContext};
+use crate::job_slots::JobSlots;
+use crate::journal::Journal;
+use crate::log::aborted::AbortedSearch;
+use crate::log::partition_log::PartitionLog;
+use crate::log::producer_state::ProducerBatch;
+use crate::log::segment::OFFSET_MAX;
+use crate::log_dirs::LogDirs;
+use crate::partitions::Partitions;
+use crate::producer_limit::ProducerLimit;
+use crate::read::{ReadContext, Reads};
+use crate::refusals::{Refusals, RefusedTopic};
+use crate::removal::Removals;
+use crate::retention::{Retention, RetentionContext, log_start_entry};
+use crate::scrub::{Integrity, Scrubber};
+use crate::submit::Io;
+use crate::tail_cache::TailCache;
+use crate::truncation::{Change, TruncationContext, Truncations};
+use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
+use crate::{
+    AbortedTransaction, AckPoint, AppendError, Appended, Bound, FollowerAppendError, JournalWatermarks, LogEvents,
+    LogLimits, Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget,
+    TruncateError, Volume,
+};
+
+/// Journal commits that ending a transaction may take: a prepare record and a marker, each with a closing commit.
+const COMMITS_PER_OPEN_TRANSACTION: usize = 4;
+
+/// Returns the producer fields of a batch's first record, if it has a sequence. The batch need not be valid.
+fn first_record(batch: &RecordBatch<'_>) -> Option<ProducerBatch> {
+    ProducerBatch::new(batch.producer_id(), ProducerEpoch(batch.producer_epoch()), batch.base_sequence(), 0)
+}
+
+/// Owns the journal, the partition logs and their background tasks.
+///
+/// In each iteration the shard delivers requests and I/O completions, calls [`Self::advance_watermarks`], drains
+/// [`Self::take_events`], and then calls [`Self::poll`].
+pub struct LogStore {
+    block: usize,
+    ids: Ids,
+    journal: Journal,
+    metadata_offset: u64,
+    partitions: Partitions,
+    appender: Appender,
+    /// Bytes recompressed in this iteration.
+    recompressed_bytes: usize,
+    tails: TailCache,
+    disk: DiskSpace,
+    slots: JobSlots,
+    producer_limit: ProducerLimit,
+    refusals: Refusals,
+    write_back: WriteBack,
+    retention: Retention,
+    removals: Removals,
+    reads: Reads,
+    repair: IndexRepair,
+    aborted_repair: AbortedRepair,
+    scrubber: Scrubber,
+    compactor: Compactor,
+    truncations: Truncations,
+    events: LogEvents,
+    counts: LogCounts,
+    commits: CommitStats,
+    /// Placement of new partitions, and the space of each log directory.
+    pub log_dirs: LogDirs,
+}
+
+/// Borrows the fields of the store that make up a task's context.
+macro_rules! context {
+    (Io, $store:ident, $actions:ident) => {
+        Io { ids: &mut $store.ids, actions: &mut *$actions, block: $store.block }
+    };
+    ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
+        &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
+    };
+    (Append, $store:ident) => {
+        &mut AppendContext {
+            partitions: &mut $store.partitions,
+            journal: &mut $store.journal,
+            tails: &mut $store.tails,
+            disk: &mut $store.disk,
+            producer_limit: &mut $store.producer_limit,
+            refusals: &mut $store.refusals,
+            write_back: &mut $store.write_back,
+            events: &mut $store.events,
+        }
+    };
+    (Read, $($args:tt)*) => { context!(ReadContext { events }, $($args)*) };
+    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads, events }, $($args)*) };
+    (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
+    (WriteBack, $($args:tt)*) => {
+        context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
+    };
+    (Truncation, $($args:tt)*) => {
+        context!(
+            TruncationContext { partitions, journal, tails, slots, removals, write_back, producer_limit, compactor, events },
+            $($args)*
+        )
+    };
+    (Compaction, $($args:tt)*) => {
+        context!(
+            CompactionContext { partitions, journal, tails, disk, slots, removals, reads, write_back, events },
+            $($args)*
+        )
+    };
+}
+
+impl LogStore {
+    /// Creates an empty store on a started journal.
+    pub fn new(block: usize, ids: Ids, journal: Journal, limits: LogLimits, write_back: WriteBack) -> Self {
+        let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
+        let producer_limit = ProducerLimit::new(&limits);
+        Self {
+            block,
+            ids,
+            journal,
+            metadata_offset: 0,
+            partitions: Partitions::default(),
+            appender: Appender::new(reached),
+            tails: TailCache::new(limits.tail_bytes, block),
+            disk: DiskSpace::new(limits.reserve_bytes),
+            slots: JobSlots::default(),
+            refusals: Refusals::new(producer_limit.limit.max(limits::PRODUCER_STATE_LIMIT_MIN)),
+            retention: Retention::new(
+                limits.retention_check_ms,
+                limits.producer_expiration_ms,
+                producer_limit.retry_window,
+            ),
+            producer_limit,
+            removals: Removals::default(),
+            recompressed_bytes: 0,
+            write_back,
+            reads: Reads::new(limits.read_bytes, limits.segment_reads == SegmentReads::Splice),
+            repair: IndexRepair::default(),
+            aborted_repair: AbortedRepair::default(),
+            scrubber: Scrubber::new(limits.scrub, limits.seed),
+            truncations: Truncations::default(),
+            compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
+            events: LogEvents::default(),
+            counts: LogCounts::default(),
+            commits: CommitStats::new(reached.written),
+            log_dirs: LogDirs::default(),
+        }
+    }
+
+    /// Looks up a partition stored on this shard.
+    pub fn find(&self, topic: TopicId, partition: i32) -> Option<PartitionId> {
+        self.partitions.find(topic, partition)
+    }
+
+    /// Adds an empty partition.
+    pub fn create(
+        &mut self,
+        topic_id: TopicId,
+        topic: &str,
+        index: i32,
+        epoch: LeaderEpoch,
+        config: TopicConfig,
+    ) -> PartitionId {
+        let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
+        let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
+        partition.leader_epoch = epoch;
+        partition.log_dir = self.log_dirs.place(topic_id, index);
+        self.partitions.insert(partition);
+        id
+    }
+
+    /// Returns a partition's log. Panics if it was removed.
+    pub fn partition(&self, id: PartitionId) -> &PartitionLog {
+        &self.partitions[id]
+    }
+
+    pub fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
+        &mut self.partitions[id]
+    }
+
+    /// Whether the partition still exists.
+    pub fn exists(&self, id: PartitionId) -> bool {
+        self.partitions.get(id).is_some()
+    }
+
+    /// Iterates over all partitions.
+    pub fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
+        self.partitions.iter()
+    }
+
+    /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
+    pub fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
+        self.partitions.page(from, count)
+    }
+
+    /// Replaces a partition's topic configuration, effective from the next append.
+    pub fn reconfigure(&mut self, id: PartitionId, config: TopicConfig) {
+        self.partition_mut(id).config = config;
+    }
+
+    /// Sets `producer.id.expiration.ms`.
+    pub fn set_producer_expiration(&mut self, ms: u64) {
+        self.retention.producer_expiration_ms = ms;
+    }
+
+    /// Replaces the compaction settings.
+    pub fn set_cleaner(&mut self, config: CleanerConfig) {
+        self.compactor.reconfigure(config);
+    }
+
+    /// Returns the compaction counters.
+    pub fn cleaner_stats(&self) -> CleanerStats {
+        self.compactor.stats()
+    }
+
+    /// Records a free space measurement, of which this shard may use `bytes`.
+    pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
+        // A failed write overrides the measurement, which does not reflect disk quotas.
+        let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
+        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
+    }
+
+    /// Extends the journal's reserve so that open transactions can end on a full disk: those with records on this shard, and
+    /// those whose state it stores, which weigh as much as `coordinated` of the former.
+    pub fn reserve_for_transactions(&mut self, coordinated: usize) {
+        let open = coordinated + self.producer_limit.count_open(&self.partitions);
+        self.journal.request_reserve(COMMITS_PER_OPEN_TRANSACTION * open);
+    }
+
+    /// See [`Journal::shrink`].
+    pub fn shrink_journal(&mut self, now: Instant, delay: Micros, actions: &mut Vec<Action>) {
+        if !self.slots.is_stopping {
+            self.journal.shrink(now, delay, &mut self.ids, actions);
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn set_available_disk_bytes(&mut self, bytes: u64) {
+        self.disk.available = bytes;
+    }
+
+    /// Sets the leader epoch stamped on subsequent appends.
+    pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
+        let partition = self.partition_mut(id);
+        assert!(partition.leader_epoch <= leader_epoch, "leader epochs must not decrease");
+        partition.leader_epoch = leader_epoch;
+    }
+
+    /// Sets the applied metadata offset, which subsequent journal commits record.
+    pub fn set_metadata_offset(&mut self, offset: u64) {
+        assert!(offset >= self.metadata_offset, "metadata is applied in order");
+        self.metadata_offset = offset;
+    }
+
+    /// Returns the last measurement of the data directory's file system.
+    pub fn volume(&self) -> Option<Volume> {
+        self.disk.volume
+    }
+
+    /// Shrinks the tail cache so that it accepts about `bytes` more.
+    #[doc(hidden)]
+    pub fn set_capacity(&mut self, bytes: usize) {
+        self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
+    }
+
+    /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
+    pub fn journal_progress(&self) -> Option<u64> {
+        (!self.journal.is_idle()).then(|| self.journal.written_sequence())
+    }
+
+    /// See [`Journal::commit_phase`].
+    #[inline]
+    pub fn commit_phase(&self) -> CommitPhase {
+        self.journal.commit_phase()
+    }
+
+    /// Returns the minimum number of journal files.
+    pub fn journal_files(&self) -> u32 {
+        self.journal.files()
+    }
+
+    /// Memory of the tail cache, clean and dirty, in bytes.
+    pub fn tail_memory(&self) -> usize {
+        self.tails.memory
+    }
+
+    /// Returns the counters that belong to no live partition.
+    pub fn counts(&self) -> &LogCounts {
+        &self.counts
+    }
+
+    /// Returns the journal's commit statistics.
+    pub fn commits(&self) -> &CommitStats {
+        &self.commits
+    }
+
+    /// Counts a failed produce request, and its size if that was the reason.
+    pub fn record_rejected_produce(&mut self, topic: TopicId, partition: i32, oversized_bytes: usize) {
+        if let Some(id) = self.find(topic, partition) {
+            let counts = &mut self.partition_mut(id).counts;
+            counts.produce_requests += 1;
+            counts.failed_produce_requests += 1;
+            counts.bytes_rejected += oversized_bytes as u64;
+        }
+    }
+
+    /// Counts the validation failures of a produced batch.
+    pub fn record_invalid(&mut self, invalid: &InvalidRecords) {
+        self.counts.invalid.add(invalid);
+    }
+
+    /// Returns a snapshot of the store's metrics.
+    pub fn stats(&self) -> LogStats {
+        let (journal, volume) = (&self.journal, self.disk.volume);
+        LogStats {
+            counts: self.counts,
+            tail_bytes: self.tails.memory as u64,
+            tail_bytes_max: self.tails.limit as u64,
+            dirty_bytes: self.tails.dirty_bytes,
+            write_back_jobs: (self.slots.in_use() + self.write_back.syncs_in_flight() + self.removals.in_flight())
+                as u64,
+            read_bytes: self.reads.reserved_bytes() as u64,
+            index_bytes: self.reads.index_bytes() as u64,
+            reads: self.reads.counts,
+            scrub: self.scrubber.stats,
+            open_segments: self.reads.open_files() as u64,
+            journal_files_used: journal.files_in_use() as u64,
+            journal_files_max: journal.geometry().files_max as u64,
+            journal_used_bytes: journal.bytes_in_use(),
+            journal_file_bytes: journal.geometry().file_len,
+            journal_written_bytes: journal.submitted_bytes(),
+            journal_unwritten_bytes: journal.unwritten_bytes() as u64,
+            is_disk_full: self.disk.is_full(),
+            volume_free_bytes: volume.map_or(0, |volume| volume.free_bytes),
+            volume_bytes: volume.map_or(0, |volume| volume.total_bytes),
+        }
+    }
+
+    /// Returns whether the last write-back failed for lack of disk space.
+    pub fn is_out_of_space(&self) -> bool {
+        self.write_back.is_out_of_space()
+    }
+
+    /// Returns whether a produce request of `bytes` can be processed now; otherwise the caller applies back-pressure. A
+    /// full disk does not block: the append fails instead.
+    pub fn can_accept(&mut self, bytes: usize) -> bool {
+        self.recompression_budget() > 0 && self.has_capacity(bytes)
+    }
+
+    /// Like [`Self::can_accept`], but ignores the recompression budget.
+    pub fn has_capacity(&mut self, bytes: usize) -> bool {
+        self.disk.available < bytes.max(1) as u64
+            || bytes > self.journal.geometry().whole_batch_max()
+                && !self.journal.request_files(bytes, self.disk.available)
+            || self.has_buffer_space(bytes)
+    }
+
+    /// Returns whether the journal can ever have capacity for a batch of `bytes`.
+    pub fn can_hold(&self, bytes: usize) -> bool {
+        self.journal.geometry().can_hold(bytes)
+    }
+
+    /// Holds `frame`, and with it the node's frame memory, while this shard is above its dirty limit.
+    pub fn hold_until_flushed(&mut self, frame: &Bytes) {
+        if self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
+            self.tails.held_frames.push(frame.clone());
+        }
+    }
+
+    /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
+    /// [`Self::append_reserved`] do not fail for lack of space.
+    pub fn has_reserved_capacity(&mut self, bytes: usize) -> bool {
+        // Leave half of the journal's reserve file for the entries that free space.
+        let with_headroom = bytes + self.journal.geometry().payload_max() / 2;
+        self.has_buffer_space(bytes) || self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
+    }
+
+    /// Returns whether the disk is nearly full.
+    pub fn is_disk_low(&self) -> bool {
+        self.disk.is_low()
+    }
+
+    /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
+    pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
+        let admitted = bytes.min(self.tails.admitted_bytes_max);
+        let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
+            && !self.tails.has_too_many_dirty_partitions();
+        // Request a write-back pass, since nothing else may trigger one.
+        if !fits {
+            self.write_back.request_capacity(admitted);
+        }
+        fits && self.journal.has_capacity_for_batch(bytes)
+    }
+
+    /// Returns the remaining recompression budget of this iteration, in bytes.
+    pub fn recompression_budget(&self) -> usize {
+        limits::REENCODED_BYTES_PER_ITERATION.saturating_sub(self.recompressed_bytes)
+    }
+
+    /// Charges `bytes` to the recompression budget.
+    pub fn charge_recompression(&mut self, bytes: usize) {
+        self.recompressed_bytes += bytes;
+    }
+
+    /// Resets the recompression budget. Returns whether it was exhausted, in which case requests may be waiting.
+    pub fn reset_recompression_budget(&mut self) -> bool {
+        core::mem::take(&mut self.recompressed_bytes) >= limits::REENCODED_BYTES_PER_ITERATION
+    }
+
+    /// Assigns offsets to a validated batch and appends it. A duplicate returns the original's offset.
+    ///
+    /// A transactional batch, which the caller must have verified with its coordinator, opens or continues its producer's
+    /// transaction. It needs no sequence.
+    ///
+    /// # Errors
+    /// The producer's epoch, sequence or transaction state is invalid, a limit is reached, or the disk is full. Nothing is stored.
+    pub fn append(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        validated: &Validated,
+    ) -> Result<Appended, AppendError> {
+        self.appender.append(now, id, batch, validated, false, context!(Append, self))
+    }
+
+    /// Like [`Self::append`], but may use the space reserved on a full disk. For records that end a transaction.
+    ///
+    /// # Errors
+    /// As for [`Self::append`]. [`AppendError::DiskFull`] occurs only without [`Self::has_reserved_capacity`].
+    pub fn append_reserved(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+        validated: &Validated,
+    ) -> Result<Appended, AppendError> {
+        let is_reserved = self.has_reserved_capacity(batch.size());
+        self.appender.append(now, id, batch, validated, is_reserved, context!(Append, self))
+    }
+
+    /// Appends a marker, which ends the producer's transaction if it has one. It may use the space reserved on a full disk.
+    ///
+    /// # Errors
+    /// The producer's or the coordinator's epoch is stale. [`AppendError::DiskFull`] occurs only without
+    /// [`Self::has_reserved_capacity`] for [`MARKER_BYTES`]. Nothing is stored.
+    pub fn append_marker(&mut self, now: Now, id: PartitionId, marker: Marker) -> Result<Appended, AppendError> {
+        self.partitions[id].producers.check_marker(marker)?;
+        if !self.has_reserved_capacity(MARKER_BYTES) {
+            return Err(AppendError::DiskFull);
+        }
+        Ok(self.appender.append_marker(now, id, marker, context!(Append, self)))
+    }
+
+    /// Records that a produced batch was refused with the retriable error `code`. The batches pipelined after it then get
+    /// [`AppendError::FollowsRefusal`] until it is sent again. The partition need not exist yet.
+    pub fn record_refusal(
+        &mut self,
+        now: Now,
+        topic: RefusedTopic,
+        index: i32,
+        batch: &RecordBatch<'_>,
+        code: ErrorCode,
+    ) {
+        if let Some(producer) = first_record(batch) {
+            self.refusals.record(now.monotonic, topic, index, producer, code);
+        }
+    }
+
+    /// Checks a batch that is about to be rejected for its sequence.
+    ///
+    /// # Errors
+    /// It follows a refused batch.
+    pub fn check_refusals(&mut self, now: Now, id: PartitionId, batch: &RecordBatch<'_>) -> Result<(), AppendError> {
+        let Some(producer) = first_record(batch) else { return Ok(()) };
+        self.refusals.check(now.monotonic, &self.partitions[id], producer)
+    }
+
+    /// Appends a batch from the leader unchanged, keeping its offsets and leader epoch. It may start above the log end, as
+    /// in a compacted log. Producer sequences are recorded but not checked. The caller must first check [`Self::has_capacity`].
+    ///
+    /// # Errors
+    /// The batch is corrupt, out of order or too large, the producer limit is exceeded, or the disk is full. Nothing is stored.
+    pub fn append_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let is_reserved = batch.attributes().is_control() && self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
+    }
+
+    /// Like [`Self::append_as_follower`], but may use the space reserved on a full disk. For records that end a transaction.
+    ///
+    /// # Errors
+    /// As for [`Self::append_as_follower`].
+    pub fn append_reserved_as_follower(
+        &mut self,
+        now: Now,
+        id: PartitionId,
+        batch: &RecordBatch<'_>,
+    ) -> Result<Appended, FollowerAppendError> {
+        let is_reserved = self.has_reserved_capacity(batch.size());
+        self.appender.append_as_follower(now, id, batch, is_reserved, context!(Append, self))
+    }
+
+    /// Like [`Self::append_as_follower`], on a leader, which replicates the batch.
+    pub fn import(&mut self, now: Now, id: PartitionId, batch: &RecordBatch<'_>) -> Result<(), FollowerAppendError> {
+        self.append_as_follower(now, id, batch)?;
+        let log = &mut self.partitions[id];
+        log.counts.bytes_in += batch.size() as u64;
+        log.counts.records_in += u64::from(batch.record_count().unsigned_abs());
+        if log.is_replicated && self.events.appended.last() != Some(&id) {
+            self.events.appended.push(id);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the journal has reached `ack`.
+    pub fn reached(&self, ack: AckPoint) -> bool {
+        self.appender.reached.is_reached(ack)
+    }
+
+    /// Reads whole batches from the tail cache, or starts a disk read.
+    pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
+        self.read_batches(id, request, None, actions)
+    }
+
+    /// Like [`Self::read`], but also finds the aborted transactions that overlap the batches. They are returned here, or as
+    /// part of a pending read's result. `request.end` must not exceed the last stable offset.
+    pub fn read_committed(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        actions: &mut Vec<Action>,
+    ) -> (Read, Vec<AbortedTransaction>) {
+        let mut aborted = Vec::new();
+        (self.read_batches(id, request, Some(&mut aborted), actions), aborted)
+    }
+
+    fn read_batches(
+        &mut self,
+        id: PartitionId,
+        request: ReadRequest,
+        aborted: Option<&mut Vec<AbortedTransaction>>,
+        actions: &mut Vec<Action>,
+    ) -> Read {
+        let ReadRequest { from, end, max_bytes, min_one_batch, .. } = request;
+        let partition = &mut self.partitions[id];
+        partition.counts.fetch_requests += 1;
+        assert!(end <= partition.log_end, "the read bound does not exceed the log end");
+        if from < partition.log_start || from > end {
+            partition.counts.failed_fetch_requests += 1;
+            return Read::OutOfRange;
+        }
+        // Skip segments that compaction emptied.
+        let segment = crate::read::segment_for(partition, from);
+        let at = segment.base_offset.max(from);
+        if at >= end || at >= segment.next_offset || segment.len == 0 {
+            return Read::Records { segments: Slices::new(), bytes: 0 };
+        }
+        if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
+            partition.counts.bytes_out += if request.is_follower { 0 } else { bytes as u64 };
+            self.counts.tail_hits += 1;
+            if let Some(aborted) = aborted.filter(|_| bytes > 0 && at < partition.producers.transactional_end) {
+                let mut search = AbortedSearch::new(at, partition.tail.end_of_read(at, bytes));
+                assert!(search.advance(partition).is_none(), "the tail has the entries of its markers");
+                *aborted = search.found;
+            }
+            return Read::Records { segments, bytes };
+        }
+        if partition.is_truncating {
+            return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        self.counts.tail_misses += 1;
+        let before = self.events.reads.len();
+        let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
+        self.count_reads(id, request.is_follower, before);
+        read
+    }
+
+    /// Counts the results of a partition's reads, which are the events from index `from` on.
+    fn count_reads(&mut self, id: PartitionId, is_follower: bool, from: usize) {
+        for (_, result) in &self.events.reads[from..] {
+            let len = result.as_ref().ok().map(crate::Fetched::len);
+            self.counts.segment_bytes += len.unwrap_or(0) as u64;
+            self.reads.counts.zero_copy_bytes += result.as_ref().map_or(0, |it| it.len() - it.memory()) as u64;
+            self.partitions[id].counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
+        }
+    }
+
+    /// Verifies all segments of a partition in the background. Call this again until the result is known.
+    pub fn check_integrity(&mut self, now: Instant, id: PartitionId) -> Integrity {
+        self.scrubber.check(now, id)
+    }
+
+    /// Finds a record by timestamp below offset `end`.
+    pub fn lookup_timestamp(
+        &mut self,
+        id: PartitionId,
+        target: TimestampTarget,
+        end: Offset,
+        actions: &mut Vec<Action>,
+    ) -> Lookup {
+        if self.partitions[id].is_truncating {
+            return Lookup::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        self.reads.lookup(&self.partitions[id], target, end, context!(Read, self, actions))
+    }
+
+    /// Like [`Self::begin_log_start`], but returns `None` if the journal is full.
+    pub fn try_begin_log_start(&mut self, id: PartitionId, offset: Offset) -> Option<AckPoint> {
+        self.journal.has_reserve(0).then(|| self.begin_log_start(id, offset))
+    }
+
+    /// Journals a new log start offset, which takes effect when the returned point is reached.
+    pub fn begin_log_start(&mut self, id: PartitionId, offset: Offset) -> AckPoint {
+        self.retention.begin_log_start(&mut self.partitions[id], offset, &mut self.journal)
+    }
+
+    /// First offset of the log.
+    pub fn log_start_offset(&self, id: PartitionId) -> Offset {
+        self.partition(id).log_start
+    }
+
+    /// Returns the offset below which every batch has reached its durability level.
+    pub fn durable_end_offset(&self, id: PartitionId) -> Offset {
+        self.partition(id).durable_end
+    }
+
+    /// Offset of the next record.
+    pub fn log_end_offset(&self, id: PartitionId) -> Offset {
+        self.partition(id).log_end
+    }
+
+    /// The epoch in which this node leads the partition.
+    pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
+        self.partition(id).leader_epoch
+    }
+
+    /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
+    pub fn begin_replication(&mut self, id: PartitionId) {
+        let log = &mut self.partitions[id];
+        (log.is_replicated, log.replicated_end) = (true, log.high_watermark_hint.max(log.log_start));
+    }
+
+    /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
+    pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
+        let log = &mut self.partitions[id];
+        let previous = core::mem::replace(&mut log.replicated_end, offset);
+        if previous < offset.min(log.durable_end) {
+            self.events.advanced.push(id);
+        }
+        if log.is_replicated {
+            self.set_high_watermark_hint(id, offset);
+        }
+    }
+
+    /// Keeps compaction from removing the expired tombstones and markers from `offset` on, or lifts that restriction.
+    pub fn set_retained_from(&mut self, id: PartitionId, offset: Option<Offset>) {
+        self.partitions[id].compaction.retained_from = offset;
+    }
+
+    /// Makes appends refuse new idempotent producers, whatever room this shard has for them, or lifts that restriction.
+    pub fn set_refuses_new_producers(&mut self, id: PartitionId, refuses: bool) {
+        self.partitions[id].refuses_new_producers = refuses;
+    }
+
+    /// Returns whether this shard has no room for new idempotent producers.
+    #[inline]
+    pub fn is_at_producer_limit(&self) -> bool {
+        self.producer_limit.is_full()
+    }
+
+    /// Reports a partition in [`LogEvents::advanced`].
+    pub fn notify_advanced(&mut self, id: PartitionId) {
+        self.events.advanced.push(id);
+    }
+
+    /// Records the high watermark for the next checkpoint, limited to the durable end offset.
+    pub fn set_high_watermark_hint(&mut self, id: PartitionId, offset: Offset) {
+        let log = &mut self.partitions[id];
+        log.high_watermark_hint = offset.min(log.durable_end);
+    }
+
+    /// Starts truncating the log so that `offset` becomes the log end offset (KIP-101). An offset within a batch is rounded
+    /// down to its start; one at or above the log end changes nothing.
+    ///
+    /// The change is durable once [`LogEvents::truncated`] reports it. Until then, disk reads and timestamp lookups fail with
+    /// `NOT_LEADER_OR_FOLLOWER`, and the caller must neither append nor move the log start offset. The caller must also fail
+    /// the requests that await the [`AckPoint`] of a removed batch.
+    ///
+    /// # Errors
+    /// [`TruncateError::BelowLogStart`] or [`TruncateError::InProgress`]. Other errors arrive with the event.
+    pub fn truncate(
+        &mut self,
+        id: PartitionId,
+        offset: Offset,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        let log = &self.partitions[id];
+        if offset < log.log_start_pending.map_or(log.log_start, |(pending, _)| pending) {
+            return Err(TruncateError::BelowLogStart);
+        }
+        if offset >= log.log_end && !log.is_truncating {
+            self.events.truncated.push((id, Ok(log.log_end)));
+            return Ok(());
+        }
+        self.begin_change(id, Change::Truncate(offset), actions)
+    }
+
+    /// Starts discarding all records, producers and leader epochs, so that the log starts and ends at `offset`. Completes
+    /// like [`Self::truncate`].
+    ///
+    /// # Errors
+    /// [`TruncateError::OutOfRange`] or [`TruncateError::InProgress`].
+    pub fn reset(&mut self, id: PartitionId, offset: Offset, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        if !(Offset(0)..=OFFSET_MAX).contains(&offset) {
+            return Err(TruncateError::OutOfRange);
+        }
+        self.refusals.clear(&self.partitions[id]);
+        self.begin_change(id, Change::Reset(offset), actions)
+    }
+
+    /// Starts replacing the log with an empty replica identified by the metadata offset `assigned_at`. Completes like
+    /// [`Self::truncate`]. A replica created with its partition needs only [`Self::create`].
+    ///
+    /// # Errors
+    /// [`TruncateError::StaleAssignment`] or [`TruncateError::InProgress`].
+    pub fn assign_replica(
+        &mut self,
+        id: PartitionId,
+        assigned_at: u64,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        if assigned_at <= self.partitions[id].assigned_at {
+            return Err(TruncateError::StaleAssignment);
+        }
+        self.begin_change(id, Change::Create { assigned_at }, actions)
+    }
+
+    /// Starts removing the replica of a partition that still exists, so that a later replica inherits nothing. Completes
+    /// like [`Self::truncate`], followed by [`LogEvents::removed`]. A deleted topic needs only [`Self::remove`].
+    ///
+    /// # Errors
+    /// [`TruncateError::InProgress`].
+    pub fn drop_replica(&mut self, id: PartitionId, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        self.begin_change(id, Change::Drop, actions)
+    }
+
+    fn begin_change(
+        &mut self,
+        id: PartitionId,
+        change: Change,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), TruncateError> {
+        if self.partitions[id].is_truncating {
+            return Err(TruncateError::InProgress);
+        }
+        self.truncations.add(&mut self.partitions[id], change);
+        self.reads.remove_partition(id, ErrorCode::NOT_LEADER_OR_FOLLOWER, context!(Read, self, actions));
+        Ok(())
+    }
+
+    /// Removes a partition. Its directory is deleted once no I/O is in flight on it.
+    pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
+        let Some(mut partition) = self.partitions.remove(id) else { return };
+        self.counts.removed.add(&partition.counts);
+        self.refusals.clear(&partition);
+        self.producer_limit.request_scan();
+        self.tails.memory -= partition.tail.memory();
+        self.tails.dirty_bytes -= partition.dirty_bytes();
+        self.tails.set_dirty(&mut partition, false);
+        // Waiters must not be woken to read a removed partition.
+        self.events.advanced.retain(|advanced| *advanced != id);
+        self.events.appended.retain(|appended| *appended != id);
+        self.events.corrupt.retain(|corrupt| *corrupt != id);
+        self.events.removed.push(id);
+        self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
+        partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
+        self.removals.remove_dir(&partition);
+    }
+
+    /// Routes an I/O completion to the task that started it. See [`Self::poll`] for `bound`.
+    ///
+    /// # Errors
+    /// The on-disk state is unknown and the process must exit.
+    pub fn handle_completion(
+        &mut self,
+        now: Now,
+        op: OpId,
+        result: IoResult,
+        bound: Bound<'_>,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), StorageError> {
+        let OpOwner::Storage(task) = op.owner() else { panic!("{op:?} was not started by the log store") };
+        match task {
+            StorageTask::Journal => {
+                let is_known = self.journal.completed(op, &result, &mut self.ids, actions)?;
+                assert!(is_known, "the journal tracks its operations");
+            }
+            StorageTask::WriteBack => {
+                self.write_back.handle_completion(now, op, result, context!(WriteBack, self, actions))?
+            }
+            StorageTask::Compaction => {
+                self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
+            }
+            StorageTask::IndexRepair if self.aborted_repair.owns(op) => {
+                self.aborted_repair.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+            }
+            StorageTask::IndexRepair => {
+                self.repair.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
+            }
+            StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
+            StorageTask::Read => self.read_completed(op, result, bound, actions),
+            StorageTask::Truncation => {
+                self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
+            }
+            StorageTask::Scrub => {
+                self.scrubber.handle_completion(now.monotonic, result, context!(Repair, self, actions))
+            }
+            StorageTask::Close => {}
+        }
+        Ok(())
+    }
+
+    fn read_completed(&mut self, op: OpId, result: IoResult, bound: Bound<'_>, actions: &mut Vec<Action>) {
+        let Some((id, is_follower)) = self.reads.reader_of(op) else {
+            return self.reads.handle_unclaimed(op, result, context!(Read, self, actions));
+        };
+        let before = self.events.reads.len();
+        self.reads.handle_completion(&self.partitions[id], op, result, bound, context!(Read, self, actions));
+        self.count_reads(id, is_follower, before);
+    }
+
+    /// Submits the journal commit of this iteration and advances the background tasks.
+    ///
+    /// Retention, compaction and pending timestamp lookups only touch offsets below a partition's `bound`.
+    pub fn poll(&mut self, now: Now, bound: Bound<'_>, actions: &mut Vec<Action>) {
+        self.disk.report_if_full(actions);
+        self.retention.poll(now, bound, &mut self.partitions, &mut self.journal);
+        self.producer_limit.poll(now, &mut self.partitions, actions);
+        self.refusals.poll(now.monotonic);
+        // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
+        self.compactor.poll(now, bound, context!(Compaction, self, actions));
+        self.retention.trim_deferred(now, context!(Retention, self, actions));
+        if !self.truncations.is_idle() {
+            self.truncations.poll(now, context!(Truncation, self, actions));
+            while let Some(id) = self.truncations.dropped.pop() {
+                self.remove(id, actions);
+            }
+        }
+        self.removals.poll(&mut context!(Io, self, actions));
+        let status = StoreStatus {
+            metadata_offset: self.metadata_offset,
+            is_replacing: self.compactor.is_replacing() || self.truncations.blocks_checkpoint(),
+            may_close: self.slots.is_stopping
+                && self.compactor.is_idle()
+                && !self.repair.is_reading()
+                && self.aborted_repair.is_idle()
+                && self.reads.is_idle()
+                && self.scrubber.is_idle()
+                && self.truncations.is_idle(),
+        };
+        if !self.tails.held_frames.is_empty() {
+            match self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
+                true => self.write_back.request_capacity(1),
+                false => self.tails.held_frames.clear(),
+            }
+        }
+        self.write_back.poll(now, status, context!(WriteBack, self, actions));
+        if self.appender.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
+            self.journal.request_sync(&mut self.ids, actions);
+        }
+        self.journal.submit_pending(now.monotonic, self.metadata_offset, &mut self.ids, actions);
+        self.commits.submitted(self.journal.submitted_sequence(), now.monotonic);
+        self.journal.close_if_idle(now.monotonic, self.metadata_offset, &mut self.ids, actions);
+        self.advance_watermarks(now, actions);
+        self.tails.evict(&mut self.partitions);
+        self.repair.poll(now.monotonic, context!(Repair, self, actions));
+        if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
+            self.aborted_repair.poll(now.monotonic, context!(Repair, self, actions));
+        }
+        if self.scrubber.is_due(now.monotonic) {
+            self.scrubber.poll(now.monotonic, context!(Repair, self, actions));
+        }
+        let mut claimed_bytes = 0;
+        while let Some((op, result)) = self.reads.poll_claimed(&mut claimed_bytes) {
+            self.read_completed(op, result, bound, actions);
+        }
+        self.reads.poll(now.monotonic, &self.partitions, bound, context!(Read, self, actions));
+    }
+
+    /// Advances the durable end offsets and log start offsets that were waiting for the journal.
+    pub fn advance_watermarks(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let reached =
+            JournalWatermarks { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };
+        if reached == self.appender.reached {
+            return;
+        }
+        self.commits.durable(reached.durable, now.monotonic);
+        self.events.acks = true;
+        self.appender.handle_progress(reached, context!(Append, self));
+        self.retention.handle_durable(
+            now,
+            reached.durable,
+            &mut self.events.advanced,
+            context!(Retention, self, actions),
+        );
+    }
+
+    /// Starts shutdown: write back, checkpoint, finalize the active segments and close the journal.
+    pub fn begin_stop(&mut self) {
+        self.slots.is_stopping = true;
+        self.retention.stop();
+        self.write_back.begin_stop();
+    }
+
+    /// Returns whether [`Self::begin_stop`] was called. Logs must no longer be changed.
+    pub fn is_stopping(&self) -> bool {
+        self.slots.is_stopping
+    }
+
+    /// Returns whether shutdown is complete.
+    pub fn is_stopped(&self) -> bool {
+        self.write_back.is_stopped()
+    }
+
+    /// Returns whether [`Self::take_events`] would return any event.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Resets the per-iteration budget of timestamp lookups.
+    pub fn reset_lookup_budget(&mut self) {
+        self.reads.reset_lookup_budget();
+    }
+
+    /// Takes the events since the last call.
+    pub fn take_events(&mut self) -> LogEvents {
+        core::mem::take(&mut self.events)
+    }
+
+    /// Recycles the allocation returned by [`Self::take_events`].
+    pub fn recycle_events(&mut self, events: LogEvents) {
+        if self.events.is_empty() {
+            self.events = events.cleared();
+        }
+    }
+
+    /// Returns the monotonic time by which [`Self::poll`] must be called.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let journal = self.journal.next_deadline();
+        let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
+        let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
+        [
+            self.scrubber.next_deadline(),
+            self.repair.next_deadline(),
+            retention,
+            journal,
+            write_back,
+            compactor,
+            self.appender.flush_due,
+            reads,
+            self.truncations.retry_at,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Journals a log start offset that recovery advanced.
+    pub fn write_log_start(&mut self, id: PartitionId) {
+        let partition = &self.partitions[id];
+        self.journal.append(log_start_entry(partition, partition.log_start), &[]);
+    }
+
+    /// Starts a write-back pass, which ends in a checkpoint.
+    pub fn request_checkpoint(&mut self) {
+        self.write_back.request_checkpoint();
+    }
+
+    /// Resumes segment deletions that the previous process did not finish.
+    pub fn resume_deletions(&mut self) {
+        self.retention.resume_trims(&mut self.partitions, &mut self.tails);
+    }
+
+    /// Allocates and faults in the tail cache's memory up front.
+    pub fn prefault_memory(&mut self) {
+        self.tails.prefault(self.block);
+    }
+
+    /// Adds a replayed partition to the memory accounting and the write-back schedule.
+    pub fn account_recovered(&mut self, id: PartitionId) {
+        self.tails.update_dirty(&mut self.partitions[id]);
+        let partition = &self.partitions[id];
+        self.tails.memory += partition.tail.memory();
+        self.tails.dirty_bytes += partition.dirty_bytes();
+        self.producer_limit.add(partition.producers.len());
+        self.producer_limit.add_open(partition.producers.open_transactions());
+        let mut ordinals: Vec<u64> = partition.unflushed().map(|b| b.ordinal).collect();
+        ordinals.dedup();
+        if ordinals.is_empty() && partition.flushed.segment != partition.active().base_offset {
+            // After accepted data loss, a segment may need sealing although it has no unflushed batch.
+            ordinals.push(self.journal.oldest_ordinal().unwrap_or(0));
+        }
+        let chunks = partition.tail.chunk_count();
+        for ordinal in ordinals {
+            self.write_back.track(ordinal, id);
+        }
+        self.tails.closed_chunks.push(id, chunks);
+    }
+}

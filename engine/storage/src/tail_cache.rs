@@ -1,0 +1,115 @@
+//! Shard-wide memory accounting and eviction for the partitions' in-memory tails. The oldest flushed chunks go first.
+
+mod closed_chunks;
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use closed_chunks::ClosedChunks;
+
+use crate::PartitionId;
+use crate::log::partition_log::PartitionLog;
+use crate::log::tail::ChunkPool;
+use crate::partitions::Partitions;
+
+/// A full cache still pools spare chunks, up to its limit divided by this.
+const SPARE_DIVISOR: usize = 16;
+/// Partitions visited per call of [`TailCache::shrink_open_chunks`].
+const SHRINK_BATCH: usize = 16;
+
+pub(crate) struct TailCache {
+    /// Memory limit, in bytes.
+    pub(crate) limit: usize,
+    /// A larger batch counts as this size on admission, so that one shard's budget does not limit the batch size.
+    pub(crate) admitted_bytes_max: usize,
+    /// Request frames whose batches exceeded the dirty limit. Holding them keeps the node from receiving more of them.
+    pub(crate) held_frames: Vec<Bytes>,
+    /// Memory in use, clean and dirty.
+    pub(crate) memory: usize,
+    /// Bytes not yet written back to segments.
+    pub(crate) dirty_bytes: u64,
+    /// Partitions with unflushed batches. Each holds at least a block of memory, however few bytes are dirty.
+    dirty_partitions: usize,
+    dirty_partitions_max: usize,
+    pub(crate) pool: ChunkPool,
+    pub(crate) closed_chunks: ClosedChunks,
+    shrink_cursor: usize,
+}
+
+impl TailCache {
+    pub(crate) fn new(limit: usize, block: usize) -> Self {
+        Self {
+            limit,
+            admitted_bytes_max: limit / 2,
+            held_frames: Vec::new(),
+            memory: 0,
+            dirty_bytes: 0,
+            dirty_partitions: 0,
+            dirty_partitions_max: limit / 4 * 3 / block,
+            pool: ChunkPool::default(),
+            closed_chunks: ClosedChunks::new(),
+            shrink_cursor: 0,
+        }
+    }
+
+    /// Returns the dirty size at which producers are back-pressured.
+    pub(crate) fn dirty_bytes_max(&self) -> usize {
+        self.limit / 4 * 3
+    }
+
+    /// Returns whether producers are back-pressured because one block per dirty partition exceeds the dirty limit.
+    pub(crate) fn has_too_many_dirty_partitions(&self) -> bool {
+        self.dirty_partitions > self.dirty_partitions_max
+    }
+
+    /// Records whether a partition has unflushed batches.
+    #[inline]
+    pub(crate) fn set_dirty(&mut self, log: &mut PartitionLog, is_dirty: bool) {
+        match (log.is_counted_dirty, is_dirty) {
+            (false, true) => self.dirty_partitions += 1,
+            (true, false) => self.dirty_partitions -= 1,
+            (false, false) | (true, true) => return,
+        }
+        log.is_counted_dirty = is_dirty;
+    }
+
+    /// Counts a partition anew after its flush point has changed.
+    pub(crate) fn update_dirty(&mut self, log: &mut PartitionLog) {
+        let is_dirty = log.unflushed().next().is_some();
+        self.set_dirty(log, is_dirty);
+    }
+
+    /// Evicts flushed data while memory use exceeds the limit.
+    pub(crate) fn evict(&mut self, partitions: &mut Partitions) {
+        self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
+        while self.memory > self.limit {
+            let Some(id) = self.closed_chunks.pop() else { break };
+            let Some(log) = partitions.get_mut(id) else { continue };
+            match log.tail.evict_oldest(&log.flushed, &mut self.pool) {
+                Some(freed) => self.memory -= freed,
+                None => self.closed_chunks.set_aside(id),
+            }
+        }
+        if self.memory > self.limit {
+            self.shrink_open_chunks(partitions);
+        }
+        self.pool.shrink_to(self.limit.saturating_sub(self.memory).max(self.limit / SPARE_DIVISOR));
+    }
+
+    /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.
+    fn shrink_open_chunks(&mut self, partitions: &mut Partitions) {
+        for _ in 0..partitions.id_count().min(SHRINK_BATCH) {
+            self.shrink_cursor = (self.shrink_cursor + 1) % partitions.id_count();
+            let Some(log) = partitions.get_mut(PartitionId(self.shrink_cursor as u32)) else { continue };
+            let before = log.tail.memory();
+            log.tail.drop_before(log.flushed.offset, &mut self.pool);
+            log.tail.shrink();
+            self.memory -= before - log.tail.memory();
+        }
+    }
+
+    /// Fills the pool up to the limit and faults in its pages.
+    pub(crate) fn prefault(&mut self, block: usize) {
+        self.pool.fill_to(self.limit.saturating_sub(self.memory), block);
+    }
+}

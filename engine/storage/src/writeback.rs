@@ -1,0 +1,731 @@
+//! Write-back: flushes the tail cache to segment files, writes checkpoints and releases journal files.
+//!
+//! A *pass* starts when the journal is half full or enough data is dirty. Each partition with entries in the journal
+//! files to be released is written in whole blocks. The remainder is *carried* (appended again at the journal's head),
+//! or its segment is sealed. Once all of that is durable a checkpoint is synced, and only then are the journal files
+//! released.
+//!
+//! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
+
+mod foreign_dir;
+pub mod steps;
+mod syncfs;
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::mem::discriminant;
+
+use corelog_base::io::{
+    EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, WRITE_PIECE_BYTES, is_full, is_transient,
+};
+use corelog_base::types::{Instant, Micros, Now, Offset};
+use foreign_dir::ForeignDir;
+
+use crate::ab_file::Slot;
+use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
+use crate::disk_space::DiskSpace;
+use crate::job_slots::JobSlots;
+use crate::journal::format::ENTRY_HEADER_LEN;
+use crate::journal::{EntryKind, Journal, NewEntry};
+use crate::log::index_files;
+use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::log::tail::Batch;
+use crate::partitions::Partitions;
+use crate::read::Reads;
+use crate::removal::Removals;
+use crate::submit::{Io, opened_files};
+use crate::tail_cache::TailCache;
+use crate::writeback::steps::{
+    apply_index_files, apply_write_back, finalize_steps, preallocation, strip_syncs, write_back_steps,
+};
+use crate::writeback::syncfs::{SegmentWrite, SyncfsBatch};
+use crate::{Durability, PartitionId, StorageError, checkpoint};
+
+/// Maximum blocked partitions skipped per poll. A whole topic may be waiting for its predecessor's directories to go.
+const SKIPPED_MAX: usize = 64;
+/// Smaller tails are carried instead of written, while the pass's carry budget lasts.
+const WRITE_THRESHOLD_BYTES: u64 = 256 << 10;
+/// Tails of up to this many blocks get a larger carry budget.
+const SMALL_TAIL_BLOCKS: u64 = 8;
+/// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
+const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
+/// Index entries buffered in memory before an active segment's index files are appended to.
+const INDEX_ENTRIES_BUFFERED: usize = 256;
+/// Retry delay after a transient error such as a full disk.
+const RETRY_DELAY: Micros = Micros::from_secs(1);
+/// Retry delay while another shard removes the directory of a deleted topic with the same name.
+const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
+
+#[derive(Debug)]
+enum Job {
+    /// With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
+    WriteBack {
+        write: SegmentWrite,
+        syncfs: bool,
+    },
+    Syncfs {
+        written: Vec<SegmentWrite>,
+    },
+    LoadIndex {
+        id: PartitionId,
+        segment: Offset,
+    },
+    Finalize {
+        id: PartitionId,
+    },
+    Checkpoint {
+        first_ordinal: u64,
+    },
+}
+
+impl Job {
+    /// Maximum bytes this job has queued at the device at any time.
+    fn bytes_at_device(&self) -> u64 {
+        match self {
+            Self::WriteBack { write: SegmentWrite { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
+            _ => 0,
+        }
+    }
+}
+
+/// The phase of the current pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    Idle,
+    /// Writing or carrying partitions, in order to release the journal files below ordinal `target`.
+    Flushing {
+        target: u64,
+        carried_bytes: u64,
+        carried_durable: u64,
+        carried_sequence: u64,
+    },
+    /// Waiting for carried entries to become durable and for removals and segment swaps to finish.
+    Carrying {
+        target: u64,
+        carried_sequence: u64,
+    },
+    /// The checkpoint is being written.
+    Checkpointing,
+}
+
+/// The phase of shutdown. Nothing is written after the journal's closing commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shutdown {
+    Running,
+    Draining,
+    LastPass,
+    Finalizing,
+    Closing,
+    Done,
+}
+
+/// The parts of the store that write-back borrows.
+pub(crate) struct WriteBackContext<'a> {
+    pub(crate) io: Io<'a>,
+    pub(crate) partitions: &'a mut Partitions,
+    pub(crate) journal: &'a mut Journal,
+    pub(crate) tails: &'a mut TailCache,
+    pub(crate) disk: &'a DiskSpace,
+    pub(crate) slots: &'a mut JobSlots,
+    pub(crate) removals: &'a mut Removals,
+    pub(crate) reads: &'a mut Reads,
+}
+
+/// State outside write-back that checkpoints and shutdown depend on.
+#[derive(Clone, Copy)]
+pub(crate) struct StoreStatus {
+    pub(crate) metadata_offset: u64,
+    /// A journaled segment replacement or truncation is incomplete.
+    pub(crate) is_replacing: bool,
+    /// Shutdown has begun, and no read or compaction remains that could cause further I/O.
+    pub(crate) may_close: bool,
+}
+
+/// The write-back and shutdown state machine of a shard.
+#[derive(Debug)]
+pub struct WriteBack {
+    dir: String,
+    incarnation: u64,
+    generation: u64,
+    jobs: BTreeMap<OpId, (Job, Vec<FileId>)>,
+    /// The partitions with entries in each journal file, by ascending ordinal.
+    by_journal_file: VecDeque<(u64, Vec<PartitionId>)>,
+    /// Size of the largest append blocked by the dirty limit since the last pass began.
+    blocked_bytes: usize,
+    syncfs_partitions_min: usize,
+    pass: Pass,
+    syncfs: SyncfsBatch,
+    queue: VecDeque<PartitionId>,
+    to_finalize: VecDeque<PartitionId>,
+    dirty_trigger: u64,
+    /// Write every whole block: an append is blocked although little is dirty.
+    writes_all: bool,
+    /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
+    seals_all: bool,
+    /// There are so many partitions that their partial blocks alone take significant memory.
+    has_many_partitions: bool,
+    /// The cleaner waits for a checkpoint.
+    checkpoint_wanted: bool,
+    /// The `target` of the last pass.
+    last_target: u64,
+    retry_at: Option<Instant>,
+    /// The last write-back found no space.
+    out_of_space: bool,
+    foreign_dir: ForeignDir,
+    stop: Shutdown,
+}
+
+impl WriteBack {
+    /// Creates the state for a shard directory whose newest checkpoint has `generation`.
+    pub fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::LogLimits) -> Self {
+        Self {
+            dir,
+            incarnation,
+            generation,
+            jobs: BTreeMap::new(),
+            by_journal_file: VecDeque::new(),
+            blocked_bytes: 0,
+            syncfs_partitions_min: limits.syncfs_partitions_min,
+            pass: Pass::Idle,
+            syncfs: SyncfsBatch::default(),
+            queue: VecDeque::new(),
+            to_finalize: VecDeque::new(),
+            dirty_trigger: limits.tail_bytes as u64 / 4,
+            writes_all: false,
+            seals_all: false,
+            has_many_partitions: false,
+            checkpoint_wanted: false,
+            last_target: 0,
+            retry_at: None,
+            out_of_space: false,
+            foreign_dir: ForeignDir::default(),
+            stop: Shutdown::Running,
+        }
+    }
+
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.out_of_space
+    }
+
+    /// Returns the number of checkpoints and `syncfs` calls in flight.
+    pub(crate) fn syncs_in_flight(&self) -> usize {
+        self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::Syncfs { .. })).count()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.retry_at
+    }
+
+    /// Returns the generation of the newest durable checkpoint.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Requests a pass after the running one, if any. Returns the generation of the checkpoint in which it ends.
+    pub(crate) fn request_checkpoint(&mut self) -> u64 {
+        self.checkpoint_wanted = true;
+        self.generation + if self.pass == Pass::Idle { 1 } else { 2 }
+    }
+
+    /// Requests a pass unless one is running.
+    pub(crate) fn request_pass_if_idle(&mut self) {
+        self.checkpoint_wanted |= self.pass == Pass::Idle;
+    }
+
+    /// Returns whether the pass has finished flushing and is about to write its checkpoint.
+    pub(crate) fn is_before_checkpoint(&self) -> bool {
+        matches!(self.pass, Pass::Carrying { .. })
+    }
+
+    /// Requests a pass that frees enough dirty memory for an append of `bytes`.
+    pub(crate) fn request_capacity(&mut self, bytes: usize) {
+        self.blocked_bytes = self.blocked_bytes.max(bytes).max(1);
+    }
+
+    /// Records that a partition has an entry in the journal file with this ordinal.
+    pub(crate) fn track(&mut self, ordinal: u64, id: PartitionId) {
+        let at = self.by_journal_file.partition_point(|(o, _)| *o < ordinal);
+        match self.by_journal_file.get_mut(at).filter(|(o, _)| *o == ordinal) {
+            Some((_, listed)) if listed.last() == Some(&id) => {}
+            Some((_, listed)) => listed.push(id),
+            None => self.by_journal_file.insert(at, (ordinal, vec![id])),
+        }
+    }
+
+    pub(crate) fn begin_stop(&mut self) {
+        if self.stop == Shutdown::Running {
+            self.stop = Shutdown::Draining;
+        }
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop == Shutdown::Done
+    }
+
+    fn submit(&mut self, job: Job, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
+        cx.slots.bytes_at_device += job.bytes_at_device();
+        let opened = opened_files(&steps);
+        self.jobs.insert(cx.io.submit(StorageTask::WriteBack, steps), (job, opened));
+    }
+
+    /// Starts or advances a pass, and shutdown.
+    pub(crate) fn poll(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        if self.retry_at.is_some_and(|at| at > now.monotonic) {
+            return;
+        }
+        self.retry_at = None;
+        // Loop over transitions that need no I/O, since no completion would trigger the next poll.
+        loop {
+            let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
+            let before = step(self);
+            self.poll_pass(status, cx);
+            self.poll_shutdown(now, status, cx);
+            if before == step(self) {
+                break;
+            }
+        }
+    }
+
+    fn poll_pass(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        if self.pass == Pass::Idle && self.pass_is_due(cx) {
+            self.begin_pass(cx);
+        }
+        if let Pass::Flushing { .. } = self.pass {
+            self.flush_queue(cx);
+        }
+        if let Pass::Carrying { target, carried_sequence } = self.pass
+            && carried_sequence <= cx.journal.durable_sequence()
+            && cx.removals.files.is_empty()
+            && !status.is_replacing
+        {
+            self.begin_checkpoint(target, status, cx);
+        }
+    }
+
+    fn pass_is_due(&self, cx: &WriteBackContext<'_>) -> bool {
+        match self.stop {
+            Shutdown::Running => {
+                let used = cx.journal.files_in_use();
+                let can_release = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
+                let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_low_on_files();
+                used >= 2 && can_release && (is_full() || cx.journal.awaits_files())
+                    || cx.tails.dirty_bytes > self.dirty_trigger
+                    || self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0
+                    || self.checkpoint_wanted
+            }
+            _ => false,
+        }
+    }
+
+    fn begin_pass(&mut self, cx: &mut WriteBackContext<'_>) {
+        let target = cx.journal.newest_ordinal().unwrap_or(0);
+        self.last_target = target;
+        self.checkpoint_wanted = false;
+        // With more dirty data than this, the normal rules free enough memory.
+        let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
+        // The previous pass may already have freed enough.
+        let wanted = core::mem::take(&mut self.blocked_bytes);
+        let exceeds_limit = cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
+        let is_blocked = wanted > 0 && (exceeds_limit || cx.tails.has_too_many_dirty_partitions());
+        self.writes_all = is_blocked && is_mostly_clean;
+        // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
+        let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
+        let mut seen = BTreeSet::new();
+        let queue = &mut self.queue;
+        queue.clear();
+        queue.extend(self.by_journal_file.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
+        let syncfs = queue.len() >= self.syncfs_partitions_min;
+        // Writing whole blocks leaves less than one block per partition.
+        let partial_block_bytes = queue.len() * cx.io.block;
+        self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
+        self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
+        self.syncfs.begin_pass(syncfs, cx.tails.limit);
+        self.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
+    }
+
+    fn flush_queue(&mut self, cx: &mut WriteBackContext<'_>) {
+        let Pass::Flushing { target, mut carried_bytes, mut carried_durable, mut carried_sequence } = self.pass else {
+            return;
+        };
+        let (file_len, whole_batch_max) = (cx.journal.geometry().file_len, cx.journal.geometry().whole_batch_max());
+        let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
+        let mut skipped = VecDeque::new();
+        if carried_sequence <= cx.journal.durable_sequence() {
+            carried_durable = carried_bytes;
+        }
+        // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
+        while cx.slots.has_capacity()
+            && skipped.len() < SKIPPED_MAX
+            && carried_bytes - carried_durable < CARRY_IN_FLIGHT_BYTES
+        {
+            // Many small tails can fill the dirty budget. Then write each of them, and if necessary seal segments
+            // early.
+            let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+            let seals = self.seals_all || is_under_pressure && self.has_many_partitions;
+            let Some(id) = self.queue.pop_front() else { break };
+            let durable = cx.journal.durable_sequence();
+            let Some(p) = cx.partitions.get_mut(id) else { continue };
+            if p.busy || cx.removals.dirs.contains(&p.dir()) {
+                skipped.push_back(id);
+                continue;
+            }
+            let plan = match p.plan_write_back(durable, cx.io.block as u64) {
+                Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
+                    self.begin_write_back(id, plan, cx);
+                    continue;
+                }
+                plan => plan,
+            };
+            if cleaner_awaits_seal(p) {
+                // There is no plan that seals the segment, so some of its batches are not durable yet.
+                cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                skipped.push_back(id);
+                continue;
+            }
+            let needed = p.is_needed_below(target, whole_batch_max);
+            let tail = p.unflushed().filter(|b| b.ordinal < target);
+            let size = |b: &Batch| u64::from(b.size) + ENTRY_HEADER_LEN as u64;
+            let (tail_count, tail_bytes) = tail.fold((0, 0), |(n, bytes), b| (n + 1, bytes + size(b)));
+            let is_small = tail_bytes <= SMALL_TAIL_BLOCKS * cx.io.block as u64;
+            // Partial blocks cannot be written, so they get most of the carry budget.
+            let may_carry = if plan.is_some() { !is_under_pressure } else { !seals };
+            let carry_budget = match plan {
+                None if is_small && cx.journal.files_free() > 1 => (freed_files * file_len / 2).max(file_len / 4),
+                _ => file_len / 4,
+            };
+            match plan {
+                _ if !(needed || is_under_pressure && p.unflushed().next().is_some()) => {}
+                _ if needed
+                    && may_carry
+                    && p.unflushed().all(|b| b.size as usize <= whole_batch_max)
+                    && carried_bytes + tail_bytes <= carry_budget
+                    && cx.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
+                {
+                    carried_bytes += tail_bytes;
+                    carried_sequence = carried_sequence.max(self.carry(id, target, cx));
+                }
+                Some(plan) => self.begin_write_back(id, plan, cx),
+                None if !needed && !seals => {}
+                None if p.unflushed().any(|b| b.sequence > durable) => {
+                    // Below the fsync durability level, nothing else may request this sync.
+                    cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                    skipped.push_back(id);
+                }
+                None => {
+                    // A partial block remains that cannot be carried: roll, so that the segment gets sealed.
+                    p.roll(0);
+                    cx.tails.dirty_bytes += p.tail.segment_memory();
+                    cx.tails.closed_chunks.push(id, 1);
+                    self.queue.push_front(id);
+                }
+            }
+        }
+        self.queue.append(&mut skipped);
+        if let Some(written) = self.syncfs.take_due() {
+            self.submit(Job::Syncfs { written }, vec![Step::SyncAll], cx);
+        }
+        let done = self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle();
+        self.pass = match done {
+            true => Pass::Carrying { target, carried_sequence },
+            false => Pass::Flushing { target, carried_bytes, carried_durable, carried_sequence },
+        };
+    }
+
+    /// Re-appends a partition's unflushed batches from journal files below `target`. Returns the last commit sequence.
+    fn carry(&mut self, id: PartitionId, target: u64, cx: &mut WriteBackContext<'_>) -> u64 {
+        let p = &mut cx.partitions[id];
+        cx.tails.memory -= p.tail.shrink();
+        let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
+        let mut sequence = 0;
+        for batch in carried {
+            let has_gaps = p.segments[p.segment_of(batch.segment)].has_gaps;
+            let entry = NewEntry {
+                kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
+                level: Durability::Fsync,
+                topic_id: p.topic_id.0,
+                partition: p.index,
+                leader_epoch: batch.leader_epoch,
+                base_offset: batch.base_offset,
+                last_offset: batch.last_offset,
+                segment_base_offset: batch.segment,
+                payload_crc: batch.crc,
+            };
+            let placed = cx.journal.append(entry, &p.tail.pieces(&batch));
+            sequence = placed.sequence;
+            p.tail.relocate(batch.base_offset, placed.ordinal);
+            self.track(placed.ordinal, id);
+        }
+        sequence
+    }
+
+    fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
+        let p = &mut cx.partitions[id];
+        cx.slots.acquire(p);
+        let dir = p.dir();
+        let current = &p.segments[p.segment_of(plan.segment)];
+        let durable = index_files::entries_below(current, &plan);
+        let write_index = plan.seal.is_some() || durable.0 >= INDEX_ENTRIES_BUFFERED;
+        if write_index && !current.index_loaded {
+            let steps = index_files::read_steps(&dir, current, cx.io.ids);
+            let job = Job::LoadIndex { id, segment: plan.segment };
+            return self.submit(job, steps, cx);
+        }
+        let large = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none();
+        let allocate = if large { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
+        let indexed = write_index.then_some(durable);
+        let syncfs = self.syncfs.begin();
+        let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
+        if syncfs {
+            strip_syncs(&mut steps);
+        }
+        let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
+        self.submit(Job::WriteBack { write, syncfs }, steps, cx);
+    }
+
+    pub(crate) fn handle_completion(
+        &mut self,
+        now: Now,
+        op: OpId,
+        result: IoResult,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<(), StorageError> {
+        let (job, opened) = self.jobs.remove(&op).expect("the operation is in flight");
+        cx.slots.bytes_at_device -= job.bytes_at_device();
+        match (job, result) {
+            (Job::LoadIndex { id, segment }, result) => {
+                if result.is_err() {
+                    cx.io.close(opened);
+                }
+                if let Some(p) = cx.partitions.get_mut(id) {
+                    apply_index_files(p, segment, &result.unwrap_or_default());
+                    self.queue.push_front(id);
+                }
+                cx.slots.release(id, cx.partitions, cx.removals);
+            }
+            (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
+            (Job::WriteBack { write, syncfs: true }, Ok(_)) => {
+                cx.slots.release_slot();
+                self.syncfs.ended(Some(write));
+            }
+            (Job::WriteBack { write, syncfs: false }, Ok(_)) => {
+                cx.slots.release_slot();
+                self.written_back(write, cx);
+            }
+            (Job::Syncfs { written }, Ok(_)) => {
+                self.syncfs.synced();
+                written.into_iter().for_each(|write| self.written_back(write, cx));
+            }
+            (Job::Finalize { id }, Ok(_)) => {
+                if let Some(p) = cx.partitions.get_mut(id) {
+                    p.has_dir = true;
+                }
+                cx.slots.release(id, cx.partitions, cx.removals);
+            }
+            (Job::Checkpoint { first_ordinal }, Ok(_)) => {
+                self.out_of_space = false;
+                self.checkpoint_written(first_ordinal, cx);
+            }
+        }
+        Ok(())
+    }
+
+    fn job_failed(
+        &mut self,
+        now: Now,
+        job: Job,
+        opened: Vec<FileId>,
+        error: &IoError,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<(), StorageError> {
+        if !is_retriable(error) {
+            return Err(StorageError::Io(error.clone()));
+        }
+        let is_path_taken = error.errno == EEXIST;
+        if !is_path_taken {
+            cx.io.log(LogLevel::Error, format!("{error} (is the disk full?); retrying"));
+        }
+        cx.io.close(opened);
+        self.out_of_space |= is_full(error);
+        self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
+        if let (true, Job::WriteBack { write: SegmentWrite { id, .. }, .. } | Job::Finalize { id }) =
+            (is_path_taken, &job)
+        {
+            cx.removals.dirs.cancel(*id);
+            let is_resolved = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_dir);
+            if self.foreign_dir.record_conflict(*id, now.monotonic, is_resolved) {
+                cx.io.log(
+                    LogLevel::Error,
+                    format!("{error}: the path exists and does not belong to this broker; move it away"),
+                );
+                // Let shutdown time out, as it does on a full disk.
+                self.out_of_space |= cx.slots.is_stopping;
+            }
+        }
+        match job {
+            Job::WriteBack { write, syncfs } => {
+                if syncfs {
+                    self.syncfs.ended(None);
+                }
+                cx.slots.release_slot();
+                self.requeue(write.id, error.step > 0, cx);
+            }
+            Job::Syncfs { written } => {
+                self.syncfs.synced();
+                written.into_iter().rev().for_each(|write| self.requeue(write.id, true, cx));
+            }
+            Job::Finalize { id } => {
+                Self::mark_partial_dir(id, error.step > 0, cx);
+                self.to_finalize.push_back(id);
+                cx.slots.release(id, cx.partitions, cx.removals);
+            }
+            Job::Checkpoint { first_ordinal } => {
+                self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
+            }
+            Job::LoadIndex { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
+    fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        Self::mark_partial_dir(id, has_begun, cx);
+        match has_begun {
+            true => self.queue.push_front(id),
+            false => self.queue.push_back(id),
+        }
+        JobSlots::unlock(id, cx.partitions, cx.removals);
+    }
+
+    /// Records that a failed job has already created the directory, which is its first step.
+    fn mark_partial_dir(id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        if let Some(p) = cx.partitions.get_mut(id) {
+            p.has_partial_dir |= has_begun && !p.has_dir;
+        }
+    }
+
+    /// Advances a partition's flush point after its write-back became durable.
+    fn written_back(&mut self, SegmentWrite { id, plan, indexed }: SegmentWrite, cx: &mut WriteBackContext<'_>) {
+        self.out_of_space = false;
+        JobSlots::unlock(id, cx.partitions, cx.removals);
+        let Some(p) = cx.partitions.get_mut(id) else { return };
+        let dirty = p.dirty_bytes();
+        apply_write_back(p, &plan, indexed);
+        if indexed != (0, 0) || plan.seal.is_some() {
+            cx.reads.index_written(id, plan.segment);
+        }
+        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
+        cx.tails.update_dirty(p);
+        cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
+        if let Pass::Flushing { target, .. } = self.pass {
+            let old = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
+            let stopping = self.stop != Shutdown::Running;
+            let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
+            if old || stopping || is_awaited || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+                self.queue.push_back(id);
+            }
+        }
+    }
+
+    fn begin_checkpoint(&mut self, target: u64, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        // The flushed offset only covers durable journal entries, so the checkpoint cannot be ahead of the journal.
+        let first_ordinal = Self::first_needed_ordinal(cx).min(target);
+        let generation = self.generation + 1;
+        for p in cx.partitions.iter_mut() {
+            p.compaction.checkpoint_begun(p.flushed.segment);
+        }
+        let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
+        let journal_end = (self.incarnation, cx.journal.durable_sequence());
+        let content = Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions }.to_bytes();
+        let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
+        let slot = Slot { version, generation, first_ordinal, incarnation, content };
+        let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
+        self.pass = Pass::Checkpointing;
+        self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
+    }
+
+    fn first_needed_ordinal(cx: &WriteBackContext<'_>) -> u64 {
+        let needed = cx.partitions.iter().filter_map(PartitionLog::oldest_needed_ordinal).min();
+        needed.unwrap_or(u64::MAX).min(cx.journal.newest_ordinal().unwrap_or(0))
+    }
+
+    fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
+        self.generation += 1;
+        cx.partitions.iter_mut().for_each(|p| p.compaction.checkpoint_written());
+        cx.journal.set_checkpoint_generation(self.generation);
+        cx.journal.release(first_ordinal);
+        while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
+            self.by_journal_file.pop_front();
+        }
+        let limit = cx.tails.limit as u64;
+        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
+        self.pass = Pass::Idle;
+    }
+
+    fn poll_shutdown(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        match self.stop {
+            Shutdown::Running | Shutdown::Done => {}
+            Shutdown::Draining => {
+                cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                if self.pass == Pass::Idle && cx.journal.is_idle() {
+                    self.begin_pass(cx);
+                    self.stop = Shutdown::LastPass;
+                }
+            }
+            Shutdown::LastPass => {
+                if self.pass == Pass::Idle {
+                    let unfinalized =
+                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id);
+                    self.to_finalize = unfinalized.collect();
+                    self.stop = Shutdown::Finalizing;
+                }
+            }
+            Shutdown::Finalizing => self.finalize_segments(status, cx),
+            Shutdown::Closing => {
+                if cx.journal.close(now.monotonic, status.metadata_offset, cx.io.ids, cx.io.actions) {
+                    self.stop = Shutdown::Done;
+                }
+            }
+        }
+    }
+
+    /// Writes the last partial block of each active segment and truncates the files to their exact length, so that
+    /// external tools can read them. Recovery still takes these bytes from the journal.
+    fn finalize_segments(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        while cx.slots.has_capacity() {
+            let Some(id) = self.to_finalize.pop_front() else { break };
+            let Some(p) = cx.partitions.get_mut(id) else { continue };
+            let dir = p.dir();
+            if p.busy || cx.removals.dirs.contains(&dir) {
+                self.to_finalize.push_back(id);
+                break;
+            }
+            cx.slots.acquire(p);
+            let active = p.active();
+            if !active.index_loaded {
+                let job = Job::LoadIndex { id, segment: active.base_offset };
+                let steps = index_files::read_steps(&dir, active, cx.io.ids);
+                self.to_finalize.push_back(id);
+                self.submit(job, steps, cx);
+                continue;
+            }
+            let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
+            self.submit(Job::Finalize { id }, steps, cx);
+        }
+        let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
+        if is_written && status.may_close && cx.removals.is_idle() {
+            self.stop = Shutdown::Closing;
+        }
+    }
+}
+
+/// Returns whether the partition has a closed segment that is not sealed and that the cleaner's round covers.
+fn cleaner_awaits_seal(p: &PartitionLog) -> bool {
+    p.flushed.segment < p.compaction.round_end.min(p.active().base_offset)
+}
+
+/// Returns whether a failed operation may succeed later.
+pub(crate) fn is_retriable(error: &IoError) -> bool {
+    is_transient(error) || error.errno == EEXIST
+}

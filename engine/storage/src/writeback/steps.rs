@@ -1,0 +1,234 @@
+//! File operations of write-back, ordered for crash safety.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
+use corelog_base::types::Offset;
+use corelog_wire::buffer::{ALIGN, AlignedBuf};
+use smallvec::smallvec;
+
+use crate::log::aborted;
+use crate::log::index::{OffsetEntry, SegmentIndex};
+use crate::log::index_files::{self, NewEntries};
+use crate::log::partition_log::{PartitionLog, WriteBackPlan};
+use crate::log::producer_snapshot::{self, ProducerEntry};
+use crate::log::segment::Segment;
+use crate::{FlushPoint, paths};
+
+/// Preallocation doubles a segment file, by at most this much at a time.
+const ALLOCATION_BYTES: u64 = 64 << 20;
+/// Minimum free space for preallocation.
+const ALLOCATION_FREE_BYTES_MIN: u64 = 16 * ALLOCATION_BYTES;
+
+/// Returns the preallocated size of a file holding `len` bytes.
+fn allocation(len: u64) -> u64 {
+    if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
+}
+
+/// Returns the size to preallocate before `plan`, if the file should grow.
+pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, free_bytes: u64, block: usize) -> Option<u64> {
+    let target = allocation(plan.to);
+    let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
+    (target > allocation(plan.from) && free_bytes >= ALLOCATION_FREE_BYTES_MIN).then(|| target.min(limit))
+}
+
+/// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
+/// them when sealing), and `allocate` the size to preallocate.
+pub fn write_back_steps(
+    p: &PartitionLog,
+    plan: &WriteBackPlan,
+    indexed: Option<(usize, usize)>,
+    allocate: Option<u64>,
+    ids: &mut Ids,
+) -> Vec<Step> {
+    let dir = p.dir();
+    let mut steps = Vec::with_capacity(12);
+    if !p.has_dir {
+        create_dir(p, &dir, ids, &mut steps);
+    }
+    let file = ids.file();
+    // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
+    let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
+    steps.push(Step::Open { file, path: paths::file(&dir, plan.segment, "log"), mode });
+    if plan.from == 0 {
+        steps.push(Step::SyncDir { path: dir.clone() });
+    }
+    steps.extend(allocate.map(|len| Step::Allocate { file, len }));
+    let mut data = Buffers::new();
+    // Small writes use `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
+    let durable = plan.seal.is_none() && plan.to > plan.from && plan.to - plan.from <= WRITE_PIECE_BYTES;
+    if plan.to > plan.from {
+        p.tail.slices(plan.segment, plan.from, plan.to, &mut data);
+        steps.push(Step::Write { file, offset: plan.from, data, durable });
+    }
+    steps.extend(plan.seal.map(|len| Step::SetLen { file, len }));
+    if !durable {
+        steps.push(Step::Sync { file });
+    }
+    steps.push(Step::Close { file });
+    append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
+    if let Some(count) = indexed {
+        let current = &p.segments[p.segment_of(plan.segment)];
+        let new = NewEntries { index: &current.index, count, existing: current.index_written };
+        index_files::write_steps(&dir, current.base_offset, new, plan.seal.is_some(), ids, &mut steps);
+    }
+    if plan.seal.is_some() {
+        let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
+        write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+        let producers = producer_snapshot::producers_at(p, plan.after.offset);
+        write_producer_snapshot(&dir, plan.after.offset, &producers, ids, &mut steps);
+        steps.push(Step::SyncDir { path: dir });
+    }
+    steps
+}
+
+/// Adds the steps that make the flushed segment's transaction index durable for the markers below `end`.
+fn append_aborted(p: &PartitionLog, dir: &str, end: Offset, ids: &mut Ids, steps: &mut Vec<Step>) {
+    if p.unflushed_aborted(end).next().is_none() {
+        return;
+    }
+    let existing = p.segments[p.segment_of(p.flushed.segment)].aborted;
+    let path = paths::file(dir, p.flushed.segment, aborted::EXTENSION);
+    steps.extend(aborted::write_steps(path, existing, p.unflushed_aborted(end), ids));
+    if existing.count == 0 {
+        steps.push(Step::SyncDir { path: String::from(dir) });
+    }
+}
+
+/// The steps that remove the files of segments.
+pub fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
+    let dir = p.dir();
+    let files = ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"];
+    let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&dir, s.base_offset, extension) };
+    deleted.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
+}
+
+/// Updates the log after `plan` became durable and `indexed` entries were written.
+pub fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (usize, usize)) {
+    p.has_dir = true;
+    let at = p.segment_of(plan.segment);
+    let aborted = p.segments[at].aborted.extended(p.unflushed_aborted(plan.after.offset));
+    p.written_back(plan.after);
+    let segment = &mut p.segments[at];
+    segment.aborted_unflushed -= aborted.count - segment.aborted.count;
+    segment.aborted = aborted;
+    segment.index.drop_written(indexed.0, indexed.1);
+    segment.index_written = (segment.index_written.0 + indexed.0, segment.index_written.1 + indexed.1);
+    if plan.seal.is_some() {
+        assert!(segment.index.memory() == 0, "the whole index of a sealed segment is in its files");
+        segment.index = SegmentIndex::default();
+        segment.index_loaded = false;
+    }
+}
+
+/// Reconciles the flushed segment's in-memory index with the contents of its index files.
+pub fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files: &[Bytes]) {
+    let FlushPoint { segment, offset, offset_position, .. } = p.flushed;
+    assert!(segment == base_offset, "only the flushed segment is partly written");
+    let at = p.segment_of(base_offset);
+    let segment = &mut p.segments[at];
+    let position = u32::try_from(offset_position).unwrap_or(u32::MAX);
+    let end = OffsetEntry { relative_offset: segment.relative(offset), position };
+    segment.index_written = segment.index.resume_after(&SegmentIndex::from_files(files, offset_position), end);
+    segment.index_loaded = true;
+}
+
+/// Returns the shutdown steps that complete the active segment, its indexes, the epoch file and the producer snapshot.
+pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if !p.has_dir {
+        create_dir(p, dir, ids, &mut steps);
+    }
+    let active = p.active();
+    assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
+    let file = ids.file();
+    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode: OpenMode::WRITE });
+    let from = p.flushed.position;
+    if active.len > from {
+        let mut pieces = Vec::new();
+        p.tail.slices(active.base_offset, from, active.len, &mut pieces);
+        let len = (active.len - from) as usize;
+        let mut data = AlignedBuf::with_capacity_and_align(len.next_multiple_of(block), block.max(ALIGN));
+        pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+        data.pad_with_zeros_to(len.next_multiple_of(block));
+        steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
+    }
+    steps.push(Step::SetLen { file, len: active.len });
+    steps.push(Step::Sync { file });
+    steps.push(Step::Close { file });
+    let count = (active.index.offsets_from(0).len(), active.index.times_from(0).len());
+    let new = NewEntries { index: &active.index, count, existing: active.index_written };
+    index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
+    append_aborted(p, dir, p.log_end, ids, &mut steps);
+    let epochs = p.epochs.to_checkpoint_file(p.log_end);
+    write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+    write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
+    // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
+    // startup.
+    strip_syncs(&mut steps);
+    steps
+}
+
+/// Removes all syncs from `steps`.
+pub fn strip_syncs(steps: &mut Vec<Step>) {
+    steps.retain(|step| !matches!(step, Step::Sync { .. } | Step::SyncDir { .. }));
+    for step in steps {
+        if let Step::Write { durable, .. } = step {
+            *durable = false;
+        }
+    }
+}
+
+fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
+    // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
+    steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
+    steps.push(Step::SyncDir { path: paths::topics(p.log_dir) });
+    let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
+    write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
+}
+
+pub fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let file = ids.file();
+    let len = content.len() as u64;
+    steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
+    steps.push(Step::SetLen { file, len });
+    steps.push(Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false });
+    steps.push(Step::Sync { file });
+    steps.push(Step::Close { file });
+}
+
+/// Adds the steps that write a producer snapshot, unless there are no producers.
+pub(crate) fn write_producer_snapshot(
+    dir: &str,
+    offset: Offset,
+    producers: &[ProducerEntry],
+    ids: &mut Ids,
+    steps: &mut Vec<Step>,
+) {
+    if !producers.is_empty() {
+        write_small_file(paths::file(dir, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preallocation_doubles_then_grows_linearly() {
+        for (len, expected) in [
+            (0, 0),
+            (1, 1),
+            (300 << 10, 512 << 10),
+            (33 << 20, 64 << 20),
+            (ALLOCATION_BYTES, ALLOCATION_BYTES),
+            (ALLOCATION_BYTES + 1, 2 * ALLOCATION_BYTES),
+        ] {
+            assert_eq!(allocation(len), expected, "{len}");
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! A shard's view of the cluster metadata, and the node's metadata log.
+//!
+//! On a standalone node, the metadata shard owns the [`MetadataLog`]. In a cluster the control plane owns it, and the
+//! metadata shard sends its requests there.
+
+mod log;
+pub(crate) mod partition_changes;
+mod stored;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::io::{Action, IoError, OpId};
+use corelog_base::types::{Instant, Now};
+use corelog_metadata::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation};
+use corelog_metadata::limits::UNCOMMITTED_BYTES_MAX;
+use corelog_metadata::quorum::{Committed, PersistedError, ProposalId, ProposeError, RecoverError};
+use corelog_metadata::{ApplyError, BrokerImage, MetadataDelta, MetadataImage, MetadataRecord, encoding, snapshot};
+use corelog_storage::ab_file::Kind;
+use corelog_storage::journal::{EntryKind, JournalError};
+pub use log::{Applied, LogOptions, MetadataLog, Update};
+use rkyv::{Archive, Deserialize, Serialize};
+pub use stored::RecoveredLog;
+
+/// The snapshot file's magic and format version.
+pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 2, oldest: 1, name: "snapshot" };
+
+/// Bytes preallocated for each snapshot slot.
+pub const SNAPSHOT_RESERVED_BYTES: u64 = 1 << 20;
+
+/// Directory of the metadata log.
+pub const DIR: &str = corelog_storage::paths::METADATA;
+
+/// A fatal error while recovering or writing the metadata log.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum MetadataError {
+    #[error("unexpected journal entry of kind {0:?}")]
+    UnexpectedEntry(EntryKind),
+    #[error(transparent)]
+    InvalidEntry(#[from] PersistedError),
+    #[error(transparent)]
+    InvalidRecord(#[from] encoding::DecodeError),
+    #[error("invalid metadata snapshot: {0}")]
+    InvalidSnapshot(#[from] snapshot::SnapshotError),
+    #[error("the metadata snapshot is truncated")]
+    TruncatedSnapshot,
+    #[error(
+        "a metadata entry of {0} bytes does not fit into a journal file; use the same \
+         corelog.metadata.journal.file.bytes on all nodes"
+    )]
+    EntryTooLarge(usize),
+    #[error(transparent)]
+    Inconsistent(#[from] RecoverError),
+    #[error("cannot write the metadata snapshot: {0}")]
+    SnapshotWrite(IoError),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// Identifies this process among all that ever used its node id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LocalNode {
+    pub id: BrokerId,
+    pub directory_id: DirectoryId,
+    pub incarnation: Incarnation,
+}
+
+impl LocalNode {
+    /// Returns the latest broker registration of this data directory, from any incarnation.
+    pub fn last_registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
+        image.brokers().get(&self.id).filter(|broker| broker.directory_id == self.directory_id)
+    }
+
+    /// Returns the broker registration of this process.
+    pub(crate) fn registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
+        self.last_registration(image).filter(|broker| broker.incarnation == self.incarnation)
+    }
+
+    /// Returns whether the node id is registered to another data directory.
+    pub fn is_foreign_id(self, image: &MetadataImage) -> bool {
+        image.nodes().get(&self.id).is_some_and(|node| node.directory_id != self.directory_id)
+    }
+}
+
+/// A request to the active controller. Part of the peer protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Operation {
+    /// Appends an encoded batch of records.
+    Propose(Vec<u8>),
+    /// Completes once this node has applied everything that was acknowledged before, through any broker.
+    Barrier,
+    /// Fetches a [`QuorumStatus`].
+    DescribeQuorum,
+    AddVoter {
+        node: i32,
+        directory_id: [u8; 16],
+    },
+    RemoveVoter {
+        node: i32,
+        directory_id: [u8; 16],
+    },
+    UnregisterController {
+        node: i32,
+    },
+}
+
+impl Operation {
+    /// Returns the approximate memory held while the request is in flight.
+    fn weight(&self) -> usize {
+        128 + if let Self::Propose(batch) = self { batch.len() } else { 0 }
+    }
+}
+
+/// The quorum as seen by its leader. Part of the peer protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct QuorumStatus {
+    pub leader: i32,
+    pub term: u64,
+    pub committed: u64,
+    pub members: Vec<MemberStatus>,
+}
+
+/// One member in a [`QuorumStatus`].
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MemberStatus {
+    pub node: i32,
+    pub directory_id: [u8; 16],
+    pub is_voter: bool,
+    /// The last offset in its log.
+    pub replicated: u64,
+    /// Unix time of its last heartbeat, or -1.
+    pub last_seen_ms: i64,
+    /// Unix time of its last heartbeat with a complete log, or -1.
+    pub last_caught_up_ms: i64,
+    /// Host and port of its peer listener.
+    pub endpoint: Option<(String, u16)>,
+}
+
+/// Requests from the metadata shard to the control plane.
+#[derive(Debug, Default)]
+struct Requests {
+    last_id: u64,
+    unsent: Vec<(ProposalId, Operation)>,
+    /// The weight of each undecided request.
+    in_flight: BTreeMap<ProposalId, usize>,
+    bytes: usize,
+}
+
+enum Source {
+    /// The metadata shard of a standalone node owns the log.
+    Log(Box<MetadataLog>),
+    /// All other shards apply the entries that the owner sends.
+    Follower(Box<MetadataImage>),
+}
+
+/// A shard's view of the cluster metadata.
+pub struct Metadata {
+    local: LocalNode,
+    source: Source,
+    /// Present on the metadata shard of a cluster node.
+    requests: Option<Requests>,
+    /// The response to the latest [`Operation::DescribeQuorum`].
+    pub quorum_status: QuorumStatus,
+    /// While set, collects the accepted proposals for the audit log.
+    pub proposed: Option<Vec<Vec<MetadataRecord>>>,
+}
+
+impl Metadata {
+    /// Creates the view of the shard that owns the log.
+    pub fn owner(local: LocalNode, log: MetadataLog) -> Self {
+        Self {
+            local,
+            source: Source::Log(Box::new(log)),
+            requests: None,
+            quorum_status: QuorumStatus::default(),
+            proposed: None,
+        }
+    }
+
+    /// Creates the view of any other shard. With `may_request`, it sends proposals to the control plane.
+    pub fn follower(local: LocalNode, image: MetadataImage, may_request: bool) -> Self {
+        let (source, requests) = (Source::Follower(Box::new(image)), may_request.then(Requests::default));
+        Self { local, source, requests, quorum_status: QuorumStatus::default(), proposed: None }
+    }
+
+    /// Returns the image of all applied entries.
+    pub fn image(&self) -> &MetadataImage {
+        match &self.source {
+            Source::Log(log) => log.image(),
+            Source::Follower(image) => image,
+        }
+    }
+
+    /// Returns the epoch of this process's broker registration, once the image contains it. Until then, the shard
+    /// neither leads nor follows.
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.local.registration(self.image()).map(|broker| broker.epoch)
+    }
+
+    /// Applies the next entry sent by the owner of the log.
+    pub fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
+        let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
+        image.apply(entry.offset, entry.term, &entry.records)
+    }
+
+    /// Replaces the image with a newer snapshot.
+    pub fn replace_image(&mut self, new: &MetadataImage) -> MetadataDelta {
+        let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
+        let delta = new.delta_since(image);
+        (**image).clone_from(new);
+        delta
+    }
+
+    /// Returns the log if this shard owns it.
+    pub fn log(&self) -> Option<&MetadataLog> {
+        match &self.source {
+            Source::Log(log) => Some(log),
+            Source::Follower(_) => None,
+        }
+    }
+
+    fn log_mut(&mut self) -> Option<&mut MetadataLog> {
+        match &mut self.source {
+            Source::Log(log) => Some(log),
+            Source::Follower(_) => None,
+        }
+    }
+
+    /// Proposes records to apply atomically. The shard reports the outcome once all local shards have applied them.
+    ///
+    /// # Errors
+    /// Fails without effect if the records cannot be encoded, or too many proposals are in flight.
+    ///
+    /// # Panics
+    /// On any shard but the metadata shard.
+    pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
+        let id = match self.log_mut() {
+            Some(log) => log.propose(records),
+            None => self.request(Operation::Propose(encoding::encode(records).map_err(ProposeError::Unencodable)?)),
+        }?;
+        if let Some(proposed) = &mut self.proposed {
+            proposed.push(records.to_vec());
+        }
+        Ok(id)
+    }
+
+    /// Returns whether this is the metadata shard of a cluster node, so that [`Self::request`] may be called.
+    pub fn has_controller(&self) -> bool {
+        self.requests.is_some()
+    }
+
+    /// Sends a request to the active controller. It is decided like a proposal, at the latest by a timeout.
+    pub fn request(&mut self, operation: Operation) -> Result<ProposalId, ProposeError> {
+        let requests = self.requests.as_mut().expect("only the metadata shard sends requests");
+        let weight = operation.weight();
+        // There is at most one barrier in flight.
+        if requests.bytes + weight > UNCOMMITTED_BYTES_MAX && operation != Operation::Barrier {
+            return Err(ProposeError::Overloaded);
+        }
+        requests.last_id += 1;
+        let id = ProposalId(requests.last_id);
+        requests.bytes += weight;
+        requests.in_flight.insert(id, weight);
+        requests.unsent.push((id, operation));
+        Ok(id)
+    }
+
+    /// Returns the requests to send to the control plane.
+    pub fn take_requests(&mut self) -> Vec<(ProposalId, Operation)> {
+        self.requests.as_mut().map(|requests| core::mem::take(&mut requests.unsent)).unwrap_or_default()
+    }
+
+    /// Stores the status in a response and releases the memory charged to its request.
+    pub fn handle_decided(&mut self, id: ProposalId, status: Option<Box<QuorumStatus>>) {
+        if let Some(status) = status {
+            self.quorum_status = *status;
+        }
+        if let Some(requests) = &mut self.requests {
+            requests.bytes -= requests.in_flight.remove(&id).expect("a request is decided once");
+        }
+    }
+
+    /// Returns the next entry that the local log has applied.
+    pub fn poll_applied(&mut self) -> Option<Applied> {
+        match self.log_mut()?.poll_update()? {
+            Update::Entry(applied) => Some(applied),
+            Update::Image(_) => panic!("a standalone node receives no snapshots"),
+        }
+    }
+
+    /// Returns whether entries or proposals are waiting for [`Self::poll`] and [`Self::poll_applied`].
+    pub fn has_work(&self) -> bool {
+        self.log().is_some_and(MetadataLog::has_work)
+    }
+
+    /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        if let Some(log) = self.log_mut() {
+            log.poll(now, actions);
+        }
+    }
+
+    /// Handles the completion of one of the log's operations.
+    pub fn handle_completion(&mut self, op: OpId, result: &Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
+        self.log_mut().expect("only the owner of the log writes to it").handle_completion(op, result, actions);
+    }
+
+    /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
+    pub fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
+        self.log_mut().is_none_or(|log| log.close(now, actions))
+    }
+
+    /// Returns the next timer deadline.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match &self.requests {
+            Some(requests) => (!requests.unsent.is_empty()).then_some(Instant::ZERO),
+            None => self.log().and_then(MetadataLog::next_deadline),
+        }
+    }
+}

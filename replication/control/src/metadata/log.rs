@@ -1,0 +1,559 @@
+//! The node's metadata log: persists the Raft quorum in its own journal and maintains the metadata image.
+//!
+//! Invariants:
+//! - Entries are written with `fsync` durability, and are committed and applied only once durable.
+//! - In a cluster, an entry is passed on to the shards only after a commit offset that covers it is durable. Recovery
+//!   therefore restores an image that has no uncommitted entries and is at least as new as any shard's state.
+//! - A snapshot is taken only while no journal write is in flight, and replaces all earlier writes.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use bytes::Bytes;
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, is_transient};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ShardId};
+use corelog_metadata::encoding::{self, EncodeError};
+use corelog_metadata::ids::{ClusterId, MetadataOffset};
+use corelog_metadata::quorum::{
+    Committed, HardState, LogEntry, Membership, ProposalId, ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered,
+    Snapshot, SnapshotMeta,
+};
+use corelog_metadata::{ApplyError, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot};
+use corelog_storage::ab_file::Slot;
+use corelog_storage::journal::{Durability, EntryKind, Journal, NewEntry};
+
+use super::partition_changes::PartitionChanges;
+use super::stored::{RecoveredLog, encode_snapshot};
+use super::{DIR, LocalNode, MetadataError, SNAPSHOT};
+
+/// Delay before retrying a failed snapshot.
+const SNAPSHOT_RETRY: Micros = Micros::from_secs(1);
+
+/// Upper bound on an entry's framing, in bytes.
+const ENTRY_OVERHEAD: usize = 64;
+
+/// An entry of the metadata log that was applied to the image.
+#[derive(Debug)]
+pub struct Applied {
+    /// The resulting changes. A rejected entry changes nothing.
+    pub delta: Result<MetadataDelta, ApplyError>,
+    pub entry: Committed,
+    /// In a cluster, this replaces the partition changes of `delta`.
+    pub(crate) partitions: PartitionChanges,
+}
+
+/// A change of the image.
+#[derive(Debug)]
+pub enum Update {
+    Entry(Applied),
+    /// A snapshot from the leader replaced the image.
+    Image(Arc<MetadataImage>),
+}
+
+impl Update {
+    pub(crate) fn offset(&self) -> MetadataOffset {
+        match self {
+            Self::Entry(applied) => applied.entry.offset,
+            Self::Image(image) => image.offset(),
+        }
+    }
+}
+
+/// The identity and environment of a [`MetadataLog`].
+#[derive(Clone, Copy, Debug)]
+pub struct LogOptions {
+    pub local: LocalNode,
+    /// `None` on a standalone node.
+    pub cluster_id: Option<ClusterId>,
+    /// The mesh endpoint that performs the I/O.
+    pub owner: ShardId,
+    pub seed: u64,
+    pub election_timeout: Micros,
+}
+
+/// State that waits for room in the journal, in the order in which it must become durable.
+#[derive(Debug)]
+enum Write {
+    HardState(HardState),
+    /// Raises the stored commit offset.
+    Commit(MetadataOffset),
+    Snapshot(Snapshot),
+    Entry(LogEntry),
+    /// The end of a `Ready`.
+    End(ReadyNumber),
+}
+
+/// The consequence of a journal commit becoming durable.
+#[derive(Clone, Copy, Debug)]
+enum Durable {
+    Ready(ReadyNumber),
+    Commit(MetadataOffset),
+}
+
+/// A snapshot being written.
+#[derive(Debug)]
+struct SnapshotInFlight {
+    stage: SnapshotStage,
+    slot: Slot,
+    meta: SnapshotMeta,
+    /// It came from the leader. Later writes depend on it, so they wait.
+    is_install: bool,
+}
+
+#[derive(Debug)]
+enum SnapshotStage {
+    Writing {
+        op: OpId,
+        file: Option<FileId>,
+    },
+    /// Waiting to write. A retry uses the same slot, since the other holds the only valid snapshot. If there is no
+    /// deadline, the next poll sets it.
+    Waiting {
+        until: Option<Instant>,
+    },
+}
+
+/// Size of the proposals not yet appended to the journal.
+#[derive(Clone, Copy, Debug, Default)]
+struct Proposed {
+    count: usize,
+    bytes: usize,
+    largest: usize,
+}
+
+/// The quorum with its journal and image.
+pub struct MetadataLog {
+    options: LogOptions,
+    /// Persistence and applying entries are this type's responsibility; messages and time are the caller's.
+    pub quorum: Quorum,
+    image: MetadataImage,
+    journal: Journal,
+    ids: Ids,
+    unwritten: VecDeque<Write>,
+    proposed: Proposed,
+    has_new_proposal: bool,
+    /// The last hard state in the journal.
+    hard_state: Option<HardState>,
+    /// The entries in the journal that follow the image.
+    unapplied: VecDeque<LogEntry>,
+    /// The journal sequence of the last write.
+    sequence: u64,
+    persisting: VecDeque<(Durable, u64)>,
+    /// The highest commit offset that is queued or stored.
+    queued_commit: MetadataOffset,
+    durable_commit: MetadataOffset,
+    /// Generation and offset of the newest snapshot, which may be in flight.
+    generation: u64,
+    snapshot_offset: MetadataOffset,
+    /// The first journal file that the newest snapshot needs. Initially the last file of the previous incarnation.
+    first_ordinal: u64,
+    is_snapshot_requested: bool,
+    snapshot: Option<SnapshotInFlight>,
+    /// Closes the file of a snapshot that failed.
+    closing: Option<OpId>,
+    updates: VecDeque<Update>,
+    /// The offset and term of this leader's last proposal that changes a node.
+    node_change: (MetadataOffset, u64),
+    is_retiring: bool,
+}
+
+impl MetadataLog {
+    /// Restores the log and applies the entries that are known to be committed. Writes nothing until [`Self::poll`].
+    pub fn recover(options: LogOptions, log: RecoveredLog, mut journal: Journal) -> Result<Self, MetadataError> {
+        let snapshot = log.snapshot_meta();
+        let RecoveredLog { image, membership, hard_state, entries, generation, .. } = log;
+        journal.set_checkpoint_generation(generation);
+        let config = QuorumConfig {
+            cluster_id: options.cluster_id.unwrap_or(ClusterId::ZERO),
+            node_id: options.local.id,
+            seed: options.seed,
+            election_timeout: core::time::Duration::from_micros(options.election_timeout.0),
+            membership,
+            // Decided once the committed entries are applied.
+            may_campaign: false,
+        };
+        let quorum = Quorum::open(config, Recovered { hard_state, entries: entries.clone(), snapshot })?;
+        let mut log = Self {
+            options,
+            quorum,
+            ids: Ids::owned_by(options.owner, OpOwner::Metadata),
+            unwritten: VecDeque::new(),
+            proposed: Proposed::default(),
+            has_new_proposal: false,
+            hard_state,
+            unapplied: entries.into_iter().filter(|entry| entry.offset > image.offset()).collect(),
+            sequence: journal.durable_sequence(),
+            persisting: VecDeque::new(),
+            queued_commit: MetadataOffset(0),
+            durable_commit: MetadataOffset(0),
+            generation,
+            snapshot_offset: image.offset(),
+            first_ordinal: journal.next_ordinal().saturating_sub(1),
+            is_snapshot_requested: false,
+            snapshot: None,
+            closing: None,
+            updates: VecDeque::new(),
+            node_change: (MetadataOffset(0), 0),
+            is_retiring: false,
+            image,
+            journal,
+        };
+        while log.apply_committed() {
+            log.discard_updates();
+        }
+        log.update_candidacy();
+        Ok(log)
+    }
+
+    /// Makes this node the only voter of a new quorum that starts from the image. The other members become learners.
+    /// The change is durable once the log has been polled until it is idle.
+    pub fn force_new_quorum(self) -> Result<Self, MetadataError> {
+        let Self { options, quorum, mut image, journal, generation, .. } = self;
+        image.skip_lost_history(quorum.term());
+        let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
+        let membership = quorum.membership().with_sole_voter(options.local.id);
+        let snapshot = Snapshot { meta, membership: membership.clone(), data: snapshot::to_bytes(&image).into() };
+        let hard_state = Some(HardState { term: meta.term, vote: 0, committed: meta.offset });
+        let log = RecoveredLog { image, membership, hard_state, generation, ..RecoveredLog::default() };
+        let mut log = Self::recover(options, log, journal)?;
+        log.unwritten.push_back(Write::Snapshot(snapshot));
+        Ok(log)
+    }
+
+    /// Returns the image of all applied entries. In a cluster, it may be ahead of [`Self::poll_update`].
+    pub fn image(&self) -> &MetadataImage {
+        &self.image
+    }
+
+    pub fn local(&self) -> LocalNode {
+        self.options.local
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Requests a snapshot that releases the journal files of earlier incarnations.
+    pub fn request_snapshot(&mut self) {
+        self.is_snapshot_requested = true;
+    }
+
+    /// Stops this node from starting elections, before it shuts down.
+    pub(crate) fn retire(&mut self) {
+        self.is_retiring = true;
+        self.update_candidacy();
+    }
+
+    fn update_candidacy(&mut self) {
+        self.quorum.set_may_campaign(!self.is_retiring && !self.options.local.is_foreign_id(&self.image));
+    }
+
+    /// Proposes records if this node is the leader and the journal has room.
+    pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
+        let len = encoding::encode(records).map_err(ProposeError::Unencodable)?.len() + ENTRY_OVERHEAD;
+        if len > self.journal.geometry().payload_max() {
+            return Err(ProposeError::Unencodable(EncodeError::TooLarge));
+        }
+        let Proposed { count, bytes, largest } = self.proposed;
+        let proposed = Proposed { count: count + 1, bytes: bytes + len, largest: largest.max(len) };
+        if !self.journal.has_capacity_for(proposed.count, proposed.bytes, proposed.largest) {
+            return Err(ProposeError::Overloaded);
+        }
+        let id = self.quorum.propose(records)?;
+        self.proposed = proposed;
+        self.has_new_proposal = true;
+        if records
+            .iter()
+            .any(|it| matches!(it, MetadataRecord::RegisterNode(_) | MetadataRecord::UnregisterNode { .. }))
+        {
+            self.node_change = (self.quorum.last(), self.quorum.term());
+        }
+        Ok(id)
+    }
+
+    /// Returns whether a proposal in flight changes a node. Node records replace the whole registration, so one that
+    /// is derived from the current image would undo that change.
+    pub(crate) fn has_unapplied_node_change(&self) -> bool {
+        self.node_change.1 == self.quorum.term() && self.node_change.0 > self.image.offset()
+    }
+
+    /// Returns the next change of the image that the shards may see.
+    pub(crate) fn poll_update(&mut self) -> Option<Update> {
+        let is_standalone = self.options.cluster_id.is_none();
+        self.updates.pop_front_if(|update| is_standalone || update.offset() <= self.durable_commit)
+    }
+
+    /// Drops the updates during recovery, which builds the shards from the image.
+    pub fn discard_updates(&mut self) {
+        self.updates.clear();
+    }
+
+    /// Returns whether there are new proposals or unreported updates.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_new_proposal || !self.updates.is_empty()
+    }
+
+    /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        self.has_new_proposal = false;
+        loop {
+            while let Some(ready) = self.quorum.poll_ready() {
+                self.unwritten.extend(ready.hard_state.map(Write::HardState));
+                self.unwritten.extend(ready.snapshot.map(Write::Snapshot));
+                self.unwritten.extend(ready.entries.into_iter().map(Write::Entry));
+                self.unwritten.push_back(Write::End(ready.number));
+            }
+            if self.options.cluster_id.is_some() && self.image.offset() > self.queued_commit {
+                self.queued_commit = self.image.offset();
+                self.unwritten.push_back(Write::Commit(self.queued_commit));
+            }
+            if let Err(error) = self.write() {
+                return actions.push(Action::Fatal { message: format!("{error}") });
+            }
+            self.journal.submit_pending(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+            let durable = self.journal.durable_sequence();
+            while let Some((reached, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
+                match reached {
+                    Durable::Ready(number) => self.quorum.persisted(number),
+                    Durable::Commit(offset) => self.durable_commit = offset,
+                }
+            }
+            if !self.apply_committed() && !self.quorum.has_ready() {
+                break;
+            }
+        }
+        self.poll_snapshot(now, actions);
+        self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+    }
+
+    /// Applies a received snapshot and the newly committed entries. Returns whether the image changed.
+    fn apply_committed(&mut self) -> bool {
+        let before = self.image.offset();
+        if let Some(image) = self.quorum.take_image() {
+            self.image = image;
+            self.updates.push_back(Update::Image(Arc::new(self.image.clone())));
+            self.update_candidacy();
+        }
+        for entry in self.quorum.take_committed() {
+            let mut delta = self.image.apply(entry.offset, entry.term, &entry.records);
+            let mut partitions = PartitionChanges::default();
+            // The control plane needs no topics, and holding them would make the next change copy them.
+            if let (Ok(delta), Some(_)) = (&mut delta, self.options.cluster_id) {
+                partitions = PartitionChanges::of(delta);
+                delta.changes.retain(|change| matches!(change, MetadataChange::BrokerRegistered(_)));
+            }
+            self.updates.push_back(Update::Entry(Applied { delta, entry, partitions }));
+        }
+        if self.image.offset() == before {
+            return false;
+        }
+        while self.unapplied.pop_front_if(|entry| entry.offset <= self.image.offset()).is_some() {}
+        self.update_candidacy();
+        true
+    }
+
+    /// Moves queued writes to the journal until it is full or a snapshot must come first.
+    fn write(&mut self) -> Result<(), MetadataError> {
+        if self.snapshot.is_none() && self.is_snapshot_due() {
+            if self.journal.durable_sequence() < self.sequence {
+                return Ok(());
+            }
+            let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
+            self.begin_snapshot(meta, &self.quorum.membership().clone(), &snapshot::to_bytes(&self.image), false);
+        }
+        while self.unwritten.front().is_some_and(|write| self.can_write(write)) {
+            match self.unwritten.pop_front().expect("checked above") {
+                Write::HardState(hard_state) => self.write_hard_state(hard_state),
+                Write::Commit(committed) => {
+                    let stored = self.hard_state.expect("committed entries follow a hard state");
+                    self.write_hard_state(HardState { committed, ..stored });
+                    self.persisting.push_back((Durable::Commit(committed), self.sequence));
+                }
+                Write::Snapshot(Snapshot { meta, membership, data }) => {
+                    self.unapplied.clear();
+                    self.begin_snapshot(meta, &membership, &data, true);
+                }
+                Write::Entry(entry) => {
+                    let bytes = entry.to_bytes();
+                    if bytes.len() > self.journal.geometry().payload_max() {
+                        return Err(MetadataError::EntryTooLarge(bytes.len()));
+                    }
+                    self.append(EntryKind::RaftEntries, &bytes);
+                    self.unapplied.truncate(self.unapplied.partition_point(|kept| kept.offset < entry.offset));
+                    self.unapplied.push_back(entry);
+                }
+                Write::End(number) => self.persisting.push_back((Durable::Ready(number), self.sequence)),
+            }
+        }
+        if self.unwritten.is_empty() {
+            self.proposed = Proposed::default();
+        }
+        Ok(())
+    }
+
+    fn can_write(&self, write: &Write) -> bool {
+        if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_install) {
+            return false;
+        }
+        match write {
+            Write::HardState(_) | Write::Commit(_) => self.journal.has_reserve(HardState::BYTES),
+            Write::Snapshot(_) => self.snapshot.is_none() && self.journal.durable_sequence() >= self.sequence,
+            Write::Entry(entry) => {
+                let len = (entry.payload.len() + ENTRY_OVERHEAD).min(self.journal.geometry().payload_max());
+                // A leader has checked the capacity when it accepted the proposal.
+                if self.quorum.is_leader() { self.journal.has_reserve(len) } else { self.journal.has_capacity(len) }
+            }
+            Write::End(_) => true,
+        }
+    }
+
+    fn write_hard_state(&mut self, mut hard_state: HardState) {
+        hard_state.committed = hard_state.committed.max(self.hard_state.unwrap_or_default().committed);
+        self.append(EntryKind::RaftHardState, &hard_state.to_bytes());
+        self.hard_state = Some(hard_state);
+    }
+
+    fn append(&mut self, kind: EntryKind, payload: &[u8]) {
+        let entry = NewEntry {
+            kind,
+            level: Durability::Fsync,
+            topic_id: [0; 16],
+            partition: 0,
+            leader_epoch: LeaderEpoch(0),
+            base_offset: Offset(0),
+            last_offset: Offset(0),
+            segment_base_offset: Offset(0),
+            payload_crc: crc32c::crc32c(payload),
+        };
+        self.sequence = self.journal.append(entry, &[payload]).sequence;
+    }
+
+    fn is_snapshot_due(&self) -> bool {
+        let (used, max) = (self.journal.files_in_use(), self.journal.geometry().files_max);
+        // A snapshot releases the files before the newest one.
+        let can_release = self.journal.newest_ordinal() > Some(self.first_ordinal) && used >= 2;
+        let needs_files =
+            can_release && (used * 2 > max || self.is_snapshot_requested || self.journal.is_low_on_files());
+        let needs_compaction = self.quorum.snapshot_due() && self.image.offset() > self.snapshot_offset;
+        (needs_files || needs_compaction) && self.hard_state.is_some() && self.image.offset() >= self.snapshot_offset
+    }
+
+    /// Captures the state in the journal, which must be durable. [`Self::poll_snapshot`] writes it.
+    fn begin_snapshot(&mut self, meta: SnapshotMeta, membership: &Membership, image: &[u8], is_install: bool) {
+        let hard_state = self.hard_state.as_mut().expect("a snapshot follows a hard state");
+        hard_state.committed = hard_state.committed.max(meta.offset);
+        let content = encode_snapshot(self.sequence, *hard_state, membership, self.unapplied.iter(), image);
+        self.generation += 1;
+        self.is_snapshot_requested = false;
+        self.snapshot_offset = meta.offset;
+        self.first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
+        let slot = Slot {
+            version: SNAPSHOT.version,
+            generation: self.generation,
+            first_ordinal: self.first_ordinal,
+            incarnation: self.options.local.incarnation.0,
+            content,
+        };
+        let stage = SnapshotStage::Waiting { until: Some(Instant::ZERO) };
+        self.snapshot = Some(SnapshotInFlight { stage, slot, meta, is_install });
+    }
+
+    fn poll_snapshot(&mut self, now: Now, actions: &mut Vec<Action>) {
+        if let Some(snapshot) = &mut self.snapshot
+            && let SnapshotStage::Waiting { until } = &mut snapshot.stage
+            && now.monotonic >= *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY)
+        {
+            let op = self.ids.op();
+            let steps = SNAPSHOT.write(DIR, &snapshot.slot, self.journal.geometry().block, &mut self.ids);
+            let file = steps.iter().find_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
+            actions.push(Action::Io { op, steps: steps.into() });
+            snapshot.stage = SnapshotStage::Writing { op, file };
+        }
+    }
+
+    /// Serializes the image for the members that have fallen behind the start of the log.
+    pub(crate) fn provide_snapshot(&mut self) {
+        if self.quorum.snapshot_requested() {
+            let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
+            let (membership, data) = (self.quorum.membership().clone(), snapshot::to_bytes(&self.image).into());
+            self.quorum.provide_snapshot(Snapshot { meta, membership, data });
+        }
+    }
+
+    /// Handles the completion of one of the log's operations. Errors are fatal.
+    pub fn handle_completion(&mut self, op: OpId, result: &Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
+        if let Err(error) = self.try_complete(op, result, actions) {
+            actions.push(Action::Fatal { message: format!("{error}") });
+        }
+    }
+
+    fn try_complete(
+        &mut self,
+        op: OpId,
+        result: &Result<Vec<Bytes>, IoError>,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), MetadataError> {
+        let is_snapshot =
+            |s: &mut SnapshotInFlight| matches!(s.stage, SnapshotStage::Writing { op: writing, .. } if writing == op);
+        if self.closing.take_if(|closing| *closing == op).is_some() {
+            return Ok(());
+        }
+        let Some(snapshot) = self.snapshot.take_if(is_snapshot) else {
+            let is_known = self.journal.completed(op, result, &mut self.ids, actions)?;
+            assert!(is_known, "the metadata log tracks its operations");
+            return Ok(());
+        };
+        match result {
+            Ok(_) => {
+                self.journal.set_checkpoint_generation(self.generation);
+                self.journal.release(snapshot.slot.first_ordinal);
+                if !snapshot.is_install {
+                    self.quorum.compact(snapshot.meta);
+                }
+            }
+            Err(error) if is_transient(error) => {
+                let message = format!("cannot write the metadata snapshot (disk full?): {error}; retrying");
+                actions.push(Action::Log { level: LogLevel::Error, message });
+                if let SnapshotStage::Writing { file: Some(file), .. } = snapshot.stage
+                    && error.step > 0
+                {
+                    let op = self.ids.op();
+                    actions.push(Action::Io { op, steps: vec![Step::Close { file }].into() });
+                    self.closing = Some(op);
+                }
+                self.snapshot = Some(SnapshotInFlight { stage: SnapshotStage::Waiting { until: None }, ..snapshot });
+            }
+            Err(error) => return Err(MetadataError::SnapshotWrite(error.clone())),
+        }
+        Ok(())
+    }
+
+    /// Returns whether some state is not durable yet.
+    pub fn has_pending_writes(&self) -> bool {
+        !self.unwritten.is_empty() || !self.persisting.is_empty()
+    }
+
+    /// Returns whether no I/O is in flight. Ignores a snapshot that waits for disk space and the writes behind it,
+    /// none of which was acknowledged.
+    pub(crate) fn is_idle(&self) -> bool {
+        let no_snapshot_io = self.snapshot.as_ref().is_none_or(|s| matches!(s.stage, SnapshotStage::Waiting { .. }));
+        self.persisting.is_empty() && no_snapshot_io && self.closing.is_none() && self.journal.is_idle()
+    }
+
+    /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
+    pub(crate) fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
+        self.is_idle() && self.journal.close(now.monotonic, self.image.offset().0, &mut self.ids, actions)
+    }
+
+    /// Returns the next deadline of the journal or the snapshot.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let retry = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
+            SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
+            SnapshotStage::Writing { .. } => None,
+        });
+        [self.journal.next_deadline(), retry].into_iter().flatten().min()
+    }
+}

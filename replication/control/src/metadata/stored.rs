@@ -1,0 +1,162 @@
+//! The stored form of the metadata log: a snapshot, and the journal entries written after it.
+//!
+//! A snapshot holds the complete Raft state, so one atomic write replaces everything in the journal. Integers are
+//! little-endian. Version 1 holds only the image.
+//!
+//! ```text
+//! snapshot = u64 last journal sequence included, blob hard state, blob membership, u64 count, entry blobs, image
+//! blob     = u64 length, bytes
+//! ```
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::{Buf, BufMut, Bytes};
+use corelog_metadata::ids::{BrokerId, MetadataOffset};
+use corelog_metadata::quorum::{HardState, LogEntry, Membership, Role, SnapshotMeta};
+use corelog_metadata::{MetadataImage, snapshot};
+use corelog_storage::ab_file::Slot;
+use corelog_storage::journal::{EntryHeader, EntryKind};
+
+use super::MetadataError;
+
+/// Encodes a snapshot. `entries` are those that follow the serialized `image`.
+pub(super) fn encode_snapshot<'a>(
+    sequence: u64,
+    hard_state: HardState,
+    membership: &Membership,
+    entries: impl ExactSizeIterator<Item = &'a LogEntry>,
+    image: &[u8],
+) -> Bytes {
+    let put_blob = |out: &mut Vec<u8>, blob: &[u8]| {
+        out.put_u64_le(blob.len() as u64);
+        out.put_slice(blob);
+    };
+    let mut out = Vec::new();
+    out.put_u64_le(sequence);
+    put_blob(&mut out, &hard_state.to_bytes());
+    put_blob(&mut out, &membership.to_bytes());
+    out.put_u64_le(entries.len() as u64);
+    entries.for_each(|entry| put_blob(&mut out, &entry.to_bytes()));
+    out.put_slice(image);
+    out.into()
+}
+
+fn take_u64(bytes: &mut &[u8]) -> Result<u64, MetadataError> {
+    bytes.try_get_u64_le().map_err(|_| MetadataError::TruncatedSnapshot)
+}
+
+fn take_blob<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], MetadataError> {
+    let len = usize::try_from(take_u64(bytes)?).unwrap_or(usize::MAX);
+    bytes.split_off(..len).ok_or(MetadataError::TruncatedSnapshot)
+}
+
+/// Raft state collected from the snapshot and the journal scan.
+#[derive(Debug, Default)]
+pub struct RecoveredLog {
+    /// The image in the snapshot, or an empty one.
+    pub image: MetadataImage,
+    /// The membership that belongs to `image`.
+    pub(super) membership: Membership,
+    pub(super) hard_state: Option<HardState>,
+    pub(super) entries: Vec<LogEntry>,
+    /// The snapshot's generation, 0 without one.
+    pub(super) generation: u64,
+    /// Incarnation and sequence of the last journal commit that the snapshot includes.
+    pub(super) covered: (u64, u64),
+}
+
+impl RecoveredLog {
+    /// Starts from a snapshot, if there is one. `membership` applies unless the snapshot has its own.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is invalid.
+    pub fn new(slot: Option<&Slot>, membership: Membership) -> Result<Self, MetadataError> {
+        let mut log = Self { membership, ..Self::default() };
+        let Some(slot) = slot else { return Ok(log) };
+        let bytes = &mut &slot.content[..];
+        if slot.version > 1 {
+            log.covered = (slot.incarnation, take_u64(bytes)?);
+            log.hard_state = Some(HardState::from_bytes(take_blob(bytes)?)?);
+            log.membership = Membership::from_bytes(take_blob(bytes)?)?;
+            for _ in 0..take_u64(bytes)? {
+                log.entries.push(LogEntry::from_bytes(take_blob(bytes)?)?);
+            }
+        }
+        log.image = snapshot::from_bytes(bytes)?;
+        log.generation = slot.generation;
+        Ok(log)
+    }
+
+    /// Adds the next journal entry.
+    ///
+    /// # Errors
+    /// Fails if it is not a valid Raft entry or hard state.
+    pub fn add_entry(&mut self, header: &EntryHeader, payload: &[u8]) -> Result<(), MetadataError> {
+        match header.kind {
+            _ if (header.incarnation, header.sequence) <= self.covered => {}
+            EntryKind::RaftHardState => self.hard_state = Some(HardState::from_bytes(payload)?),
+            EntryKind::RaftEntries => {
+                let entry = LogEntry::from_bytes(payload)?;
+                // An entry replaces the log suffix starting at its offset.
+                let keep = self.entries.partition_point(|e| e.offset < entry.offset);
+                self.entries.truncate(keep);
+                self.entries.push(entry);
+            }
+            other => return Err(MetadataError::UnexpectedEntry(other)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn snapshot_meta(&self) -> Option<SnapshotMeta> {
+        (self.image.offset().0 > 0).then(|| SnapshotMeta { offset: self.image.offset(), term: self.image.term() })
+    }
+
+    /// Returns the newest membership in the log, and whether it is known to be committed.
+    pub fn last_membership(&self) -> (Membership, bool) {
+        let committed = self.hard_state.unwrap_or_default().committed;
+        let changed = |entry: &LogEntry| Some((entry.membership()?, entry.offset <= committed));
+        self.entries.iter().rev().find_map(changed).unwrap_or_else(|| (self.membership.clone(), true))
+    }
+
+    /// Marks the whole log as committed if `node` is the only voter, whose entries commit once they are durable.
+    ///
+    /// A node that joined must also be the only member, or the voter could be an earlier holder of its id.
+    pub fn commit_if_sole_voter(&mut self, node: BrokerId, has_joined: bool) {
+        let (membership, is_committed) = self.last_membership();
+        let is_sole = membership.with_role(Role::Voter).eq([node]) && (!has_joined || membership.members().eq([node]));
+        if is_committed && is_sole {
+            self.commit_all();
+        }
+    }
+
+    /// Marks the whole log as committed.
+    pub fn commit_all(&mut self) {
+        if let (Some(hard_state), Some(last)) = (&mut self.hard_state, self.entries.last()) {
+            hard_state.committed = hard_state.committed.max(last.offset);
+        }
+    }
+
+    /// For `--accept-loss`: drops the entries after the first gap and adjusts the hard state. Returns a warning if
+    /// anything changed.
+    pub fn truncate_at_gap(&mut self) -> Option<String> {
+        let snapshot = self.snapshot_meta();
+        let snapshot_offset = snapshot.map_or(MetadataOffset(0), |s| s.offset);
+        let first = self.entries.first().map_or(snapshot_offset, |e| e.offset).min(snapshot_offset.next());
+        let contiguous = (first.0..).zip(&self.entries).take_while(|(offset, entry)| entry.offset.0 == *offset).count();
+        let discarded = self.entries.split_off(contiguous).len();
+        let last = self.entries.last().map_or(snapshot_offset, |e| e.offset.max(snapshot_offset));
+        let term = self.entries.last().map_or(0, |e| e.term).max(snapshot.map_or(0, |s| s.term));
+        let before = self.hard_state;
+        self.hard_state = match before {
+            Some(known) => {
+                Some(HardState { term: known.term.max(term), committed: known.committed.min(last), ..known })
+            }
+            None if term > 0 => Some(HardState { term, vote: 0, committed: last }),
+            None => None,
+        };
+        (discarded > 0 || self.hard_state != before)
+            .then(|| format!("metadata log truncated at offset {last}; discarded {discarded} entries after a gap"))
+    }
+}

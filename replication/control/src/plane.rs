@@ -1,0 +1,745 @@
+//! The control plane of a cluster node: runs the metadata quorum and sends committed entries to the shards.
+//!
+//! Every node is a member of the quorum, as a voter or a learner. The Raft leader is also the active controller.
+//!
+//! Invariants:
+//! - Raft requests are sent only to, and responses accepted only from, the data directory that the local image lists
+//!   for a node id. A node that lost its disk thus neither votes nor acknowledges in place of its former self.
+//! - A node that is refused stops without deleting anything.
+//! - Without changes, the work per tick does not depend on the number of partitions.
+
+mod change_log;
+mod clock;
+mod connectivity;
+mod controller;
+mod fencing;
+mod links;
+mod member;
+mod operations;
+mod protocol;
+mod quorum_metrics;
+mod requests;
+mod sessions;
+mod shards;
+
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use change_log::ChangeLog;
+use clock::Clock;
+use connectivity::{Connectivity, Staleness};
+use controller::Controller;
+use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
+use corelog_base::ids::Ids;
+use corelog_base::io::{Action, LogLevel, Mark, OpId, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
+use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
+use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
+use corelog_metadata::ids::BrokerId;
+use corelog_metadata::quorum::{self, Membership, MessageError, Role, Transmit};
+use corelog_metadata::{MetadataChange, MetadataImage, MetadataRecord, encoding};
+use corelog_storage::repair_marker;
+use links::{Links, Route, Target};
+use member::{Member, Report};
+use operations::{Operations, Origin};
+use protocol::{Outcome, PeerMessage};
+use quorum_metrics::QuorumMetrics;
+use requests::{NO_RESPONSE, Requests};
+use shards::{Progress, Shards};
+
+use crate::message::ControlMessage;
+use crate::metadata::partition_changes::PartitionChanges;
+use crate::metadata::{MetadataLog, Operation, Update};
+
+/// The input of a [`ControlPlane`].
+pub type Event = corelog_base::io::Event<ControlMessage>;
+
+/// Marks a data directory that is an outdated copy. Without it, a second start would look like a regular restart.
+pub const STALE_MARKER: &str = "stale";
+/// The error for such a directory.
+pub const STALE_MESSAGE: &str = "stale data directory: the cluster has seen a newer copy of it, so it was \
+    restored from a backup or cloned; start this node with an empty data directory, and it will fetch its data from the \
+    other replicas";
+
+/// Time without a message from the leader after which the node searches for another one.
+const LEADER_SILENCE_MAX: Micros = Micros::from_secs(1);
+/// Time allowed for another voter to take over at shutdown.
+const HANDOVER_TIMEOUT: Micros = Micros::from_secs(1);
+/// Maximum passes over the components per iteration. Remaining work is left for the next tick.
+const ROUNDS_MAX: usize = 4;
+/// Maximum submissions in [`Node::isr_shrinks`]. The shards repeat further ones.
+const ISR_SHRINKS_MAX: usize = 64;
+
+/// The state that the control plane's components borrow while processing an event.
+struct Context<'a> {
+    /// The time on the control plane's [`Clock`].
+    now: Instant,
+    wall_ms: i64,
+    config: &'a BrokerConfig,
+    cluster: &'a ClusterConfig,
+    log: &'a mut MetadataLog,
+    links: &'a mut Links,
+    actions: &'a mut Vec<Action>,
+}
+
+impl Context<'_> {
+    fn send(&mut self, route: Route, message: PeerMessage) -> bool {
+        self.links.send(self.now, route, message, self.actions)
+    }
+
+    fn log(&mut self, level: LogLevel, message: String) {
+        self.actions.push(Action::Log { level, message });
+    }
+
+    fn session_timeout(&self) -> Micros {
+        self.config.replication.session_timeout()
+    }
+
+    /// Returns a route to `node`, preferably to its registered data directory. With `is_strict`, only to that.
+    fn route(&self, node: BrokerId, is_strict: bool) -> Option<Route> {
+        if node == self.log.local().id {
+            return Some(Route::Local);
+        }
+        let registered =
+            self.log.image().nodes().get(&node).and_then(|it| self.links.find(node, Some(it.directory_id)));
+        registered.or_else(|| self.links.find(node, None).filter(|_| !is_strict))
+    }
+
+    fn is_registered(&self, peer: PeerIdentity) -> bool {
+        self.log.image().nodes().get(&peer.node).is_some_and(|node| node.directory_id == peer.directory_id)
+    }
+
+    /// Returns whether this node is connected to a majority of the voters.
+    fn reaches_majority(&self) -> bool {
+        let voters = || self.log.quorum.membership().with_role(Role::Voter);
+        2 * voters().filter(|id| self.route(*id, false).is_some()).count() > voters().count()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// Controlled shutdown: waiting for the controller to fence this broker.
+    Fencing {
+        until: Instant,
+    },
+    /// Waiting for another voter to become the leader.
+    HandingOver {
+        until: Instant,
+    },
+    /// The shards drain their requests and write back.
+    StoppingShards,
+    ClosingLog,
+    /// Writing the [`STALE_MARKER`] before exiting.
+    MarkingStale {
+        op: OpId,
+    },
+    Done,
+}
+
+/// The state machine that runs the metadata quorum of a cluster node. It is driven like a shard.
+pub struct ControlPlane {
+    config: BrokerConfig,
+    cluster: ClusterConfig,
+    clock: Clock,
+    log: MetadataLog,
+    links: Links,
+    node: Node,
+}
+
+/// The components that work on a [`Context`].
+struct Node {
+    phase: Phase,
+    shards: Shards,
+    member: Member,
+    requests: Requests,
+    operations: Operations,
+    controller: Option<Controller>,
+    ids: Ids,
+    /// Whether the repair marker must be removed once the registration has reported the loss.
+    needs_repair: bool,
+    log_progress: Progress,
+    last_leader_contact: Option<Instant>,
+    connectivity: Connectivity,
+    /// Submissions that remove followers from an ISR, until the next Raft message arrives. To a leader that can send but not
+    /// receive, all followers seem to lag. It would make itself the only eligible replica, and then be fenced.
+    isr_shrinks: Vec<Vec<MetadataRecord>>,
+    /// The active controller according to another node.
+    leader_hint: Option<(BrokerId, Endpoint)>,
+    /// The last controller and term that were logged.
+    announced: Option<(BrokerId, u64)>,
+    /// Whether a tick or an event may have given the controller or the connections new work.
+    has_changed: bool,
+    change_log: ChangeLog,
+    /// Elections that were applied while this node was the active controller.
+    elections: ElectionCounts,
+    quorum_metrics: QuorumMetrics,
+}
+
+impl ControlPlane {
+    /// `registration` is the encoded `RegisterBroker` record, absent on a node without the broker role.
+    pub fn new(
+        topology: ShardTopology,
+        config: BrokerConfig,
+        log: MetadataLog,
+        registration: Option<Vec<u8>>,
+        needs_repair: bool,
+    ) -> Self {
+        let cluster = config.cluster.clone().expect("only a cluster node has a control plane");
+        let (local, image) = (log.local(), log.image());
+        let is_new = !image.nodes().contains_key(&local.id) || local.is_foreign_id(image);
+        let node = Node {
+            phase: Phase::Running,
+            shards: Shards::new(topology.shard_count, image.offset().0),
+            needs_repair: needs_repair && registration.is_some(),
+            member: Member::new(registration, is_new),
+            requests: Requests::default(),
+            operations: Operations::default(),
+            controller: None,
+            ids: Ids::owned_by(topology.control_id(), OpOwner::Superblock),
+            log_progress: Progress::default(),
+            last_leader_contact: None,
+            connectivity: Connectivity::default(),
+            isr_shrinks: Vec::new(),
+            leader_hint: None,
+            announced: None,
+            has_changed: true,
+            change_log: ChangeLog::default(),
+            elections: ElectionCounts::default(),
+            quorum_metrics: QuorumMetrics::default(),
+        };
+        Self { config, cluster, clock: Clock::default(), log, links: Links::default(), node }
+    }
+
+    /// The image of all committed entries, for tests and tools. It may be ahead of the shards.
+    pub fn image(&self) -> &MetadataImage {
+        self.log.image()
+    }
+
+    /// The voters and learners, for tests and tools.
+    pub fn membership(&self) -> &Membership {
+        self.log.quorum.membership()
+    }
+
+    /// Returns whether this node is the active controller.
+    pub fn is_active_controller(&self) -> bool {
+        self.node.controller.is_some()
+    }
+
+    /// Processes one event and appends the resulting actions.
+    pub fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
+        let (node, mut cx) = self.split(now, actions);
+        node.handle(&mut cx, event);
+    }
+
+    /// Ends an iteration. Call this after each batch of events and when the deadline has passed.
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let (node, mut cx) = self.split(now, actions);
+        node.poll(&mut cx, now);
+    }
+
+    /// Removes the next outgoing message. Call this once for each [`Action::Send`], in order.
+    ///
+    /// # Panics
+    /// If there is no such action.
+    pub fn take_message(&mut self) -> ControlMessage {
+        self.node.shards.outbox.pop().expect("one message per Action::Send")
+    }
+
+    /// Returns the monotonic time by which [`Self::poll`] must be called. All timeouts are checked at Raft's ticks.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.node.phase {
+            Phase::MarkingStale { .. } | Phase::Done => None,
+            Phase::ClosingLog => self.log.next_deadline(),
+            _ => {
+                let tick = self.clock.to_monotonic(next_tick(&self.log));
+                Some(self.log.next_deadline().map_or(tick, |deadline| deadline.min(tick)))
+            }
+        }
+    }
+
+    /// Takes a snapshot that has only [`MetricsSnapshot::control`] and [`MetricsSnapshot::cluster`].
+    pub fn metrics(&self) -> MetricsSnapshot {
+        let (image, now) = (self.image(), self.clock.now());
+        let fenced_brokers = image.brokers().values().filter(|broker| broker.is_fenced).count() as u64;
+        let partitions = image.topics().flat_map(|topic| topic.partitions());
+        let control = ControlStats {
+            is_active_controller: self.is_active_controller(),
+            is_isolated: self.node.connectivity.is_isolated(),
+            controller_id: self.log.quorum.leader().map(|id| id.0),
+            offline_partitions: partitions.filter(|partition| partition.leader.is_none()).count() as u64,
+            active_brokers: image.brokers().len() as u64 - fenced_brokers,
+            fenced_brokers,
+            voters: self.membership().with_role(Role::Voter).count() as u64,
+            is_voter: self.membership().role(self.log.local().id) == Some(Role::Voter),
+            term: self.log.quorum.term(),
+            metadata_offset: image.offset().0,
+            last_offset: self.log.quorum.last().0,
+            elections: self.node.elections,
+            last_term: self.log.quorum.last_term(),
+            vote: self.log.quorum.vote().map(|id| id.0),
+            observers: self.membership().with_role(Role::Learner).count() as u64,
+            is_changing_membership: self.log.quorum.is_changing_membership(),
+            ..self.node.quorum_metrics.stats(now)
+        };
+        let cluster = self.node.controller.as_ref().map(|controller| {
+            ClusterStats::of(image, |broker| {
+                let session = controller.sessions.get(broker.id)?;
+                let heartbeat = session.heartbeat.as_ref().filter(|it| it.incarnation == broker.incarnation.0);
+                Some((heartbeat.is_some_and(|it| it.is_stopping), now.saturating_duration_since(session.last_seen)))
+            })
+        });
+        MetricsSnapshot { control: Some(control), cluster, ..MetricsSnapshot::default() }
+    }
+
+    fn split<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Node, Context<'a>) {
+        let Self { config, cluster, clock, log, links, node } = self;
+        (
+            node,
+            Context { now: clock.advance(now.monotonic), wall_ms: now.wall_ms, config, cluster, log, links, actions },
+        )
+    }
+}
+
+fn shrinks_isr(records: &[MetadataRecord]) -> bool {
+    records.iter().any(|record| {
+        matches!(record, MetadataRecord::AlterIsr { changes, .. } if changes.iter().any(|it| !it.remove.is_empty()))
+    })
+}
+
+fn next_tick(log: &MetadataLog) -> Instant {
+    Instant(log.quorum.next_timeout().as_micros() as u64)
+}
+
+impl Node {
+    fn handle(&mut self, cx: &mut Context<'_>, event: Event) {
+        match (self.phase, event) {
+            (Phase::MarkingStale { op: marking }, Event::Completed { op, .. }) if op == marking => {
+                self.exit(cx, STALE_MESSAGE.into());
+            }
+            (Phase::MarkingStale { .. } | Phase::Done, _) => {}
+            (_, Event::Completed { op, result }) => match (op.owner(), result) {
+                (OpOwner::Metadata, result) => cx.log.handle_completion(op, &result, cx.actions),
+                (_, Ok(_)) => {}
+                (_, Err(error)) => self.exit(cx, format!("cannot remove {}: {error}", repair_marker::PATH)),
+            },
+            (_, Event::Message { from, message }) => self.handle_shard_message(cx, from, message),
+            (Phase::ClosingLog, _) => {}
+            (_, Event::PeerConnected { connection, attempt, peer }) => {
+                cx.links.handle_connected(cx.now, connection, attempt, peer);
+                let broker = cx.log.image().brokers().get(&peer.node).filter(|it| it.directory_id == peer.directory_id);
+                let registered_incarnation = broker.map(|broker| broker.incarnation.0);
+                cx.send(Route::Peer(connection), PeerMessage::Hello { registered_incarnation });
+                if self.leader_route(cx).is_none() {
+                    self.member.request_heartbeat();
+                }
+            }
+            (_, Event::ConnectFailed { attempt, error }) => {
+                if let Some(node) = cx.links.handle_connect_failed(attempt, error, cx.actions) {
+                    cx.log.quorum.handle_node_down(node);
+                    self.has_changed = true;
+                }
+            }
+            (_, Event::PeerFrame { connection, frame }) => self.handle_frame(cx, connection, &frame),
+            (_, Event::Drained { connection }) => cx.links.handle_drained(connection),
+            (_, Event::PeerClosed { connection }) => {
+                cx.links.handle_closed(connection);
+                self.has_changed = true;
+            }
+            (Phase::Running, Event::Stop) => {
+                self.phase = Phase::Fencing { until: cx.now + cx.config.replication.controller_wait() }
+            }
+            (_, Event::ConnectionOpened { connection, .. } | Event::ConnectionMoved { connection, .. }) => {
+                cx.actions.push(Action::Close(connection))
+            }
+            (
+                _,
+                Event::Stop
+                | Event::Tick
+                | Event::FreeSpace { .. }
+                | Event::TlsChecked { .. }
+                | Event::LogDirSpace(_)
+                | Event::Frame { .. }
+                | Event::Verified { .. }
+                | Event::ConnectionClosed { .. },
+            ) => {}
+        }
+    }
+
+    fn handle_shard_message(&mut self, cx: &mut Context<'_>, from: ShardId, body: ControlMessage) {
+        match body {
+            ControlMessage::MetadataApplied(offset) => self.shards.handle_applied(from, offset),
+            ControlMessage::Progress(sequence) => self.shards.handle_progress(cx.now, from, sequence),
+            ControlMessage::Operation(id, operation) => self.requests.push(cx.now, id, operation),
+            ControlMessage::Submit(records) if !shrinks_isr(&records) => self.submit(cx, &records),
+            ControlMessage::Submit(records) => {
+                if self.isr_shrinks.len() < ISR_SHRINKS_MAX && !self.isr_shrinks.contains(&records) {
+                    self.isr_shrinks.push(records);
+                }
+            }
+            ControlMessage::WrittenBack => {
+                self.change_log.flush(cx.actions);
+                cx.links.connections().into_iter().for_each(|connection| cx.links.close(connection, cx.actions));
+                (self.phase, self.controller) = (Phase::ClosingLog, None);
+            }
+            other => panic!("the control plane received {other:?}"),
+        }
+    }
+
+    /// Sends records of a shard to the controller, if there is one. The shard repeats them until they are applied.
+    fn submit(&self, cx: &mut Context<'_>, records: &[MetadataRecord]) {
+        if let (Some(leader), Ok(batch)) = (self.leader_route(cx), encoding::encode(records)) {
+            cx.send(leader, PeerMessage::Request { id: NO_RESPONSE, operation: Operation::Propose(batch) });
+        }
+    }
+
+    fn handle_frame(&mut self, cx: &mut Context<'_>, connection: ConnectionId, frame: &[u8]) {
+        let Some(peer) = cx.links.handle_input(cx.now, connection) else { return };
+        match PeerMessage::decode(frame) {
+            Ok(message) => self.handle_peer_message(cx, Route::Peer(connection), peer, message),
+            Err(error) => {
+                cx.log(LogLevel::Warn, format!("closing the control connection to node {}: {error}", peer.node));
+                cx.links.close(connection, cx.actions);
+            }
+        }
+    }
+
+    fn handle_peer_message(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, message: PeerMessage) {
+        self.update_role(cx);
+        match message {
+            PeerMessage::Hello { registered_incarnation } => self.check_incarnation(cx, registered_incarnation),
+            PeerMessage::Ping => {}
+            PeerMessage::Raft(bytes) => self.handle_raft(cx, from, peer, &bytes),
+            PeerMessage::Heartbeat(heartbeat) => match &mut self.controller {
+                Some(controller) => {
+                    self.has_changed |= heartbeat.is_stopping || heartbeat.is_fenced || !heartbeat.was_member;
+                    self.has_changed |= heartbeat.registration.is_some();
+                    controller.handle_heartbeat(cx, from, peer, heartbeat);
+                }
+                None => {
+                    let leader = cx.log.quorum.leader().filter(|_| self.leader_route(cx).is_some());
+                    if let Some(node) = leader.and_then(|id| cx.log.image().nodes().get(&id)) {
+                        let (leader, host, port) = (node.id.0, node.peer_host.clone(), node.peer_port);
+                        cx.send(from, PeerMessage::Redirect { leader, host, port });
+                    }
+                }
+            },
+            PeerMessage::Status(status) => self.member.handle_status(status),
+            PeerMessage::Redirect { leader, host, port } => {
+                self.leader_hint = Some((BrokerId(leader), Endpoint { host, port }));
+                self.connectivity.handle_redirect(cx.now);
+            }
+            PeerMessage::Refusal(reason) if self.phase == Phase::Running => self.exit(cx, reason),
+            PeerMessage::Refusal(_) => {}
+            PeerMessage::Request { id, operation } => {
+                let origin = Origin { route: from, id };
+                match &self.controller {
+                    Some(it) if cx.is_registered(peer) => {
+                        self.operations.handle_request(cx, &it.sessions, origin, operation)
+                    }
+                    _ => origin.respond(cx, Outcome::Retry),
+                }
+            }
+            PeerMessage::Response { id, outcome } => self.requests.handle_response(cx.now, from, id, outcome),
+        }
+    }
+
+    fn handle_raft(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, bytes: &[u8]) {
+        if quorum::is_response(bytes) && !cx.is_registered(peer) {
+            return;
+        }
+        match cx.log.quorum.handle_message(bytes) {
+            Ok(()) | Err(MessageError::Overloaded) => {}
+            Err(MessageError::LogTooShort { .. }) if !quorum::is_response(bytes) => self.mark_stale(cx),
+            Err(error) => {
+                cx.log(LogLevel::Warn, format!("closing the control connection to node {}: {error}", peer.node));
+                if let Route::Peer(connection) = from {
+                    cx.links.close(connection, cx.actions);
+                }
+            }
+        }
+        if cx.log.quorum.leader() == Some(peer.node) {
+            self.last_leader_contact = Some(cx.now);
+        }
+        for records in core::mem::take(&mut self.isr_shrinks) {
+            self.submit(cx, &records);
+        }
+    }
+
+    /// Stops if another copy of this data directory has registered.
+    fn check_incarnation(&mut self, cx: &mut Context<'_>, registered: Option<u64>) {
+        if registered.is_some_and(|registered| self.member.is_superseded(registered, cx.log.local().incarnation.0)) {
+            self.mark_stale(cx);
+        }
+    }
+
+    fn mark_stale(&mut self, cx: &mut Context<'_>) {
+        let (op, file) = (self.ids.op(), self.ids.file());
+        let open = Step::Open { file, path: STALE_MARKER.into(), mode: OpenMode::BUFFERED };
+        let steps = [open, Step::Sync { file }, Step::Close { file }, Step::SyncDir { path: String::new() }];
+        cx.actions.push(Action::Io { op, steps: steps.into_iter().collect() });
+        self.phase = Phase::MarkingStale { op };
+    }
+
+    fn exit(&mut self, cx: &mut Context<'_>, message: String) {
+        self.phase = Phase::Done;
+        cx.actions.push(Action::Fatal { message });
+    }
+
+    fn is_halted(&self) -> bool {
+        matches!(self.phase, Phase::MarkingStale { .. } | Phase::Done)
+    }
+
+    /// Returns whether the shards still receive metadata.
+    fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Running | Phase::Fencing { .. } | Phase::HandingOver { .. })
+    }
+
+    /// Returns the route to the leader, unless it is unknown or silent.
+    fn leader_route(&self, cx: &Context<'_>) -> Option<Route> {
+        let is_recent = self.last_leader_contact.is_some_and(|at| cx.now < at + LEADER_SILENCE_MAX);
+        cx.route(cx.log.quorum.leader().filter(|_| is_recent)?, false)
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, now: Now) {
+        if self.is_halted() {
+            return;
+        }
+        if self.phase == Phase::ClosingLog {
+            cx.log.poll(now, cx.actions);
+            if cx.log.close(now, cx.actions) {
+                self.shards.outbox.send(METADATA_SHARD, ControlMessage::MetadataClosed, cx.actions);
+                cx.actions.push(Action::Stopped);
+                self.phase = Phase::Done;
+            }
+            return;
+        }
+        if cx.now >= next_tick(cx.log) {
+            self.handle_tick(cx);
+        }
+        for round in 1..=ROUNDS_MAX {
+            cx.log.poll(now, cx.actions);
+            self.check_incarnation(cx, cx.log.local().last_registration(cx.log.image()).map(|it| it.incarnation.0));
+            if self.is_halted() {
+                return;
+            }
+            self.update_role(cx);
+            self.publish(cx);
+            let last = cx.log.quorum.last();
+            if round == ROUNDS_MAX || (!self.poll_components(cx) && last == cx.log.quorum.last()) {
+                break;
+            }
+        }
+        while let Some(Transmit { to, bytes }) = cx.log.quorum.poll_transmit() {
+            if let Some(route) = cx.route(to, !quorum::is_response(&bytes)) {
+                cx.send(route, PeerMessage::Raft(bytes));
+            }
+        }
+    }
+
+    fn handle_tick(&mut self, cx: &mut Context<'_>) {
+        cx.log.quorum.handle_time(Duration::from_micros(cx.now.0));
+        cx.links.poll(cx.now, cx.config.replication.control_silence_timeout(), cx.actions);
+        self.requests.handle_tick(cx, self.leader_route(cx));
+        self.log_progress.record(cx.now, cx.log.has_pending_writes().then(|| cx.log.journal().durable_sequence()));
+        if self.is_serving() {
+            self.shards.probe(cx.now, cx.actions);
+        }
+        self.update_connectivity(cx);
+        cx.log.provide_snapshot();
+        self.change_log.poll(cx.now, cx.actions);
+        if self.log_progress.is_stalled(cx.now)
+            && let Some(successor) = self.controller.as_ref().and_then(|controller| controller.successor(cx))
+        {
+            let _ = cx.log.quorum.transfer_leadership(successor);
+        }
+        self.has_changed = true;
+    }
+
+    /// Returns whether a controller has been heard from within the session timeout.
+    fn has_controller(&self, cx: &Context<'_>) -> bool {
+        self.last_leader_contact.is_some_and(|at| cx.now < at + cx.session_timeout())
+    }
+
+    /// Tells the shards when this node becomes isolated, and when that ends.
+    fn update_connectivity(&mut self, cx: &mut Context<'_>) {
+        if self.phase != Phase::Running || !self.member.has_joined() {
+            return;
+        }
+        let staleness = if self.log_progress.is_stalled(cx.now) {
+            Some(Staleness::LogStalled)
+        } else if !self.has_controller(cx) {
+            Some(Staleness::NoController)
+        } else {
+            None
+        };
+        if self.connectivity.update(cx, staleness) {
+            let is_isolated = self.connectivity.is_isolated();
+            self.shards.broadcast(|| ControlMessage::Isolated(is_isolated), cx.actions);
+        }
+    }
+
+    /// Starts or ends the controller role to match the quorum.
+    fn update_role(&mut self, cx: &mut Context<'_>) {
+        let (is_leader, term) = (cx.log.quorum.is_leader(), cx.log.quorum.term());
+        self.quorum_metrics.observe(cx.now, &cx.log.quorum);
+        if is_leader {
+            self.last_leader_contact = Some(cx.now);
+        }
+        if self.controller.take_if(|controller| !is_leader || controller.term != term).is_some() {
+            cx.log(LogLevel::Info, "this node is no longer the active controller".into());
+        }
+        if self.controller.is_none() && cx.log.quorum.caught_up() {
+            self.controller = Some(Controller::new(cx));
+            self.member.request_heartbeat();
+            self.has_changed = true;
+        }
+        if let Some(leader) = cx.log.quorum.leader()
+            && self.announced.replace((leader, term)) != Some((leader, term))
+        {
+            self.quorum_metrics.new_controllers += 1;
+            cx.log(LogLevel::Info, format!("node {leader} is the active controller in term {term}"));
+        }
+    }
+
+    /// Sends the changes of the image to the shards.
+    fn publish(&mut self, cx: &mut Context<'_>) {
+        while let Some(update) = cx.log.poll_update() {
+            self.has_changed = true;
+            match update {
+                Update::Entry(applied) => {
+                    self.quorum_metrics.record_entry(cx.now, &cx.log.quorum, applied.entry.records.len());
+                    self.operations.handle_applied(cx.now, &applied);
+                    if let Some(controller) = &mut self.controller {
+                        controller.handle_applied(cx, &applied);
+                    }
+                    for change in applied.delta.iter().flat_map(|delta| &delta.changes) {
+                        if let (MetadataChange::BrokerRegistered(broker), true) = (change, self.member.has_joined()) {
+                            let state = if broker.is_fenced { "fenced" } else { "active" };
+                            cx.log(
+                                LogLevel::Info,
+                                format!("broker {} is {state} in epoch {}", broker.id, broker.epoch),
+                            );
+                        }
+                    }
+                    self.report_changes(cx, applied.partitions);
+                    let entry = Arc::new(applied.entry);
+                    if self.is_serving() {
+                        self.shards.broadcast(|| ControlMessage::Metadata(Arc::clone(&entry)), cx.actions);
+                    }
+                }
+                Update::Image(image) if self.is_serving() => {
+                    cx.actions.push(Action::Mark(Mark::MetadataSnapshotLoaded));
+                    cx.log(LogLevel::Info, format!("loaded a metadata snapshot at offset {}", image.offset()));
+                    self.shards.broadcast(|| ControlMessage::MetadataImage(Arc::clone(&image)), cx.actions);
+                }
+                Update::Image(_) => {}
+            }
+        }
+    }
+
+    /// Counts and logs partition changes, except for old ones that a starting node catches up on.
+    fn report_changes(&mut self, cx: &mut Context<'_>, changes: PartitionChanges) {
+        if self.controller.is_some() {
+            for effects in changes.described.iter().map(|(effects, _)| effects).chain([&changes.others]) {
+                self.elections.unclean += effects.unclean;
+                self.elections.from_elr += effects.from_elr;
+            }
+        }
+        if self.member.has_joined() || self.controller.is_some() {
+            self.change_log.handle_changes(cx.now, changes, cx.actions);
+        }
+    }
+
+    /// Advances everything but the log. Returns whether this node sent messages to itself.
+    fn poll_components(&mut self, cx: &mut Context<'_>) -> bool {
+        self.poll_shutdown(cx);
+        let (leader, applied) = (self.leader_route(cx), self.shards.applied());
+        if core::mem::take(&mut self.has_changed) {
+            self.connect(cx, leader.is_none());
+            if let Some(controller) = &mut self.controller {
+                controller.poll(cx);
+            }
+        }
+        self.operations.poll(cx, self.controller.as_ref().map(|controller| &controller.sessions));
+        let is_healthy =
+            self.has_controller(cx) && !self.shards.is_stalled(cx.now) && !self.log_progress.is_stalled(cx.now);
+        let (term, is_stopping) = (cx.log.quorum.term(), self.phase != Phase::Running);
+        self.member.poll_heartbeat(cx, Report { leader, term, applied, is_healthy, is_stopping });
+        if !is_stopping && self.member.poll_ready(cx, applied) {
+            cx.actions.push(Action::Ready);
+        }
+        if self.needs_repair && self.member.has_joined() {
+            self.needs_repair = false;
+            cx.actions.push(Action::Io { op: self.ids.op(), steps: repair_marker::removal_steps().into() });
+        }
+        match leader {
+            _ if !self.is_serving() => self.requests.abort(cx.now),
+            Some(leader) => self.requests.poll_send(cx, leader),
+            None => {}
+        }
+        while let Some(response) = self.requests.poll_decided(applied) {
+            self.shards.outbox.send(METADATA_SHARD, response, cx.actions);
+        }
+        let local = cx.log.local();
+        let peer = PeerIdentity { node: local.id, directory_id: local.directory_id, version: PEER_VERSION_MAX };
+        let mut has_handled = false;
+        while let Some(message) = cx.links.poll_loopback() {
+            self.handle_peer_message(cx, Route::Local, peer, message);
+            has_handled = true;
+        }
+        has_handled
+    }
+
+    /// Connects the leader to all nodes, and any other node to the voters and the leader.
+    fn connect(&mut self, cx: &mut Context<'_>, is_searching: bool) {
+        let (quorum, local) = (&cx.log.quorum, cx.log.local().id);
+        let is_lost = is_searching && cx.now >= self.last_leader_contact.unwrap_or_default() + LEADER_SILENCE_MAX;
+        let hint = self.leader_hint.as_ref().filter(|(id, _)| is_searching && *id != local && id.0 >= 0);
+        if let Some((id, endpoint)) = hint {
+            cx.links.connect(cx.now, Target::Node(*id), &endpoint.host, endpoint.port, cx.actions);
+        }
+        let is_needed = |id: BrokerId| {
+            quorum.is_leader()
+                || is_lost
+                || quorum.leader() == Some(id)
+                || quorum.membership().role(id) == Some(Role::Voter)
+        };
+        for node in cx.log.image().nodes().values().filter(|node| node.id != local && is_needed(node.id)) {
+            cx.links.connect(cx.now, Target::Node(node.id), &node.peer_host, node.peer_port, cx.actions);
+        }
+        if is_lost || (is_searching && !quorum.membership().members().any(|id| id == local)) {
+            for (index, seed) in cx.cluster.seeds.iter().enumerate().filter(|it| *it.1 != cx.cluster.peer_advertised) {
+                cx.links.connect(cx.now, Target::Seed(index), &seed.host, seed.port, cx.actions);
+            }
+        }
+        if is_lost {
+            // The address may be outdated. A live leader is named again in response to the next heartbeat.
+            self.leader_hint = None;
+        }
+    }
+
+    /// Advances a controlled shutdown through as many phases as possible.
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>) {
+        if let Phase::Fencing { until } = self.phase {
+            let image = cx.log.image();
+            let is_fenced = cx.log.local().registration(image).is_none_or(|broker| broker.is_fenced);
+            let is_done = is_fenced && self.shards.applied() == image.offset().0;
+            if is_done || !cx.config.replication.controlled_shutdown || cx.now >= until || !cx.reaches_majority() {
+                cx.log.retire();
+                let successor = self.controller.as_ref().and_then(|controller| controller.successor(cx));
+                let is_handing_over = successor.is_some_and(|id| cx.log.quorum.transfer_leadership(id).is_ok());
+                self.phase =
+                    Phase::HandingOver { until: if is_handing_over { cx.now + HANDOVER_TIMEOUT } else { cx.now } };
+            }
+        }
+        if let Phase::HandingOver { until } = self.phase
+            && (cx.now >= until || cx.log.quorum.leader().is_some_and(|leader| leader != cx.log.local().id))
+        {
+            self.shards.broadcast(|| ControlMessage::Stop, cx.actions);
+            self.phase = Phase::StoppingShards;
+        }
+    }
+}

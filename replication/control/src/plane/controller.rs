@@ -1,0 +1,291 @@
+//! The active controller: fences brokers, manages the quorum's membership and runs the periodic tasks.
+//!
+//! Each step derives from the image, the membership and the sessions, so a new controller continues where the last one
+//! stopped. The controller plans its next step only after its earlier proposals are applied.
+//!
+//! A node id passes to a new data directory in three entries: the old member is removed from the quorum, the new
+//! directory is registered, and it is added as a learner. No image therefore gives it the votes of the old one.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
+use corelog_base::io::{LogLevel, PeerIdentity};
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
+use corelog_metadata::ids::{BrokerId, MetadataOffset};
+use corelog_metadata::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
+use corelog_metadata::quorum::{ProposalId, Role};
+use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage};
+
+use super::Context;
+use super::fencing::PendingFencing;
+use super::links::Route;
+use super::protocol::{Heartbeat, PeerMessage, Status};
+use super::sessions::{Admission, Sessions, node_image};
+use crate::metadata::Applied;
+
+/// The largest number of voters that automatic promotion leads to.
+const VOTERS_MAX: usize = 5;
+/// Minimum time between two runs of the periodic tasks, which scan all partitions.
+const TASK_INTERVAL: Micros = Micros::from_millis(200);
+/// Pause of everything but fencing after a record was rejected.
+const REJECTION_BACKOFF: Micros = Micros::from_secs(1);
+/// Time for which leader balancing skips a broker that has handed partitions over. It would return them at once.
+const TRANSFER_BACKOFF: Micros = Micros::from_secs(5);
+
+/// Returns `node` without its controller role. Unless it is a registered broker, it then leaves the cluster.
+pub(super) fn retired(node: &NodeImage) -> NodeImage {
+    NodeImage { is_controller: false, is_voter_excluded: true, ..node.clone() }
+}
+
+fn is_leaving(image: &MetadataImage, node: &NodeImage) -> bool {
+    !node.is_controller && node.is_voter_excluded && !image.brokers().contains_key(&node.id)
+}
+
+pub(super) struct Controller {
+    pub(super) term: u64,
+    pub(super) sessions: Sessions,
+    pending_fencing: PendingFencing,
+    /// The offset of the controller's last proposal.
+    busy_until: MetadataOffset,
+    /// The controller's proposals that have not been reported as applied.
+    proposals: Vec<ProposalId>,
+    paused_until: Instant,
+    next_tasks: Instant,
+    next_balance: Instant,
+    /// The brokers that have recently handed partitions over, each with the time of that.
+    transferred_at: BTreeMap<BrokerId, Instant>,
+    /// The offsets at which the periodic tasks and the leader balancing last ran.
+    tasks_offset: MetadataOffset,
+    balance_offset: MetadataOffset,
+}
+
+impl Controller {
+    pub(super) fn new(cx: &Context<'_>) -> Self {
+        let mut sessions = Sessions::default();
+        sessions.update(cx);
+        Self {
+            term: cx.log.quorum.term(),
+            sessions,
+            pending_fencing: PendingFencing::default(),
+            busy_until: MetadataOffset(0),
+            proposals: Vec::new(),
+            paused_until: Instant::ZERO,
+            next_tasks: Instant::ZERO,
+            next_balance: cx.now.saturating_add(Micros::from_millis(cx.config.replication.leader_imbalance_check_ms)),
+            transferred_at: BTreeMap::new(),
+            tasks_offset: MetadataOffset(0),
+            balance_offset: MetadataOffset(0),
+        }
+    }
+
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: Route,
+        peer: PeerIdentity,
+        heartbeat: Heartbeat,
+    ) {
+        let response = match self.sessions.handle_heartbeat(cx, peer, heartbeat) {
+            Admission::Registered if cx.log.quorum.membership().role(peer.node).is_some() => {
+                let is_promoting = !self.promotions(cx).is_empty();
+                PeerMessage::Status(Status { offset: cx.log.image().offset().0, is_promoting })
+            }
+            Admission::Registered | Admission::Pending => return,
+            Admission::Refused(reason) => {
+                cx.log(LogLevel::Warn, format!("refused a node: {reason}"));
+                PeerMessage::Refusal(reason)
+            }
+        };
+        cx.send(from, response);
+    }
+
+    /// Backs off if the controller would otherwise undo the entry, or repeat a rejected proposal at once.
+    pub(super) fn handle_applied(&mut self, cx: &mut Context<'_>, applied: &Applied) {
+        for record in &applied.entry.records {
+            if let MetadataRecord::TransferLeaders { leader, .. } = record {
+                self.transferred_at.insert(*leader, cx.now);
+            }
+        }
+
+        let Some(index) = self.proposals.iter().position(|id| Some(*id) == applied.entry.proposal) else { return };
+        self.proposals.swap_remove(index);
+        if let Err(error) = &applied.delta {
+            self.paused_until = cx.now + REJECTION_BACKOFF;
+            cx.log(LogLevel::Warn, format!("a record of the controller was rejected: {error}"));
+        }
+    }
+
+    /// Proposes the next changes.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        self.sessions.update(cx);
+        if cx.log.image().offset() < self.busy_until || !cx.log.quorum.is_accepting_proposals() {
+            return;
+        }
+        let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);
+        self.propose(cx, &fencing);
+        // Fail-over comes first, and changes the image that the other steps depend on.
+        if !fencing.is_empty() || cx.now < self.paused_until {
+            return;
+        }
+        self.run_tasks(cx);
+        for records in self.sessions.registrations(cx) {
+            self.propose(cx, &records);
+        }
+        self.update_nodes(cx);
+        self.update_membership(cx);
+    }
+
+    fn propose(&mut self, cx: &mut Context<'_>, records: &[MetadataRecord]) -> bool {
+        if records.is_empty() {
+            return true;
+        }
+        let Ok(id) = cx.log.propose(records) else { return false };
+        self.proposals.push(id);
+        self.busy_until = cx.log.quorum.last();
+        true
+    }
+
+    /// Registers joining nodes, follows changes of addresses and roles, and unregisters nodes that have left.
+    fn update_nodes(&mut self, cx: &mut Context<'_>) {
+        // An operator's change of a node may be in flight, and must not be overwritten.
+        if cx.log.has_unapplied_node_change() {
+            return;
+        }
+        let (image, local) = (cx.log.image(), cx.log.local().id);
+        let is_member = |id| cx.log.quorum.membership().role(id).is_some();
+        let mut changes: Vec<(MetadataRecord, String)> = Vec::new();
+        let mut joined = Vec::new();
+        for node in self.sessions.joiners() {
+            // The founder registers first: other nodes exchange Raft messages only with registered directories.
+            let is_admitted = match image.nodes().get(&node.id) {
+                None => node.id == local || (image.nodes().contains_key(&local) && !is_member(node.id)),
+                Some(_) => !is_member(node.id) && self.sessions.is_gone(cx, node.id),
+            };
+            if is_admitted {
+                let line = format!("node {} joins from {}:{}", node.id, node.peer_host, node.peer_port);
+                changes.push((MetadataRecord::RegisterNode(node.clone()), line));
+                joined.push(node.id);
+            }
+        }
+        for node in image.nodes().values().filter(|node| !joined.contains(&node.id)) {
+            if is_leaving(image, node) {
+                if !is_member(node.id) {
+                    let line = format!("node {} has left the cluster", node.id);
+                    changes.push((MetadataRecord::UnregisterNode { node_id: node.id }, line));
+                }
+            } else if let Some(heartbeat) = self.sessions.live(cx, node.id) {
+                // A node that drops the controller role by itself must not look retired.
+                let is_voter_excluded = node.is_voter_excluded && (heartbeat.is_controller || !node.is_controller);
+                let current = NodeImage { is_voter_excluded, ..node_image(node.id, node.directory_id, heartbeat) };
+                if current != *node {
+                    let line = format!("updating the registration of node {}", node.id);
+                    changes.push((MetadataRecord::RegisterNode(current), line));
+                }
+            }
+        }
+        joined.into_iter().for_each(|id| self.sessions.forget(id));
+        for (record, line) in changes {
+            if self.propose(cx, &[record]) {
+                cx.log(LogLevel::Info, line);
+            }
+        }
+    }
+
+    /// Starts the first membership change that is possible now.
+    fn update_membership(&mut self, cx: &mut Context<'_>) {
+        if cx.log.has_unapplied_node_change() {
+            return;
+        }
+        let (image, membership) = (cx.log.image(), cx.log.quorum.membership());
+        let is_replaced = |id| self.sessions.joiners().any(|it| it.id == id) && self.sessions.is_gone(cx, id);
+        let change = |node: &NodeImage| match membership.role(node.id) {
+            role if is_leaving(image, node) => role.map(|_| (Remove(node.id), "it was unregistered")),
+            Some(_) if is_replaced(node.id) => Some((Remove(node.id), "it has a new data directory")),
+            Some(Role::Voter) if !node.is_controller => Some((Demote(node.id), "it has no controller role")),
+            Some(_) => None,
+            None => self.sessions.live(cx, node.id).map(|_| (AddLearner(node.id), "it has joined")),
+        };
+        let promotions = self.promotions(cx).into_iter().map(|id| (Promote(id), "it has caught up"));
+        for (change, reason) in image.nodes().values().filter_map(change).chain(promotions).collect::<Vec<_>>() {
+            if cx.log.quorum.change_membership(change).is_ok() {
+                self.busy_until = cx.log.quorum.last();
+                let action = match change {
+                    AddLearner(id) => format!("adding node {id} to the quorum as an observer"),
+                    Promote(id) => format!("making node {id} a voter"),
+                    Demote(id) => format!("making node {id} an observer"),
+                    Remove(id) => format!("removing node {id} from the quorum"),
+                };
+                return cx.log(LogLevel::Info, format!("{action}: {reason}"));
+            }
+        }
+    }
+
+    /// Returns the learners of which one should become a voter next: the configured voters, or otherwise any with the
+    /// controller role while enough of them are running to reach a larger odd number.
+    fn promotions(&self, cx: &Context<'_>) -> Vec<BrokerId> {
+        let (membership, configured) = (cx.log.quorum.membership(), &cx.cluster.static_voters);
+        let controllers = || cx.log.image().nodes().values().filter(|node| node.is_controller);
+        let is_candidate = |node: &&NodeImage| {
+            membership.role(node.id) == Some(Role::Learner)
+                && !node.is_voter_excluded
+                && (configured.is_empty() || configured.contains(&node.id))
+                && self.sessions.live(cx, node.id).is_some_and(|it| !it.is_stopping)
+        };
+        let candidates: Vec<_> = controllers().filter(is_candidate).map(|node| node.id).collect();
+        let voters = controllers().filter(|node| membership.role(node.id) == Some(Role::Voter)).count();
+        let available = (voters + candidates.len()).min(VOTERS_MAX);
+        let target = available.saturating_sub(1 - available % 2);
+        if configured.is_empty() && target <= voters { Vec::new() } else { candidates }
+    }
+
+    /// Runs the periodic tasks if the image has changed since they last did.
+    fn run_tasks(&mut self, cx: &mut Context<'_>) {
+        if cx.now < self.next_tasks {
+            return;
+        }
+        let (image, config) = (cx.log.image(), &cx.config.replication);
+        let (offset, mut batches) = (image.offset(), Vec::new());
+        if offset != self.tasks_offset {
+            batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
+            batches.push(elect_unclean_leaders(image, config.unclean_election_default));
+            batches.push(grow_internal_topic(image, OFFSETS_TOPIC, config.internal_replication_factor));
+            let factor = cx.config.transactions.topic_replication_factor;
+            batches.push(grow_internal_topic(image, TRANSACTION_STATE_TOPIC, factor));
+            batches.push(grow_internal_topic(image, SHARE_STATE_TOPIC, cx.config.share.topic_replication_factor));
+        }
+        if config.auto_leader_rebalance && cx.now >= self.next_balance {
+            self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
+            let excluded: Vec<_> = self.transferred_at.keys().copied().collect();
+            let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
+
+            // The output is bounded, so the task continues until nothing is left.
+            if records.is_empty() {
+                self.next_balance = cx.now.saturating_add(Micros::from_millis(config.leader_imbalance_check_ms));
+                if excluded.is_empty() {
+                    self.balance_offset = offset;
+                }
+            }
+            batches.push(records);
+        }
+        if !batches.is_empty() {
+            self.next_tasks = cx.now + TASK_INTERVAL;
+        }
+        if batches.iter().all(|records| self.propose(cx, records)) {
+            self.tasks_offset = offset;
+        }
+    }
+
+    /// Returns the running voter with the longest log, other than this node.
+    pub(super) fn successor(&self, cx: &Context<'_>) -> Option<BrokerId> {
+        let is_running = |id: &BrokerId| self.sessions.live(cx, *id).is_some_and(|it| it.is_healthy && !it.is_stopping);
+        let voters = cx.log.quorum.membership().with_role(Role::Voter).filter(|id| *id != cx.log.local().id);
+        voters
+            .filter(is_running)
+            .filter(|id| cx.route(*id, true).is_some())
+            .max_by_key(|id| cx.log.quorum.replicated(*id))
+    }
+}

@@ -1,0 +1,155 @@
+//! This node's membership: joining, broker registration, heartbeats and readiness.
+//!
+//! A node sends heartbeats from its start. Once it has caught up with the offset in the controller's first response,
+//! they carry its broker registration. It is ready when all shards have applied that.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use corelog_base::io::{LogLevel, PEER_VERSION_MAX};
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::ids::BrokerEpoch;
+use corelog_metadata::quorum::Role;
+
+use super::Context;
+use super::links::Route;
+use super::protocol::{Heartbeat, PeerMessage, Status};
+
+/// Time for which a new node delays readiness while voters are being added.
+const PROMOTION_WAIT: Micros = Micros::from_secs(5);
+/// Heartbeat interval until a controller responds. Joining takes several heartbeats.
+const JOIN_INTERVAL: Micros = Micros::from_millis(60);
+/// Interval of the warning that a starting node has not joined yet.
+const WARNING_INTERVAL: Micros = Micros::from_secs(10);
+
+/// The state of the rest of the node, as reported in a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    /// The route to the active controller, if it is known and responsive.
+    pub(super) leader: Option<Route>,
+    pub(super) term: u64,
+    /// The offset that all shards have applied.
+    pub(super) applied: u64,
+    pub(super) is_healthy: bool,
+    pub(super) is_stopping: bool,
+}
+
+pub(super) struct Member {
+    /// The encoded registration, until it is applied. Absent on a node without the broker role.
+    registration: Option<Vec<u8>>,
+    has_sent_registration: bool,
+    epoch: Option<BrokerEpoch>,
+    /// The controller's offset when it first responded.
+    catch_up_offset: Option<u64>,
+    status: Option<Status>,
+    /// Whether the node had not been a member before this start.
+    is_new: bool,
+    joined_at: Option<Instant>,
+    is_ready: bool,
+    last_report: Option<Report>,
+    next_heartbeat: Instant,
+    next_warning: Instant,
+}
+
+impl Member {
+    pub(super) fn new(registration: Option<Vec<u8>>, is_new: bool) -> Self {
+        Self {
+            registration,
+            has_sent_registration: false,
+            epoch: None,
+            catch_up_offset: None,
+            status: None,
+            is_new,
+            joined_at: None,
+            is_ready: false,
+            last_report: None,
+            next_heartbeat: Instant::ZERO,
+            next_warning: Instant::ZERO + WARNING_INTERVAL,
+        }
+    }
+
+    /// Returns whether a registration of this data directory in incarnation `registered` was made by another copy.
+    pub(super) fn is_superseded(&self, registered: u64, current: u64) -> bool {
+        registered > current || (registered == current && !self.has_sent_registration)
+    }
+
+    /// Returns whether the node has caught up and, if it is a broker, all shards have applied its registration.
+    pub(super) fn has_joined(&self) -> bool {
+        self.joined_at.is_some()
+    }
+
+    pub(super) fn handle_status(&mut self, status: Status) {
+        if self.catch_up_offset.is_none() {
+            self.catch_up_offset = Some(status.offset);
+            self.request_heartbeat();
+        }
+        self.status = Some(status);
+    }
+
+    /// Makes the next poll send a heartbeat.
+    pub(super) fn request_heartbeat(&mut self) {
+        self.next_heartbeat = Instant::ZERO;
+    }
+
+    /// Sends a heartbeat if one is due or `report` has changed.
+    pub(super) fn poll_heartbeat(&mut self, cx: &mut Context<'_>, report: Report) {
+        let (local, image) = (cx.log.local(), cx.log.image());
+        let registered = local.registration(image);
+        if let Some(broker) = registered {
+            (self.registration, self.epoch) = (None, Some(broker.epoch));
+        }
+        if self.last_report.replace(report) == Some(report) && cx.now < self.next_heartbeat {
+            return;
+        }
+        let interval = cx.config.replication.heartbeat_interval();
+        self.next_heartbeat = cx.now + if self.status.is_some() { interval } else { interval.min(JOIN_INTERVAL) };
+        let may_register = self.is_caught_up(report.applied) && !report.is_stopping;
+        let registration = self.registration.clone().filter(|_| may_register);
+        self.has_sent_registration |= registration.is_some();
+        let heartbeat = Heartbeat {
+            host: cx.cluster.peer_advertised.host.clone(),
+            port: cx.cluster.peer_advertised.port,
+            is_controller: cx.cluster.is_controller,
+            peer_version: PEER_VERSION_MAX,
+            incarnation: local.incarnation.0,
+            was_member: image.nodes().contains_key(&local.id) && !local.is_foreign_id(image),
+            applied: report.applied,
+            is_healthy: report.is_healthy,
+            is_fenced: registered.is_some_and(|broker| broker.is_fenced),
+            is_stopping: report.is_stopping,
+            registration,
+        };
+        let all = || cx.links.connections().into_iter().map(Route::Peer).collect();
+        for route in report.leader.map_or_else(all, |leader| Vec::from([leader])) {
+            cx.send(route, PeerMessage::Heartbeat(heartbeat.clone()));
+        }
+    }
+
+    fn is_caught_up(&self, applied: u64) -> bool {
+        self.catch_up_offset.is_some_and(|offset| offset <= applied)
+    }
+
+    /// Returns true once, when the node may accept clients.
+    pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>, applied: u64) -> bool {
+        if self.is_ready {
+            return false;
+        }
+        let epoch = self.epoch.map_or(0, |epoch| epoch.0);
+        if !self.is_caught_up(applied) || self.registration.is_some() || applied < epoch {
+            if cx.now >= self.next_warning {
+                self.next_warning = cx.now + WARNING_INTERVAL;
+                let voters: Vec<_> = cx.log.quorum.membership().with_role(Role::Voter).map(|id| id.0).collect();
+                let reason = match self.status {
+                    None => format!("no response from an active controller; the last known voters are {voters:?}"),
+                    Some(status) => format!("at metadata offset {applied} of {}", status.offset),
+                };
+                cx.log(LogLevel::Warn, format!("still waiting to join the cluster: {reason}"));
+            }
+            return false;
+        }
+        let since = *self.joined_at.get_or_insert(cx.now);
+        let is_settled = self.status.is_some_and(|it| !it.is_promoting && (epoch..=applied).contains(&it.offset));
+        self.is_ready = !self.is_new || is_settled || cx.now >= since + PROMOTION_WAIT;
+        self.is_ready
+    }
+}

@@ -1,0 +1,261 @@
+//! The active controller's side of requests from brokers.
+//!
+//! A change is acknowledged once the unfenced brokers have applied it, or after a short wait for them, so that a client
+//! usually finds it on any broker. Responses outlive the controller's term, because an entry may commit afterwards.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::ids::{BrokerId, DirectoryId};
+use corelog_metadata::quorum::{MembershipChange, MembershipError, ProposalId, ProposeError, Role};
+use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage, encoding};
+use corelog_wire::error_code::ErrorCode;
+
+use super::Context;
+use super::controller::retired;
+use super::links::Route;
+use super::protocol::{Outcome, PeerMessage};
+use super::requests::NO_RESPONSE;
+use super::sessions::Sessions;
+use crate::metadata::{Applied, MemberStatus, Operation, QuorumStatus};
+
+/// Maximum time for which a response waits for the other brokers.
+const PROPAGATION_WAIT: Micros = Micros::from_millis(500);
+/// The number of submissions that may wait for room in the metadata log. The senders of further ones try again later.
+const QUEUED_SUBMISSIONS_MAX: usize = 64;
+
+/// The origin of a request.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) route: Route,
+    pub(super) id: u64,
+}
+
+impl Origin {
+    pub(super) fn respond(self, cx: &mut Context<'_>, outcome: Outcome) {
+        if self.id != NO_RESPONSE {
+            cx.send(self.route, PeerMessage::Response { id: self.id, outcome });
+        }
+    }
+}
+
+struct Response {
+    origin: Origin,
+    offset: u64,
+    until: Instant,
+    result: Result<(), Rejection>,
+}
+
+#[derive(Default)]
+pub(super) struct Operations {
+    proposed: BTreeMap<ProposalId, Origin>,
+    /// In offset order.
+    applied: VecDeque<Response>,
+    /// Encoded ISR changes and leader transfers that the log had no room for. Their senders get no response, and would
+    /// wait a second before they repeat them.
+    submissions: VecDeque<Vec<u8>>,
+}
+
+impl Operations {
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        sessions: &Sessions,
+        origin: Origin,
+        operation: Operation,
+    ) {
+        let proposed = match operation {
+            Operation::Propose(batch) if origin.id == NO_RESPONSE => return self.submit(cx, batch),
+            Operation::Propose(batch) => propose(cx, &batch),
+            Operation::Barrier => Err(Outcome::decided(cx.log.image().offset().0, Ok(()))),
+            Operation::DescribeQuorum => Err(Outcome::Described(describe(cx, sessions))),
+            _ if cx.log.has_unapplied_node_change() => Err(Outcome::Retry),
+            Operation::AddVoter { node, directory_id } => {
+                add_voter(cx, sessions, BrokerId(node), DirectoryId(directory_id))
+            }
+            Operation::RemoveVoter { node, directory_id } => {
+                remove_voter(cx, BrokerId(node), DirectoryId(directory_id))
+            }
+            Operation::UnregisterController { node } => unregister_controller(cx, BrokerId(node)),
+        };
+        match proposed {
+            Ok(proposal) => drop(self.proposed.insert(proposal, origin)),
+            Err(outcome) => origin.respond(cx, outcome),
+        }
+    }
+
+    fn submit(&mut self, cx: &mut Context<'_>, batch: Vec<u8>) {
+        if self.submissions.len() < QUEUED_SUBMISSIONS_MAX && !self.submissions.contains(&batch) {
+            self.submissions.push_back(batch);
+        }
+        self.propose_submissions(cx);
+    }
+
+    fn propose_submissions(&mut self, cx: &mut Context<'_>) {
+        while self.submissions.front().is_some_and(|batch| propose(cx, batch) != Err(Outcome::Retry)) {
+            self.submissions.pop_front();
+        }
+    }
+
+    pub(super) fn handle_applied(&mut self, now: Instant, Applied { delta, entry, .. }: &Applied) {
+        let Some(origin) = entry.proposal.and_then(|proposal| self.proposed.remove(&proposal)) else { return };
+        let result = delta.as_ref().map(drop).map_err(Rejection::from);
+        self.applied.push_back(Response { origin, offset: entry.offset.0, until: now + PROPAGATION_WAIT, result });
+    }
+
+    /// Sends the responses that are due. `sessions` is absent unless this node is the active controller.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, sessions: Option<&Sessions>) {
+        if sessions.is_some() {
+            self.propose_submissions(cx);
+        } else {
+            self.submissions.clear();
+        }
+
+        for proposal in cx.log.quorum.take_abandoned() {
+            if let Some(origin) = self.proposed.remove(&proposal) {
+                origin.respond(cx, Outcome::unknown());
+            }
+        }
+        if self.applied.is_empty() {
+            return;
+        }
+        let unfenced = cx.log.image().brokers().values().filter(|broker| !broker.is_fenced);
+        let everywhere = unfenced.filter_map(|broker| Some(sessions?.live(cx, broker.id)?.applied)).min();
+        let now = cx.now;
+        let is_due = |it: &mut Response| everywhere.is_none_or(|applied| it.offset <= applied) || now >= it.until;
+        while let Some(Response { origin, offset, result, .. }) = self.applied.pop_front_if(is_due) {
+            origin.respond(cx, Outcome::decided(offset, result));
+        }
+    }
+}
+
+impl From<ProposeError> for Outcome {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader | ProposeError::Overloaded => Self::Retry,
+            ProposeError::Unencodable(_) => Self::decided(0, Err(error.into())),
+        }
+    }
+}
+
+impl From<MembershipError> for Outcome {
+    fn from(error: MembershipError) -> Self {
+        match error {
+            MembershipError::Propose(error) => error.into(),
+            MembershipError::ChangeInProgress | MembershipError::Lagging(_) => Self::Retry,
+            _ => Self::rejected(ErrorCode::INVALID_REQUEST, error.to_string()),
+        }
+    }
+}
+
+fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, Outcome> {
+    let records = encoding::decode(batch).ok().filter(|records| !records.is_empty());
+    let mut records =
+        records.ok_or_else(|| Outcome::rejected(ErrorCode::INVALID_REQUEST, "invalid metadata records"))?;
+    // An unregistered broker also leaves the quorum, unless it is a controller whose replicas were not moved away.
+    let image = cx.log.image();
+    let leaving = |record: &MetadataRecord| {
+        let MetadataRecord::UnregisterBroker { broker_id } = record else { return None };
+        let node = image.nodes().get(broker_id).filter(|node| !is_last_voter(cx, node.id))?;
+        (!node.is_controller || !has_replicas(image, node.id)).then(|| MetadataRecord::RegisterNode(retired(node)))
+    };
+    let retirements: Vec<_> = records.iter().filter_map(leaving).collect();
+    if !retirements.is_empty() && cx.log.has_unapplied_node_change() {
+        return Err(Outcome::Retry);
+    }
+    records.extend(retirements);
+    Ok(cx.log.propose(&records)?)
+}
+
+fn has_replicas(image: &MetadataImage, broker: BrokerId) -> bool {
+    image.topics().flat_map(|topic| topic.partitions()).any(|partition| partition.replicas.contains(&broker))
+}
+
+fn is_last_voter(cx: &Context<'_>, node: BrokerId) -> bool {
+    cx.log.quorum.membership().with_role(Role::Voter).eq([node])
+}
+
+fn is_voter(cx: &Context<'_>, node: BrokerId) -> bool {
+    cx.log.quorum.membership().role(node) == Some(Role::Voter)
+}
+
+fn find_node(cx: &Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Option<NodeImage> {
+    cx.log.image().nodes().get(&id).filter(|node| node.directory_id == directory_id).cloned()
+}
+
+fn add_voter(
+    cx: &mut Context<'_>,
+    sessions: &Sessions,
+    id: BrokerId,
+    directory_id: DirectoryId,
+) -> Result<ProposalId, Outcome> {
+    if is_voter(cx, id) {
+        return Err(Outcome::rejected(ErrorCode::DUPLICATE_VOTER, format!("node {id} is already a voter")));
+    }
+    let invalid = |problem: &str| Outcome::rejected(ErrorCode::INVALID_REQUEST, format!("node {id} {problem}"));
+    let node = find_node(cx, id, directory_id).filter(|_| sessions.live(cx, id).is_some());
+    let node =
+        node.ok_or_else(|| invalid(&format!("is not running in this cluster with directory id {directory_id}")))?;
+    if !node.is_controller {
+        return Err(invalid("does not have the controller role"));
+    }
+    let promotion = cx.log.quorum.change_membership(MembershipChange::Promote(id))?;
+    // The flag has no effect on a voter, so this entry need not succeed.
+    let record = MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: false, ..node });
+    Ok(cx.log.propose(&[record]).unwrap_or(promotion))
+}
+
+fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Result<ProposalId, Outcome> {
+    let Some(node) = find_node(cx, id, directory_id).filter(|_| is_voter(cx, id)) else {
+        let message = format!("node {id} with directory id {directory_id} is not a voter");
+        return Err(Outcome::rejected(ErrorCode::VOTER_NOT_FOUND, message));
+    };
+    if is_last_voter(cx, id) {
+        return Err(MembershipError::LastVoter.into());
+    }
+    // This comes first, or the node would be promoted again.
+    if !node.is_voter_excluded {
+        cx.log.propose(&[MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: true, ..node })])?;
+    }
+    Ok(cx.log.quorum.change_membership(MembershipChange::Demote(id))?)
+}
+
+fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalId, Outcome> {
+    if id == cx.log.local().id {
+        let message = format!("node {id} is the active controller and cannot be unregistered");
+        return Err(Outcome::rejected(ErrorCode::INVALID_REQUEST, message));
+    }
+    let Some(node) = cx.log.image().nodes().get(&id).filter(|node| node.is_controller).map(retired) else {
+        let message = format!("Controller ID {id} is not currently registered");
+        return Err(Outcome::rejected(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
+    };
+    Ok(cx.log.propose(&[MetadataRecord::RegisterNode(node)])?)
+}
+
+fn describe(cx: &Context<'_>, sessions: &Sessions) -> QuorumStatus {
+    let (quorum, local) = (&cx.log.quorum, cx.log.local().id);
+    let wall_ms =
+        |at: Option<Instant>| at.map_or(-1, |at| cx.wall_ms - cx.now.saturating_duration_since(at).as_millis() as i64);
+    let member = |id: BrokerId| {
+        let (node, session) = (cx.log.image().nodes().get(&id), sessions.get(id).filter(|it| it.heartbeat.is_some()));
+        let (replicated, seen, caught_up) = match id == local {
+            true => (quorum.last(), Some(cx.now), Some(cx.now)),
+            false => (quorum.replicated(id), session.map(|it| it.last_seen), session.and_then(|it| it.last_caught_up)),
+        };
+        MemberStatus {
+            node: id.0,
+            directory_id: node.map(|node| node.directory_id.0).unwrap_or_default(),
+            is_voter: is_voter(cx, id),
+            replicated: replicated.0,
+            last_seen_ms: wall_ms(seen),
+            last_caught_up_ms: wall_ms(caught_up),
+            endpoint: node.map(|node| (node.peer_host.clone(), node.peer_port)),
+        }
+    };
+    let members = quorum.membership().members().map(member).collect();
+    QuorumStatus { leader: local.0, term: quorum.term(), committed: quorum.applied().0, members }
+}

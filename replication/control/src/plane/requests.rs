@@ -1,0 +1,130 @@
+//! The metadata shard's requests on their way to the active controller.
+//!
+//! Invariants:
+//! - A request that changes metadata is sent again only after a response that it had no effect.
+//! - Every request is decided once. Unless it timed out, all local shards have then applied its outcome.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::controller::Rejection;
+use corelog_metadata::quorum::ProposalId;
+use corelog_wire::error_code::ErrorCode;
+
+use super::Context;
+use super::links::Route;
+use super::protocol::{Outcome, PeerMessage};
+use crate::message::ControlMessage;
+use crate::metadata::Operation;
+
+const RETRY_DELAY: Micros = Micros::from_millis(40);
+
+/// The id of a request that needs no response. The metadata shard's ids start at 1.
+pub(super) const NO_RESPONSE: u64 = 0;
+
+struct Request {
+    since: Instant,
+    operation: Operation,
+}
+
+impl Request {
+    fn is_read_only(&self) -> bool {
+        matches!(self.operation, Operation::Barrier | Operation::DescribeQuorum)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    unsent: BTreeMap<u64, Request>,
+    sent: BTreeMap<u64, (Route, Request)>,
+    /// Keyed by the offset that the shards must reach, and the id.
+    decided: BTreeMap<(u64, u64), (Instant, Outcome)>,
+    retry_at: Instant,
+}
+
+impl Requests {
+    pub(super) fn push(&mut self, now: Instant, id: ProposalId, operation: Operation) {
+        self.unsent.insert(id.0, Request { since: now, operation });
+    }
+
+    pub(super) fn handle_response(&mut self, now: Instant, from: Route, id: u64, outcome: Outcome) {
+        if self.sent.get(&id).is_none_or(|(route, _)| *route != from) {
+            return;
+        }
+        let (_, request) = self.sent.remove(&id).expect("checked above");
+        let offset = match outcome {
+            Outcome::Retry => {
+                self.retry_at = now + RETRY_DELAY;
+                self.unsent.insert(id, request);
+                return;
+            }
+            Outcome::Decided { offset, .. } => offset,
+            Outcome::Described(_) => 0,
+        };
+        self.decided.insert((offset, id), (request.since, outcome));
+    }
+
+    /// Resends or fails the requests that will get no response, and expires old ones.
+    pub(super) fn handle_tick(&mut self, cx: &Context<'_>, leader: Option<Route>) {
+        let send_timeout = cx.config.replication.controller_wait();
+        let response_timeout = cx.config.replication.controller_response_timeout();
+
+        let is_lost = |_: &u64, (route, request): &mut (Route, Request)| {
+            let is_misdirected = request.is_read_only() && Some(*route) != leader;
+            !cx.links.is_open(*route) || is_misdirected || cx.now >= request.since + response_timeout
+        };
+        let mut unknown = Vec::new();
+        for (id, (_, request)) in self.sent.extract_if(.., is_lost) {
+            if request.is_read_only() {
+                self.unsent.insert(id, request);
+            } else {
+                unknown.push(id);
+            }
+        }
+        let is_late = |&(offset, _): &(u64, u64), (since, _): &mut (Instant, Outcome)| {
+            offset > 0 && cx.now >= *since + response_timeout
+        };
+        unknown.extend(self.decided.extract_if(.., is_late).map(|((_, id), _)| id));
+        self.decided.extend(unknown.into_iter().map(|id| ((0, id), (cx.now, Outcome::unknown()))));
+        for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + send_timeout) {
+            let message = "no active controller accepted the request; a majority of the metadata quorum may be down";
+            self.decided.insert((0, id), (cx.now, Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message)));
+        }
+    }
+
+    /// Sends waiting requests to `leader`.
+    pub(super) fn poll_send(&mut self, cx: &mut Context<'_>, leader: Route) {
+        while cx.now >= self.retry_at
+            && let Some(entry) = self.unsent.first_entry()
+        {
+            let (id, operation) = (*entry.key(), entry.get().operation.clone());
+            if cx.send(leader, PeerMessage::Request { id, operation }) {
+                self.sent.insert(id, (leader, entry.remove()));
+            } else {
+                self.retry_at = cx.now + RETRY_DELAY;
+            }
+        }
+    }
+
+    /// Fails all requests.
+    pub(super) fn abort(&mut self, now: Instant) {
+        let Self { unsent, sent, decided, .. } = core::mem::take(self);
+        let ids = unsent.into_keys().chain(sent.into_keys()).chain(decided.into_keys().map(|(_, id)| id));
+        let outcome = || Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, "the broker is shutting down");
+        self.decided = ids.map(|id| ((0, id), (now, outcome()))).collect();
+    }
+
+    /// Returns the next response for the metadata shard, given the offset that all shards have applied.
+    pub(super) fn poll_decided(&mut self, applied: u64) -> Option<ControlMessage> {
+        let ((_, id), (_, outcome)) =
+            self.decided.first_entry().filter(|first| first.key().0 <= applied)?.remove_entry();
+        let (error, status) = match outcome {
+            Outcome::Decided { error, .. } => (error, None),
+            Outcome::Described(status) => (None, Some(status.into())),
+            Outcome::Retry => unreachable!("a request to retry is not decided"),
+        };
+        let result = error.map_or(Ok(()), |(code, message)| Err(Rejection { code: ErrorCode(code), message }));
+        Some(ControlMessage::ProposalResult { id: ProposalId(id), result, status })
+    }
+}

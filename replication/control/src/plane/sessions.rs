@@ -1,0 +1,222 @@
+//! The active controller's soft state about each node, built from heartbeats. A new controller grants fresh sessions.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::io::{LogLevel, PeerIdentity};
+use corelog_base::types::{Instant, Micros};
+use corelog_metadata::ids::{BrokerId, DirectoryId};
+use corelog_metadata::{BrokerImage, MetadataRecord, NodeImage, encoding};
+
+use super::Context;
+use super::fencing::PendingFencing;
+use super::protocol::Heartbeat;
+
+/// A registered node that is heard from this long after another node claimed its id is certainly still running. A long
+/// session allows for a slower network, and extends this to a third of the session.
+const DUPLICATE_AFTER_MIN: Micros = Micros::from_secs(1);
+
+/// The session of a registered node.
+pub(super) struct Session {
+    /// The latest heartbeat to this controller.
+    pub(super) heartbeat: Option<Heartbeat>,
+    /// The time of that heartbeat, or the start of the session.
+    pub(super) last_seen: Instant,
+    /// The last time at which the node had replicated the controller's applied offset.
+    pub(super) last_caught_up: Option<Instant>,
+    /// The last time at which the registered broker was running and healthy.
+    last_healthy: Instant,
+}
+
+impl Session {
+    fn new(now: Instant) -> Self {
+        Self { heartbeat: None, last_seen: now, last_caught_up: None, last_healthy: now }
+    }
+}
+
+/// A node that asks to join.
+struct Joiner {
+    node: NodeImage,
+    since: Instant,
+    last_seen: Instant,
+}
+
+/// The response to a heartbeat.
+pub(super) enum Admission {
+    Registered,
+    Pending,
+    Refused(String),
+}
+
+#[derive(Default)]
+pub(super) struct Sessions {
+    sessions: BTreeMap<BrokerId, Session>,
+    joiners: BTreeMap<BrokerId, Joiner>,
+}
+
+/// Returns the registration that a heartbeat describes.
+pub(super) fn node_image(id: BrokerId, directory_id: DirectoryId, heartbeat: &Heartbeat) -> NodeImage {
+    NodeImage {
+        id,
+        directory_id,
+        peer_host: heartbeat.host.clone(),
+        peer_port: heartbeat.port,
+        is_controller: heartbeat.is_controller,
+        is_voter_excluded: false,
+        peer_version: heartbeat.peer_version,
+    }
+}
+
+impl Sessions {
+    pub(super) fn get(&self, node: BrokerId) -> Option<&Session> {
+        self.sessions.get(&node)
+    }
+
+    /// Iterates over the data directories that ask to join.
+    pub(super) fn joiners(&self) -> impl Iterator<Item = &NodeImage> {
+        self.joiners.values().map(|joiner| &joiner.node)
+    }
+
+    /// Returns whether the node's session has expired, or its process is known to be gone.
+    pub(super) fn is_gone(&self, cx: &Context<'_>, node: BrokerId) -> bool {
+        cx.links.is_down(node) || self.get(node).is_some_and(|it| cx.now >= it.last_seen + cx.session_timeout())
+    }
+
+    /// Returns the node's latest heartbeat, unless the node is gone.
+    pub(super) fn live(&self, cx: &Context<'_>, node: BrokerId) -> Option<&Heartbeat> {
+        self.get(node)?.heartbeat.as_ref().filter(|_| !self.is_gone(cx, node))
+    }
+
+    /// Starts sessions for the nodes in the image that have none, and drops those of unregistered nodes.
+    pub(super) fn update(&mut self, cx: &Context<'_>) {
+        let image = cx.log.image();
+        self.sessions.retain(|id, _| image.nodes().contains_key(id) || image.brokers().contains_key(id));
+        for id in image.nodes().keys().chain(image.brokers().keys()) {
+            self.sessions.entry(*id).or_insert_with(|| Session::new(cx.now));
+        }
+        self.joiners.retain(|id, joiner| {
+            let is_registered = image.nodes().get(id).is_some_and(|it| it.directory_id == joiner.node.directory_id);
+            if is_registered {
+                self.sessions.get_mut(id).expect("inserted above").last_seen = cx.now;
+            }
+            !is_registered && cx.now < joiner.last_seen + cx.session_timeout()
+        });
+    }
+
+    pub(super) fn handle_heartbeat(&mut self, cx: &Context<'_>, peer: PeerIdentity, heartbeat: Heartbeat) -> Admission {
+        const REMEDY: &str = "to join as a new member, start with an empty data directory";
+        let (image, id, now) = (cx.log.image(), peer.node, cx.now);
+        if cx.is_registered(peer) {
+            let session = self.sessions.entry(id).or_insert_with(|| Session::new(now));
+            let is_current =
+                |it: &BrokerImage| it.directory_id == peer.directory_id && it.incarnation.0 == heartbeat.incarnation;
+            let is_broker = heartbeat.registration.is_some() || image.brokers().get(&id).is_some_and(is_current);
+            if heartbeat.is_healthy && is_broker {
+                session.last_healthy = now;
+            }
+            if cx.log.quorum.replicated(id) >= image.offset() {
+                session.last_caught_up = Some(now);
+            }
+            (session.last_seen, session.heartbeat) = (now, Some(heartbeat));
+            return Admission::Registered;
+        }
+        let registered = image.nodes().get(&id);
+        match registered {
+            // This controller may have been deposed.
+            _ if heartbeat.applied > image.offset().0 => return Admission::Pending,
+            None if heartbeat.was_member => {
+                return Admission::Refused(format!("node {id} was unregistered from the cluster; {REMEDY}"));
+            }
+            Some(node) if heartbeat.was_member => {
+                return Admission::Refused(format!(
+                    "stale data directory: node {id} now uses directory id {}, which replaced this one ({}); {REMEDY}",
+                    node.directory_id, peer.directory_id
+                ));
+            }
+            _ => {}
+        }
+        let earlier = self.joiners.get(&id).filter(|joiner| joiner.node.directory_id == peer.directory_id);
+        let since = earlier.map_or(now, |joiner| joiner.since);
+        let duplicate_after = Micros(cx.session_timeout().0 / 3).max(DUPLICATE_AFTER_MIN);
+        if let Some(node) = registered
+            && self.get(id).is_some_and(|it| it.heartbeat.is_some() && it.last_seen >= since + duplicate_after)
+        {
+            self.joiners.remove(&id);
+            return Admission::Refused(format!(
+                "duplicate node id: node {id} is already running at {}:{} with directory id {}; choose another node id",
+                node.peer_host, node.peer_port, node.directory_id
+            ));
+        }
+        self.joiners.insert(id, Joiner { node: node_image(id, peer.directory_id, &heartbeat), since, last_seen: now });
+        Admission::Pending
+    }
+
+    /// Returns the records that fence and unfence brokers.
+    pub(super) fn fencing_records(&self, cx: &mut Context<'_>, pending: &mut PendingFencing) -> Vec<MetadataRecord> {
+        let mut failed = Vec::new();
+        let mut healthy = Vec::new();
+        let mut records = Vec::new();
+        let mut lines = Vec::new();
+        for broker in cx.log.image().brokers().values() {
+            let Some(session) = self.get(broker.id) else { continue };
+            let (heartbeat, incarnation) = (session.heartbeat.as_ref(), broker.incarnation.0);
+            let reason = match heartbeat {
+                _ if cx.links.is_down(broker.id) => Some("its process is gone"),
+                Some(it) if it.incarnation == incarnation && it.is_stopping => Some("controlled shutdown"),
+                Some(it) if it.incarnation > incarnation && it.registration.is_none() => Some("it restarted"),
+                _ if cx.now < session.last_healthy + cx.session_timeout() => None,
+                _ if self.is_gone(cx, broker.id) => Some("its session expired"),
+                _ => Some("it makes no progress"),
+            };
+            if heartbeat.is_some_and(|it| it.incarnation == incarnation && it.is_healthy) {
+                healthy.push(broker.id);
+            }
+
+            let has_recovered = |it: &Heartbeat| it.incarnation == incarnation && it.is_fenced && it.is_healthy;
+            match reason {
+                Some(reason) if !broker.is_fenced => failed.push((broker.id, reason)),
+                None if broker.is_fenced && heartbeat.is_some_and(has_recovered) => {
+                    lines.push(format!("unfencing broker {}", broker.id));
+                    records.push(MetadataRecord::UnfenceBroker { broker_id: broker.id, epoch: broker.epoch });
+                }
+                _ => {}
+            }
+        }
+
+        let ids: Vec<_> = failed.iter().map(|(id, _)| *id).collect();
+        if pending.update(cx, &ids, &healthy) {
+            lines.extend(failed.iter().map(|(id, reason)| format!("fencing broker {id}: {reason}")));
+            let brokers = ids.into_iter().map(|id| (id, cx.log.image().brokers()[&id].epoch)).collect();
+            records.push(MetadataRecord::FenceBrokers { brokers });
+        }
+
+        lines.into_iter().for_each(|line| cx.log(LogLevel::Info, line));
+        records
+    }
+
+    /// Returns the valid broker registrations in heartbeats that the image does not contain.
+    pub(super) fn registrations(&self, cx: &Context<'_>) -> Vec<Vec<MetadataRecord>> {
+        let image = cx.log.image();
+        let pending = |node: &NodeImage| {
+            let heartbeat = self.live(cx, node.id)?;
+            let registered = image.brokers().get(&node.id).filter(|it| it.directory_id == node.directory_id);
+            let is_new = registered.is_none_or(|it| it.incarnation.0 < heartbeat.incarnation);
+            let records = encoding::decode(heartbeat.registration.as_ref().filter(|_| is_new)?).ok()?;
+            let MetadataRecord::RegisterBroker { broker_id, directory_id, incarnation, .. } = records.last()? else {
+                return None;
+            };
+            ((*broker_id, *directory_id, incarnation.0) == (node.id, node.directory_id, heartbeat.incarnation))
+                .then_some(records)
+        };
+        image.nodes().values().filter_map(pending).collect()
+    }
+
+    /// Forgets the heartbeat of a data directory that is being replaced.
+    pub(super) fn forget(&mut self, node: BrokerId) {
+        if let Some(session) = self.sessions.get_mut(&node) {
+            session.heartbeat = None;
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The control plane's view of the local shards: their applied metadata offsets and their progress.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use corelog_base::io::{Action, Outbox};
+use corelog_base::types::{Instant, Micros, ShardId};
+
+use crate::message::ControlMessage;
+
+const PROBE_INTERVAL: Micros = Micros::from_secs(1);
+/// Time without progress after which the node reports itself as unhealthy, so that it is fenced.
+const STALL_TIMEOUT: Micros = Micros::from_secs(10);
+
+/// Detects a journal whose writes do not complete.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    sequence: Option<u64>,
+    at: Instant,
+}
+
+impl Progress {
+    /// Records the last completed sequence of a busy journal, or `None` for an idle one.
+    pub(super) fn record(&mut self, now: Instant, sequence: Option<u64>) {
+        if sequence.is_none() || sequence != self.sequence {
+            *self = Self { sequence, at: now };
+        }
+    }
+
+    pub(super) fn is_stalled(self, now: Instant) -> bool {
+        now >= self.at + STALL_TIMEOUT
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct ShardState {
+    applied: u64,
+    progress: Progress,
+    is_probed: bool,
+}
+
+pub(super) struct Shards {
+    shards: Vec<ShardState>,
+    next_probe: Instant,
+    pub(super) outbox: Outbox<ControlMessage>,
+}
+
+impl Shards {
+    pub(super) fn new(count: u32, applied: u64) -> Self {
+        let shards = vec![ShardState { applied, ..ShardState::default() }; count as usize];
+        Self { shards, next_probe: Instant::ZERO, outbox: Outbox::default() }
+    }
+
+    /// Returns the metadata offset that all shards have applied.
+    pub(super) fn applied(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.applied).min().expect("a node has at least one shard")
+    }
+
+    pub(super) fn handle_applied(&mut self, shard: ShardId, offset: u64) {
+        self.shards[usize::from(shard.0)].applied = offset;
+    }
+
+    pub(super) fn handle_progress(&mut self, now: Instant, shard: ShardId, sequence: Option<u64>) {
+        let shard = &mut self.shards[usize::from(shard.0)];
+        shard.is_probed = false;
+        shard.progress.record(now, sequence);
+    }
+
+    /// Returns whether a shard or its journal has stopped making progress.
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+        self.shards.iter().any(|shard| shard.progress.is_stalled(now))
+    }
+
+    pub(super) fn broadcast(&mut self, body: impl Fn() -> ControlMessage, actions: &mut Vec<Action>) {
+        (0..self.shards.len() as u16).for_each(|shard| self.outbox.send(ShardId(shard), body(), actions));
+    }
+
+    /// Asks the shards for their progress, with at most one probe in flight for each.
+    pub(super) fn probe(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if now < self.next_probe {
+            return;
+        }
+        self.next_probe = now + PROBE_INTERVAL;
+        for (id, shard) in (0..).zip(&mut self.shards) {
+            if !core::mem::replace(&mut shard.is_probed, true) {
+                self.outbox.send(ShardId(id), ControlMessage::Probe, actions);
+            }
+        }
+    }
+}

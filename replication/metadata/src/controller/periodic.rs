@@ -1,0 +1,81 @@
+//! The active controller's periodic tasks. Each returns the records of one log entry, or none if there is nothing to do.
+
+use alloc::vec::Vec;
+
+use crate::ids::{BrokerId, PartitionIndex, TopicId};
+use crate::placement::Placement;
+use crate::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage, limits};
+
+const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
+
+/// Makes `configured`, the active controller's static `min.insync.replicas`, the cluster default if there is none.
+#[must_use]
+pub fn default_min_isr(image: &MetadataImage, configured: u32) -> Vec<MetadataRecord> {
+    image.default_min_isr().is_none().then_some(MetadataRecord::DefaultMinIsr(configured)).into_iter().collect()
+}
+
+/// Moves leadership to preferred replicas that are in sync (`auto.leader.rebalance.enable`), except to `excluded`
+/// brokers.
+#[must_use]
+pub fn balance_leaders(image: &MetadataImage, excluded: &[BrokerId]) -> Vec<MetadataRecord> {
+    let is_needed = |partition: &PartitionAssignment| {
+        let preferred = partition.replicas[0];
+        let may_lead = partition.isr.contains(&preferred) && !excluded.contains(&preferred);
+        partition.leader != Some(preferred) && may_lead && !partition.is_reassigning()
+    };
+    elect(false, image.topics().flat_map(|topic| select(topic, is_needed)))
+}
+
+/// Elects out-of-sync replicas for offline partitions of topics with `unclean.leader.election.enable`.
+///
+/// `enabled_by_default` applies if neither the topic nor the cluster-wide configs have a value.
+#[must_use]
+pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) -> Vec<MetadataRecord> {
+    let is_enabled = |topic: &TopicImage| {
+        let value = topic.configs().get(UNCLEAN_ELECTION).or(image.broker_configs().get(UNCLEAN_ELECTION));
+        value.map_or(enabled_by_default, |value| value.trim().eq_ignore_ascii_case("true"))
+    };
+    let is_needed =
+        |it: &PartitionAssignment| it.leader.is_none() && it.replicas.iter().any(|id| image.is_unfenced(*id));
+    elect(true, image.topics().filter(|topic| is_enabled(topic)).flat_map(|topic| select(topic, is_needed)))
+}
+
+/// Adds replicas to the partitions of an internal topic that have fewer than `factor`, as far as unfenced brokers are
+/// available. Also spreads their preferred leaders.
+#[must_use]
+pub fn grow_internal_topic(image: &MetadataImage, name: &str, factor: usize) -> Vec<MetadataRecord> {
+    let factor = factor.min(limits::REPLICAS_PER_PARTITION_MAX);
+    let placement = Placement::new(image);
+    let mut records = Vec::new();
+    if let Some(topic) = image.topic_by_name(name) {
+        for (index, partition) in topic.partitions().iter().enumerate() {
+            let is_stable = partition.leader.is_some() && !partition.is_reassigning();
+            if !is_stable || !partition.replicas.iter().all(|id| image.brokers().contains_key(id)) {
+                continue;
+            }
+            let mut target = partition.replicas.clone();
+            placement.grow(index, &mut target, factor);
+            let count = target.len();
+            if count > partition.replicas.len() {
+                target.sort_unstable();
+                target.rotate_left(index % count);
+                let (topic_id, partition) = (topic.id(), partition.index);
+                records.push(MetadataRecord::Reassign { topic_id, partition, target: Some(target.into_vec()) });
+            }
+        }
+    }
+    records.truncate(limits::PARTITION_CHANGES_PER_ENTRY_MAX);
+    records
+}
+
+fn select(
+    topic: &TopicImage,
+    is_selected: impl Fn(&PartitionAssignment) -> bool,
+) -> impl Iterator<Item = (TopicId, PartitionIndex)> {
+    topic.partitions().iter().filter(move |it| is_selected(it)).map(|partition| (topic.id(), partition.index))
+}
+
+fn elect(is_unclean: bool, partitions: impl Iterator<Item = (TopicId, PartitionIndex)>) -> Vec<MetadataRecord> {
+    let partitions: Vec<_> = partitions.take(limits::PARTITION_CHANGES_PER_ENTRY_MAX).collect();
+    (!partitions.is_empty()).then_some(MetadataRecord::ElectLeaders { is_unclean, partitions }).into_iter().collect()
+}

@@ -1,0 +1,353 @@
+//! The metadata image: cluster state built by replaying the log.
+//!
+//! Invariants:
+//! - The name and id indexes agree. Partition indexes are contiguous from 0.
+//! - Entries apply atomically and deterministically. A rejected entry only advances the offset and term.
+//! - Epochs, producer ids and the offset never decrease.
+//!
+//! Topics are reference-counted and copied on write, so deltas can hold them cheaply.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use core::ops::Bound;
+
+use crate::acl::Acls;
+use crate::broker::{BrokerImage, NodeImage};
+use crate::credentials::Credentials;
+use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
+use crate::partition::PartitionAssignment;
+use crate::record::{BrokerEndpoint, MetadataRecord};
+use crate::replay::ApplyError;
+use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
+use crate::topic::TopicImage;
+use crate::topic_name;
+
+/// The topic config and cluster-wide broker config that sets the minimum ISR size.
+pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+
+/// The per-broker config that excludes a broker from new assignments (KIP-1066).
+pub const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+/// Per-broker entries that a broker writes when it registers, and that are not configs: its static [`CORDONED_LOG_DIRS`],
+/// and its number of log directories unless that is 1.
+pub const LOG_DIR_FACTS: [&str; 2] = ["#cordoned.log.dirs", "#log.dirs"];
+
+/// All metadata at one offset of the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MetadataImage {
+    pub(crate) offset: MetadataOffset,
+    pub(crate) term: u64,
+    pub(crate) topics: BTreeMap<TopicId, Arc<TopicImage>>,
+    pub(crate) names: BTreeMap<Arc<str>, TopicId>,
+    /// Topic names containing '.' or '_', indexed by [`topic_name::collision_key`].
+    names_by_collision_key: BTreeMap<String, BTreeSet<Arc<str>>>,
+    partition_count: usize,
+    pub(crate) broker_configs: BTreeMap<String, String>,
+    pub(crate) per_broker_configs: BTreeMap<(BrokerId, String), String>,
+    pub(crate) brokers: BTreeMap<BrokerId, BrokerImage>,
+    /// The directories of brokers that were unregistered while they had replicas. Detects a return with a new disk.
+    pub(crate) unregistered: BTreeMap<BrokerId, DirectoryId>,
+    pub(crate) nodes: BTreeMap<BrokerId, NodeImage>,
+    pub(crate) next_producer_id: ProducerId,
+    pub(crate) features: BTreeMap<String, i16>,
+    /// Group and client metrics configs. Inner maps are never empty.
+    pub(crate) resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
+    /// Client quotas. Inner maps are never empty.
+    pub(crate) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
+    pub(crate) acls: Acls,
+    pub(crate) credentials: Credentials,
+}
+
+/// Unvalidated snapshot contents.
+pub(crate) struct SnapshotParts {
+    pub(crate) offset: MetadataOffset,
+    pub(crate) term: u64,
+    pub(crate) topics: Vec<Arc<TopicImage>>,
+    pub(crate) broker_configs: Vec<(String, String)>,
+    pub(crate) per_broker_configs: Vec<(BrokerId, String, String)>,
+    pub(crate) brokers: Vec<BrokerImage>,
+    pub(crate) unregistered: BTreeMap<BrokerId, DirectoryId>,
+    pub(crate) nodes: Vec<NodeImage>,
+    pub(crate) next_producer_id: ProducerId,
+    pub(crate) features: Vec<(String, i16)>,
+    pub(crate) resource_configs: Vec<(ConfigResource, String, String)>,
+    pub(crate) quotas: Vec<(QuotaEntity, String, QuotaLimit)>,
+}
+
+impl MetadataImage {
+    /// The offset of the last entry applied; 0 before the first.
+    #[must_use]
+    pub fn offset(&self) -> MetadataOffset {
+        self.offset
+    }
+
+    /// The raft term of the last entry applied; 0 before the first.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// The topic with this name.
+    #[must_use]
+    pub fn topic_by_name(&self, name: &str) -> Option<&Arc<TopicImage>> {
+        let id = self.names.get(name)?;
+        Some(self.topics.get(id).expect("name index is consistent"))
+    }
+
+    /// The topic with this id.
+    #[must_use]
+    pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicImage>> {
+        self.topics.get(&id)
+    }
+
+    /// All topics, sorted by name.
+    pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<TopicImage>> {
+        self.names.values().map(|id| self.topics.get(id).expect("name index is consistent"))
+    }
+
+    /// The topics whose names sort after `name`, in that order.
+    pub fn topics_after(&self, name: &str) -> impl Iterator<Item = &Arc<TopicImage>> {
+        let after = self.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        after.map(|(_, id)| self.topics.get(id).expect("name index is consistent"))
+    }
+
+    /// One partition of the topic with this id.
+    #[must_use]
+    pub fn partition(&self, id: TopicId, index: PartitionIndex) -> Option<&PartitionAssignment> {
+        self.topic_by_id(id)?.partition(index)
+    }
+
+    /// The total partition count across all topics.
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.partition_count
+    }
+
+    /// Finds another topic whose name differs from `name` only in `.` versus `_`.
+    #[must_use]
+    pub fn colliding_topic(&self, name: &str) -> Option<&str> {
+        let others = self.names_by_collision_key.get(&topic_name::collision_key(name)?)?;
+        others.iter().map(AsRef::as_ref).find(|other: &&str| *other != name)
+    }
+
+    /// A topic's config overrides, or `None` if the topic does not exist.
+    #[must_use]
+    pub fn topic_configs(&self, id: TopicId) -> Option<&BTreeMap<String, String>> {
+        self.topic_by_id(id).map(|topic| topic.configs())
+    }
+
+    /// The cluster-wide dynamic broker configs.
+    #[must_use]
+    pub fn broker_configs(&self) -> &BTreeMap<String, String> {
+        &self.broker_configs
+    }
+
+    /// The per-broker dynamic configs, by broker and key.
+    #[must_use]
+    pub fn per_broker_configs(&self) -> &BTreeMap<(BrokerId, String), String> {
+        &self.per_broker_configs
+    }
+
+    /// The dynamic configs of one broker.
+    #[must_use]
+    pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
+        let of_broker = self.per_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
+        let of_broker = of_broker.filter(|((_, key), _)| !LOG_DIR_FACTS.contains(&key.as_str()));
+        of_broker.map(|((_, key), value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// The brokers that have registered.
+    #[must_use]
+    pub fn brokers(&self) -> &BTreeMap<BrokerId, BrokerImage> {
+        &self.brokers
+    }
+
+    /// Returns whether a broker is registered and not fenced.
+    #[must_use]
+    pub fn is_unfenced(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
+    }
+
+    /// Returns whether a broker must not receive new replicas, because all its log directories are cordoned.
+    #[must_use]
+    pub fn is_cordoned(&self, id: BrokerId) -> bool {
+        let get = |key: &str| self.per_broker_configs.get(&(id, key.to_string()));
+        let Some(dirs) = get(CORDONED_LOG_DIRS).or_else(|| get(LOG_DIR_FACTS[0])) else { return false };
+        let dirs = dirs.split(',').map(str::trim).filter(|dir| !dir.is_empty());
+        let dirs: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
+        dirs.contains("*") || dirs.len() >= get(LOG_DIR_FACTS[1]).and_then(|count| count.parse().ok()).unwrap_or(1)
+    }
+
+    /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.
+    pub fn endpoints<'a>(&'a self, listener: &'a str) -> impl Iterator<Item = (BrokerId, &'a BrokerEndpoint)> {
+        let unfenced = self.brokers.values().filter(|broker| !broker.is_fenced);
+        unfenced.filter_map(|broker| Some((broker.id, broker.endpoint(listener)?)))
+    }
+
+    /// The cluster members. Empty on a standalone broker.
+    #[must_use]
+    pub fn nodes(&self) -> &BTreeMap<BrokerId, NodeImage> {
+        &self.nodes
+    }
+
+    /// Returns whether this is the metadata of a cluster, rather than of a standalone broker.
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        !self.nodes.is_empty()
+    }
+
+    /// Returns a partition's effective `min.insync.replicas`, which is capped at its replication factor. Replicas that
+    /// a reassignment adds raise the cap only when it completes.
+    #[must_use]
+    pub fn min_isr(&self, topic: &TopicImage, partition: &PartitionAssignment) -> usize {
+        match partition.replication_factor() {
+            1 => 1,
+            factor => self.configured_min_isr(topic).min(factor),
+        }
+    }
+
+    /// The cluster-wide `min.insync.replicas`, if it is set.
+    #[must_use]
+    pub fn default_min_isr(&self) -> Option<usize> {
+        parse_min_isr(&self.broker_configs)
+    }
+
+    pub(crate) fn configured_min_isr(&self, topic: &TopicImage) -> usize {
+        parse_min_isr(&topic.configs).or_else(|| self.default_min_isr()).unwrap_or(1)
+    }
+
+    /// The first unallocated producer id.
+    #[must_use]
+    pub fn next_producer_id(&self) -> ProducerId {
+        self.next_producer_id
+    }
+
+    /// The levels of the finalized features.
+    #[must_use]
+    pub fn features(&self) -> &BTreeMap<String, i16> {
+        &self.features
+    }
+
+    /// Group and client metrics configs, by resource.
+    #[must_use]
+    pub fn resource_configs(&self) -> &BTreeMap<ConfigResource, BTreeMap<String, String>> {
+        &self.resource_configs
+    }
+
+    /// Client quotas, by entity.
+    #[must_use]
+    pub fn quotas(&self) -> &BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>> {
+        &self.quotas
+    }
+
+    /// The ACLs.
+    #[must_use]
+    pub fn acls(&self) -> &Acls {
+        &self.acls
+    }
+
+    /// SCRAM credentials and delegation tokens.
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Returns the state that a snapshot stores as records, which are replayed when it is loaded.
+    pub(crate) fn replayed_records(&self) -> Vec<MetadataRecord> {
+        let credentials = self.credentials.records().map(MetadataRecord::Credential);
+        self.acls.iter().cloned().map(MetadataRecord::Acl).chain(credentials).collect()
+    }
+
+    /// Validates snapshot contents and builds the image.
+    pub(crate) fn from_parts(parts: SnapshotParts) -> Result<Self, ApplyError> {
+        let mut image = Self {
+            offset: parts.offset,
+            term: parts.term,
+            broker_configs: parts.broker_configs.into_iter().collect(),
+            per_broker_configs: (parts.per_broker_configs.into_iter())
+                .map(|(broker, key, value)| ((broker, key), value))
+                .collect(),
+            next_producer_id: parts.next_producer_id,
+            unregistered: parts.unregistered,
+            features: parts.features.into_iter().collect(),
+            ..Self::default()
+        };
+        for topic in parts.topics {
+            if image.names.contains_key(&topic.name) {
+                return Err(ApplyError::TopicExists(topic.name.to_string()));
+            }
+            if image.topics.contains_key(&topic.id) {
+                return Err(ApplyError::TopicIdExists(topic.id));
+            }
+            image.insert_topic(topic);
+        }
+        for (resource, key, value) in parts.resource_configs {
+            check_key(resource.name())?;
+            image.resource_configs.entry(resource).or_default().insert(key, value);
+        }
+        for (entity, key, limit) in parts.quotas {
+            check_quota(&entity, Some(limit))?;
+            image.quotas.entry(entity).or_default().insert(key, limit);
+        }
+        for broker in parts.brokers {
+            broker.check()?;
+            image.brokers.insert(broker.id, broker);
+        }
+        for node in parts.nodes {
+            node.check()?;
+            image.nodes.insert(node.id, node);
+        }
+        if image.next_producer_id.0 < 0 || image.features.values().any(|level| *level <= 0) {
+            return Err(ApplyError::Malformed("a producer id or feature level is out of range"));
+        }
+        Ok(image)
+    }
+
+    pub(crate) fn insert_topic(&mut self, topic: Arc<TopicImage>) {
+        if let Some(key) = topic_name::collision_key(&topic.name) {
+            self.names_by_collision_key.entry(key).or_default().insert(Arc::clone(&topic.name));
+        }
+        self.partition_count += topic.partitions.len();
+        let same_name = self.names.insert(Arc::clone(&topic.name), topic.id);
+        let same_id = self.topics.insert(topic.id, topic);
+        assert!(same_name.is_none() && same_id.is_none(), "duplicate topic name or id");
+    }
+
+    pub(crate) fn add_to_partition_count(&mut self, more: usize) {
+        self.partition_count += more;
+    }
+
+    pub(crate) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<TopicImage>> {
+        let topic = self.topics.remove(&id)?;
+        let named = self.names.remove(&topic.name);
+        assert_eq!(named, Some(id), "name index is inconsistent");
+        self.partition_count -= topic.partitions.len();
+        if let Some(key) = topic_name::collision_key(&topic.name) {
+            let colliding = self.names_by_collision_key.get_mut(&key).expect("collision index is consistent");
+            colliding.remove(&topic.name);
+            if colliding.is_empty() {
+                self.names_by_collision_key.remove(&key);
+            }
+        }
+        Some(topic)
+    }
+}
+
+pub(crate) fn check_key(key: &str) -> Result<(), ApplyError> {
+    if key.is_empty() {
+        return Err(ApplyError::Malformed("a name or key is empty"));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {
+    if !entity.is_valid() || limit.is_some_and(|limit| !limit.is_valid()) {
+        return Err(ApplyError::Malformed("invalid client quota entity or value"));
+    }
+    Ok(())
+}
+
+fn parse_min_isr(configs: &BTreeMap<String, String>) -> Option<usize> {
+    configs.get(MIN_INSYNC_REPLICAS)?.trim().parse().ok().filter(|count| *count > 0)
+}

@@ -1,0 +1,47 @@
+//! Cluster metadata: the Raft [`quorum`], the metadata [`image`] and the [`controller`].
+//!
+//! Replaying [`record`]s updates the image and yields a [`delta`] per entry. The same log produces the same image and the
+//! same errors on every node.
+//!
+//! This crate is sans-I/O and deterministic. The caller supplies seeds and ids, persists the output of
+//! [`quorum::Quorum::poll_ready`] and reports when it is durable. See the README for the invariants.
+#![no_std]
+#![forbid(unsafe_code)]
+
+extern crate alloc;
+
+pub mod acl;
+pub mod broker;
+pub mod controller;
+pub mod credentials;
+pub mod delta;
+pub mod encoding;
+pub mod ids;
+pub mod image;
+pub mod limits;
+pub mod partition;
+pub mod placement;
+pub mod quorum;
+mod quorum_loss;
+pub mod record;
+pub mod replay;
+pub mod resource;
+pub mod snapshot;
+pub mod topic;
+pub mod topic_name;
+
+pub use acl::{Acls, Cidr};
+pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
+pub use credentials::{CredentialRecord, Credentials, DelegationToken};
+pub use delta::{MetadataChange, MetadataDelta};
+pub use image::{CORDONED_LOG_DIRS, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage};
+pub use partition::{BrokerList, PartitionAssignment};
+pub use record::{BrokerEndpoint, IsrChange, LeaderTransfer, MetadataRecord};
+pub use replay::ApplyError;
+pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
+pub use topic::TopicImage;
+
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,402 @@
+//! Partition state and its transitions: ISR changes, elections (KIP-966) and reassignments (KIP-455).
+//!
+//! Invariants:
+//! - The ISR and the eligible leader replicas (ELR) are disjoint subsets of the replicas. Their members, the
+//!   *candidates*, have every committed record.
+//! - ISR members are unfenced. The leader is in the ISR, and the ISR is empty if there is no leader.
+//! - The ELR is empty unless the ISR is below the minimum, in which case the high watermark does not advance.
+
+use alloc::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+use crate::broker::BrokerImage;
+use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use crate::limits;
+use crate::record::{IsrChange, LeaderTransfer};
+use crate::replay::ApplyError;
+
+/// Distinct broker ids. Short lists are stored inline.
+pub type BrokerList = SmallVec<[BrokerId; 4]>;
+
+/// The replicas, leader and ISR of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionAssignment {
+    /// The partition index.
+    pub index: PartitionIndex,
+    /// The replicas, preferred leader first. During a reassignment, the target followed by `removing`.
+    pub replicas: BrokerList,
+    /// The leader, or `None` if the partition is offline.
+    pub leader: Option<BrokerId>,
+    /// Bumped when the leader changes or restarts, and when a replica is removed or reset.
+    pub leader_epoch: LeaderEpoch,
+    /// Bumped on every change to the partition.
+    pub partition_epoch: PartitionEpoch,
+    /// The in-sync replicas.
+    pub isr: BrokerList,
+    /// The replicas outside the ISR that have every committed record.
+    pub elr: BrokerList,
+    /// While there is no leader, the replicas that an unclean election prefers. Normally the last leader.
+    pub last_known_elr: BrokerList,
+    /// The replicas that cancelling the current reassignment removes.
+    pub adding: BrokerList,
+    /// The replicas that completing the current reassignment removes.
+    pub removing: BrokerList,
+    /// The non-zero values of [`Self::assigned_at`].
+    pub assigned: SmallVec<[(BrokerId, u64); 1]>,
+}
+
+impl PartitionAssignment {
+    /// Returns a new partition that is led by its first replica and has all replicas in the ISR.
+    #[must_use]
+    pub fn new(index: PartitionIndex, replicas: &[BrokerId]) -> Self {
+        Self {
+            index,
+            replicas: replicas.into(),
+            leader: replicas.first().copied(),
+            leader_epoch: LeaderEpoch(0),
+            partition_epoch: PartitionEpoch(0),
+            isr: replicas.into(),
+            elr: BrokerList::new(),
+            last_known_elr: BrokerList::new(),
+            adding: BrokerList::new(),
+            removing: BrokerList::new(),
+            assigned: SmallVec::new(),
+        }
+    }
+
+    /// Returns the offset of the entry that added or reset a replica, or 0 if it was created with the partition.
+    #[must_use]
+    pub fn assigned_at(&self, broker: BrokerId) -> u64 {
+        self.assigned.iter().find(|(id, _)| *id == broker).map_or(0, |(_, offset)| *offset)
+    }
+
+    /// Returns whether a reassignment is in progress.
+    #[must_use]
+    pub fn is_reassigning(&self) -> bool {
+        !self.adding.is_empty() || !self.removing.is_empty()
+    }
+
+    /// Returns the replica count that the partition had before the current reassignment, if any.
+    #[must_use]
+    pub fn replication_factor(&self) -> usize {
+        self.replicas.len() - self.adding.len()
+    }
+
+    /// Returns the replicas that remain when the current reassignment, if any, completes.
+    pub fn target(&self) -> impl Iterator<Item = BrokerId> {
+        self.replicas.iter().copied().filter(|id| !self.removing.contains(id))
+    }
+
+    /// Returns whether cancelling the current reassignment keeps an in-sync replica or, without a leader, an ELR member.
+    #[must_use]
+    pub fn can_cancel_reassignment(&self) -> bool {
+        let best = if self.isr.is_empty() { &self.elr } else { &self.isr };
+        best.is_empty() || best.iter().any(|id| !self.adding.contains(id))
+    }
+
+    fn is_candidate(&self, broker: BrokerId) -> bool {
+        self.isr.contains(&broker) || self.elr.contains(&broker)
+    }
+
+    /// Checks the invariants that do not depend on the rest of the image.
+    pub(crate) fn check(&self) -> Result<(), ApplyError> {
+        check_replicas(&self.replicas, limits::REPLICAS_WHILE_REASSIGNING_MAX)?;
+        let is_subset = |list: &[BrokerId]| list.iter().all(|id| self.replicas.contains(id)) && is_distinct(list);
+        let assigned: BrokerList = self.assigned.iter().map(|(id, _)| *id).collect();
+        let lists = [&self.isr, &self.elr, &self.last_known_elr, &self.adding, &self.removing, &assigned];
+        if !lists.into_iter().all(|list| is_subset(list))
+            || self.elr.iter().any(|id| self.isr.contains(id))
+            || self.adding.len().max(self.removing.len()) == self.replicas.len()
+        {
+            return Err(ApplyError::Malformed("inconsistent replica state"));
+        }
+        if !self.leader.map_or(self.isr.is_empty(), |leader| self.isr.contains(&leader)) {
+            return Err(ApplyError::Malformed("a leader is not among the in-sync replicas"));
+        }
+        if self.leader_epoch.0 < 0 || self.partition_epoch.0 < 0 {
+            return Err(ApplyError::Malformed("an epoch is negative"));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn check_replicas(replicas: &[BrokerId], count_max: usize) -> Result<(), ApplyError> {
+    if replicas.is_empty() || replicas.len() > count_max {
+        return Err(ApplyError::Malformed("invalid replica count"));
+    }
+    if replicas.iter().any(|id| id.0 < 0) || !is_distinct(replicas) {
+        return Err(ApplyError::Malformed("negative or duplicate replica id"));
+    }
+    Ok(())
+}
+
+fn is_distinct(ids: &[BrokerId]) -> bool {
+    ids.iter().enumerate().all(|(at, id)| !ids[..at].contains(id))
+}
+
+/// The records that a replica may have lost in a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    None,
+    /// Only records above the high watermark.
+    Uncommitted,
+    /// Committed records that were not yet synced.
+    Unsynced,
+    /// Any record.
+    Unbounded,
+}
+
+/// A change to one partition. The mutators may break the invariants; [`Self::finish`] restores them.
+pub(crate) struct Transition<'a> {
+    old: &'a PartitionAssignment,
+    new: PartitionAssignment,
+    brokers: &'a BTreeMap<BrokerId, BrokerImage>,
+    /// `min.insync.replicas`, not capped at the replication factor.
+    min_isr: usize,
+    /// The offset of the entry being applied.
+    offset: u64,
+    bumps_leader_epoch: bool,
+    bumps_partition_epoch: bool,
+}
+
+/// A leader or partition epoch would overflow.
+pub(crate) struct EpochOverflow;
+
+impl<'a> Transition<'a> {
+    pub(crate) fn new(
+        old: &'a PartitionAssignment,
+        brokers: &'a BTreeMap<BrokerId, BrokerImage>,
+        min_isr: usize,
+        offset: u64,
+    ) -> Self {
+        Self {
+            old,
+            new: old.clone(),
+            brokers,
+            min_isr,
+            offset,
+            bumps_leader_epoch: false,
+            bumps_partition_epoch: false,
+        }
+    }
+
+    fn is_unfenced(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|broker| !broker.is_fenced)
+    }
+
+    pub(crate) fn bump_leader_epoch(&mut self) {
+        self.bumps_leader_epoch = true;
+    }
+
+    /// Clears the ELR, unless it holds the only candidates.
+    pub(crate) fn clear_elr(&mut self) {
+        if !self.new.isr.is_empty() {
+            self.new.elr.clear();
+        }
+    }
+
+    /// Moves an ISR member to the ELR, where it stays if the ISR ends up below the minimum.
+    fn shrink_isr(&mut self, id: BrokerId) {
+        if remove(&mut self.new.isr, id) {
+            self.new.elr.push(id);
+        }
+    }
+
+    fn expand_isr(&mut self, id: BrokerId) {
+        remove(&mut self.new.elr, id);
+        if !self.new.isr.contains(&id) {
+            self.new.isr.push(id);
+        }
+    }
+
+    fn disqualify(&mut self, id: BrokerId) {
+        remove(&mut self.new.isr, id);
+        remove(&mut self.new.elr, id);
+    }
+
+    /// Gives a replica a new identity, which makes its broker start from an empty log.
+    fn assign(&mut self, id: BrokerId) {
+        self.new.assigned.retain(|(other, _)| *other != id);
+        self.new.assigned.push((id, self.offset));
+    }
+
+    fn remove_replica(&mut self, id: BrokerId) {
+        self.disqualify(id);
+        let new = &mut self.new;
+        for list in [&mut new.replicas, &mut new.last_known_elr, &mut new.adding, &mut new.removing] {
+            remove(list, id);
+        }
+        new.assigned.retain(|(other, _)| *other != id);
+        self.bump_leader_epoch();
+    }
+
+    /// Handles the registration of a new process of a replica's broker.
+    pub(crate) fn restart(&mut self, id: BrokerId, loss: Loss) {
+        let is_sole = self.new.replicas.len() == 1;
+        if self.new.leader == Some(id) && !(is_sole && loss == Loss::None) {
+            self.bump_leader_epoch();
+        }
+        let has_other_candidate = self.new.isr.iter().chain(&self.new.elr).any(|other| *other != id);
+        match loss {
+            _ if is_sole => {}
+            Loss::Unsynced if has_other_candidate => self.disqualify(id),
+            Loss::None | Loss::Uncommitted | Loss::Unsynced => {}
+            Loss::Unbounded => {
+                let was_last_candidate = !has_other_candidate && self.new.is_candidate(id);
+                self.disqualify(id);
+                if has_other_candidate {
+                    self.assign(id);
+                } else if was_last_candidate {
+                    self.new.last_known_elr = self.new.replicas.clone();
+                }
+                remove(&mut self.new.last_known_elr, id);
+            }
+        }
+    }
+
+    pub(crate) fn alter_isr(&mut self, leader: BrokerId, change: &IsrChange) {
+        if self.old.leader != Some(leader) || self.old.partition_epoch != change.partition_epoch {
+            return;
+        }
+        // The new epoch tells the leader that this change is decided, even if it has no other effect.
+        self.bumps_partition_epoch = true;
+        for id in change.remove.iter().filter(|id| **id != leader) {
+            self.shrink_isr(*id);
+        }
+        for (id, epoch) in &change.add {
+            let is_current = self.brokers.get(id).is_some_and(|broker| !broker.is_fenced && broker.epoch == *epoch);
+            if is_current && self.new.replicas.contains(id) {
+                self.expand_isr(*id);
+            }
+        }
+    }
+
+    pub(crate) fn elect_preferred(&mut self) {
+        let preferred = self.new.replicas[0];
+        if self.new.isr.contains(&preferred) {
+            self.new.leader = Some(preferred);
+        }
+    }
+
+    pub(crate) fn transfer_leader(&mut self, leader: BrokerId, transfer: &LeaderTransfer) {
+        let is_current = self.old.leader == Some(leader) && self.old.leader_epoch == transfer.leader_epoch;
+        if is_current && self.new.isr.contains(&transfer.successor) {
+            self.new.leader = Some(transfer.successor);
+        }
+    }
+
+    /// Elects any unfenced replica if there is no leader. Committed records may be lost.
+    pub(crate) fn elect_unclean(&mut self) {
+        let unfenced = self.new.replicas.iter().copied().filter(|id| self.is_unfenced(*id));
+        let best = unfenced.min_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
+        if let (None, Some(id)) = (self.new.leader, best) {
+            self.new.elr.clear();
+            self.expand_isr(id);
+        }
+    }
+
+    pub(crate) fn reset_replica(&mut self, id: BrokerId, assigned_at: u64) {
+        let has_source = self.new.isr.iter().any(|other| *other != id);
+        if has_source && self.new.replicas.contains(&id) && self.new.assigned_at(id) == assigned_at {
+            self.disqualify(id);
+            self.assign(id);
+            self.bump_leader_epoch();
+        }
+    }
+
+    /// Starts a reassignment, or replaces the target of the current one.
+    pub(crate) fn reassign(&mut self, target: &[BrokerId]) -> Result<(), ApplyError> {
+        let old = self.old;
+        for id in old.adding.iter().filter(|id| !target.contains(id) && !old.is_candidate(**id)) {
+            self.remove_replica(*id);
+        }
+        for id in target.iter().filter(|id| !old.replicas.contains(id)) {
+            self.new.adding.push(*id);
+            self.assign(*id);
+        }
+        let new = &mut self.new;
+        new.removing = new.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
+        new.removing.sort_unstable();
+        new.adding.sort_unstable();
+        new.replicas = target.iter().chain(&new.removing).copied().collect();
+        if new.replicas.len() > limits::REPLICAS_WHILE_REASSIGNING_MAX {
+            return Err(ApplyError::InvalidReassignment(old.index, "it would have too many replicas"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn cancel_reassignment(&mut self) -> Result<(), ApplyError> {
+        let old = self.old;
+        if !old.can_cancel_reassignment() {
+            return Err(ApplyError::InvalidReassignment(old.index, "reverting requires an unclean leader election"));
+        }
+        self.bumps_leader_epoch = old.is_reassigning();
+        self.new.removing.clear();
+        old.adding.iter().for_each(|id| self.remove_replica(*id));
+        Ok(())
+    }
+
+    /// Completes a reassignment once the added replicas are in sync. One that lowers the replication factor waits for
+    /// the whole target, so that it does not shrink the ISR.
+    fn complete_reassignment(&mut self) {
+        let new = &self.new;
+        let is_shrinking = new.removing.len() > new.adding.len();
+        let is_awaited = |id: &BrokerId| is_shrinking || new.adding.contains(id);
+        let is_in_sync = |id| new.isr.contains(&id);
+        if new.is_reassigning() && new.target().filter(is_awaited).all(is_in_sync) && new.target().any(is_in_sync) {
+            new.removing.clone().into_iter().for_each(|id| self.remove_replica(id));
+            self.new.adding.clear();
+        }
+    }
+
+    /// Removes fenced brokers from the ISR, elects a leader if needed and completes a reassignment if possible. Does
+    /// not change the epochs.
+    pub(crate) fn settle(mut self) -> PartitionAssignment {
+        self.restore_invariants();
+        self.new
+    }
+
+    fn restore_invariants(&mut self) {
+        while let Some(id) = self.new.isr.iter().copied().find(|id| !self.is_unfenced(*id)) {
+            self.shrink_isr(id);
+        }
+        let is_eligible = |id: &BrokerId| self.new.elr.contains(id) && self.is_unfenced(*id);
+        if self.new.isr.is_empty()
+            && let Some(id) = self.new.replicas.iter().copied().find(is_eligible)
+        {
+            self.expand_isr(id);
+        }
+        self.complete_reassignment();
+        let new = &mut self.new;
+        if !new.leader.is_some_and(|leader| new.isr.contains(&leader)) {
+            new.leader = new.replicas.iter().copied().find(|id| new.isr.contains(id));
+        }
+        if new.isr.len() >= self.min_isr.min(new.replication_factor()) {
+            new.elr.clear();
+        }
+        match new.leader {
+            Some(_) => new.last_known_elr.clear(),
+            None => new.last_known_elr.extend(self.old.leader.filter(|last| new.elr.contains(last))),
+        }
+    }
+
+    /// Like [`Self::settle`], but bumps the epochs. Returns `None` if nothing changed.
+    pub(crate) fn finish(mut self) -> Result<Option<PartitionAssignment>, EpochOverflow> {
+        self.restore_invariants();
+        let mut new = self.new;
+        if self.bumps_leader_epoch || new.leader != self.old.leader {
+            new.leader_epoch = new.leader_epoch.next().ok_or(EpochOverflow)?;
+        }
+        if !self.bumps_partition_epoch && new == *self.old {
+            return Ok(None);
+        }
+        new.partition_epoch = new.partition_epoch.next().ok_or(EpochOverflow)?;
+        Ok(Some(new))
+    }
+}
+
+/// Removes `id` and returns whether it was present.
+fn remove(list: &mut BrokerList, id: BrokerId) -> bool {
+    list.iter().position(|other| *other == id).map(|at| list.remove(at)).is_some()
+}

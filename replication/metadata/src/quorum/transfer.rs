@@ -1,0 +1,59 @@
+//! Chunked snapshot transfer from the leader to a lagging node (compare KIP-630).
+//!
+//! One chunk is in flight per receiver. Each acknowledgement names the next position that the receiver needs.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use raft::eraftpb;
+
+use super::message::{Body, Chunk};
+use super::{Membership, SnapshotMeta};
+
+/// Tests use small chunks, so that every transfer has several.
+const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
+
+/// A serialized metadata image and the membership at the same offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The last entry included.
+    pub meta: SnapshotMeta,
+    /// The membership after that entry.
+    pub membership: Membership,
+    /// The output of [`crate::snapshot::to_bytes`].
+    pub data: Bytes,
+}
+
+impl Snapshot {
+    /// Converts the position and membership. The data does not pass through Raft.
+    pub(super) fn to_raft(&self) -> eraftpb::Snapshot {
+        let mut snapshot = eraftpb::Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = (self.meta.offset.0, self.meta.term);
+        metadata.set_conf_state(self.membership.conf_state());
+        snapshot
+    }
+}
+
+/// The leader's side of a transfer.
+pub(super) struct Upload {
+    pub(super) snapshot: Snapshot,
+    pub(super) position: usize,
+    /// Ticks since the position last advanced.
+    pub(super) idle_ticks: usize,
+}
+
+impl Upload {
+    pub(super) fn chunk(&self) -> Body {
+        let Snapshot { meta, membership, data } = self.snapshot.clone();
+        let (size, position) = (data.len() as u64, self.position as u64);
+        let data = data.slice(self.position..data.len().min(self.position + CHUNK_BYTES));
+        Body::SnapshotChunk(Chunk { meta, size, position, membership, data })
+    }
+}
+
+/// The receiver's side of a transfer. Valid within one term, because leaders may serialize an image differently.
+pub(super) struct Download {
+    pub(super) meta: SnapshotMeta,
+    pub(super) data: Vec<u8>,
+}

@@ -1,0 +1,66 @@
+//! The released encodings of the records and the snapshot format that `fixtures/` lacks. Add new ones here.
+
+use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
+use corelog_wire::sasl::SecretBytes;
+use corelog_wire::sasl::scram::{ScramCredential, ScramHash};
+
+use super::*;
+use crate::testing::{Cluster, TOPIC};
+
+#[test]
+fn released_encodings_are_unchanged() {
+    use CredentialRecord::*;
+    use MetadataRecord::{Acl, Credential, RemoveAcl, ReplicasLost};
+    let acl = |name: &str| {
+        Arc::new(AclBinding {
+            resource_type: ResourceType::Group,
+            pattern_type: PatternType::Prefixed,
+            name: name.into(),
+            principal: "User:a".into(),
+            host: "10.0.0.0/8".into(),
+            operation: AclOperation::Describe,
+            permission: Permission::Deny,
+        })
+    };
+    let scram = |hash| ScramCredential::new(hash, b"password", b"salt", 4096);
+    let (id, owner, requester, renewers) = ("id".into(), "a".into(), "b".into(), vec!["c".into()]);
+    let token = DelegationToken { id, owner, requester, renewers, issued_ms: 1, expiry_ms: 2, max_ms: 4 };
+    let records = [
+        ("replicas lost", ReplicasLost { broker_id: BrokerId(2), partitions: vec![(TOPIC, PartitionIndex(0))] }),
+        ("ACL", Acl(acl("kept"))),
+        ("remove ACL", RemoveAcl(acl("other"))),
+        ("initial user", Credential(InitialUser("a".into(), vec![scram(ScramHash::Sha256)]))),
+        ("set SCRAM", Credential(SetScram("b".into(), scram(ScramHash::Sha512)))),
+        ("remove SCRAM", Credential(RemoveScram("a".into(), ScramHash::Sha256))),
+        ("decoy key", Credential(DecoyKey(SecretBytes::new("key")))),
+        ("create token", Credential(CreateToken(token))),
+        ("set token expiry", Credential(SetTokenExpiry("id".into(), 3))),
+        ("remove token", Credential(RemoveToken("other".into()))),
+    ];
+    let mut cluster = Cluster::new(2);
+    cluster.create("t", &[&[1, 2]]);
+    let mut samples = Vec::new();
+    for (label, record) in records {
+        let batch = vec![record];
+        let bytes = encoding::encode(&batch).unwrap();
+        cluster.apply(&batch);
+        assert_eq!(encoding::decode(&bytes), Ok(batch));
+        samples.push((label, bytes));
+    }
+    let bytes = snapshot::to_bytes(&cluster.image);
+    assert_eq!(snapshot::from_bytes(&bytes), Ok(cluster.image));
+    samples.push(("snapshot", bytes));
+
+    // Added after the snapshot, whose sample must stay as it was released.
+    let transfer = LeaderTransfer {
+        topic_id: TOPIC,
+        partition: PartitionIndex(1),
+        leader_epoch: LeaderEpoch(2),
+        successor: BrokerId(3),
+    };
+    let batch = vec![MetadataRecord::TransferLeaders { leader: BrokerId(4), transfers: vec![transfer] }];
+    let bytes = encoding::encode(&batch).unwrap();
+    assert_eq!(encoding::decode(&bytes), Ok(batch));
+    samples.push(("transfer leaders", bytes));
+    corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
+}

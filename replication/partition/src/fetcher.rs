@@ -1,0 +1,549 @@
+//! The follower's side of replication: one fetcher, with one connection, for each shard of each leader.
+//!
+//! Invariants:
+//! - A fetcher grants only the credit that it can buffer, so input from peers is never paused.
+//! - Records and acknowledgements belong to one subscription, and so to one leader epoch. A replica acknowledges nothing
+//!   to its previous leader after it has applied a leader change.
+//! - A log is truncated only where the current leader reports that it diverges, never to the high watermark.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+use core::fmt::Display;
+
+use bytes::{Buf, Bytes};
+use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
+use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
+use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, Micros, Offset};
+use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
+use corelog_storage::log::partition_log::PartitionLog;
+use corelog_storage::{FollowerAppendError, PartitionId, TruncateError};
+use corelog_wire::record_batch::RecordBatch;
+
+use crate::protocol::{
+    Ack, CREDIT_MAX, ENTRIES_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update,
+    UpdateKind,
+};
+use crate::replica::{self, Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
+use crate::transactions::ends_transactions;
+
+/// The least credit of a session, however many there are.
+const CREDIT_MIN: i64 = 256 << 10;
+/// Bytes beyond the credit at which a leader is taken to be faulty. It may exceed the credit by a batch for each read.
+const OVERDRAFT_MAX: i64 = 2 << 30;
+const PING_INTERVAL: Micros = Micros::from_secs(1);
+/// A connection that delivers nothing is replaced after a timeout. On a slow link, the next attempt would fail on the same
+/// frame, so the timeout doubles until records arrive, up to this often.
+const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
+/// The transfer rate for which that timeout is extended after the announcement of an oversized frame.
+const SLOWEST_BYTES_PER_MICROSECOND: u64 = 1;
+/// A fetcher shares the follower throttle for this long after it last received throttled records.
+const THROTTLE_MEMORY: Micros = Micros::from_secs(5);
+
+/// The outbound replication sessions of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Fetchers {
+    fetchers: BTreeMap<LeaderShard, Fetcher>,
+    shared: Shared,
+}
+
+/// State that all fetchers of a shard use.
+#[derive(Debug, Default)]
+struct Shared {
+    /// The last number given to a subscription or connection attempt.
+    last_number: u64,
+    /// Partitions that subscribe again after a back-off.
+    retries: BTreeSet<(Instant, PartitionId)>,
+    bytes_in: u64,
+    reassignment_bytes_in: u64,
+}
+
+#[derive(Debug)]
+struct Fetcher {
+    leader: LeaderShard,
+    link: Link,
+    /// Connection attempts since the last response.
+    failures: u32,
+    /// Connections that timed out since records last arrived, up to [`TIMEOUT_DOUBLINGS_MAX`].
+    timeouts: u32,
+    /// May include partitions that no longer follow this leader.
+    partitions: BTreeSet<PartitionId>,
+    /// When throttled records last arrived.
+    throttled_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+enum Link {
+    Disconnected { retry_at: Instant },
+    Connecting(ConnectId),
+    Connected(Session),
+}
+
+#[derive(Debug)]
+struct Session {
+    connection: ConnectionId,
+    to_subscribe: Vec<PartitionId>,
+    to_acknowledge: Vec<PartitionId>,
+    to_cancel: Vec<StreamId>,
+    /// Updates that wait for log capacity.
+    received: VecDeque<(Update, Bytes)>,
+    /// Granted bytes that are unused, in transit or in `received`.
+    outstanding: i64,
+    /// Granted bytes that have not arrived.
+    unused: i64,
+    /// The throttle rate that the leader knows.
+    throttle: Option<u64>,
+    /// The state of the disk that the leader knows.
+    is_disk_low: bool,
+    /// The state of the producer limit that the leader knows.
+    is_at_producer_limit: bool,
+    ping_at: Instant,
+    /// In the future while an oversized frame is due.
+    received_at: Instant,
+}
+
+/// Returns the delay after `failures` consecutive failures: 5 ms, doubling up to 640 ms.
+fn backoff(failures: u32) -> Micros {
+    Micros::from_millis(5 << failures.min(7))
+}
+
+impl Fetchers {
+    /// Record bytes appended.
+    pub(crate) fn bytes_in(&self) -> u64 {
+        self.shared.bytes_in
+    }
+
+    /// Record bytes appended to replicas that a reassignment is adding.
+    pub(crate) fn reassignment_bytes_in(&self) -> u64 {
+        self.shared.reassignment_bytes_in
+    }
+
+    /// Subscribes to a partition that has started following `leader`.
+    pub(crate) fn add(&mut self, now: Instant, leader: LeaderShard, id: PartitionId) {
+        let link = Link::Disconnected { retry_at: now };
+        let new = Fetcher { leader, link, failures: 0, timeouts: 0, partitions: BTreeSet::new(), throttled_at: None };
+        let fetcher = self.fetchers.entry(leader).or_insert(new);
+        fetcher.partitions.insert(id);
+        if let Link::Connected(session) = &mut fetcher.link {
+            session.to_subscribe.push(id);
+        }
+    }
+
+    /// Handles the result of a connection attempt.
+    pub(crate) fn handle_connect(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        attempt: ConnectId,
+        result: Result<ConnectionId, impl Display>,
+    ) {
+        let is_connecting = |fetcher: &&mut Fetcher| matches!(fetcher.link, Link::Connecting(id) if id == attempt);
+        let fetcher = self.fetchers.values_mut().find(is_connecting).expect("a connecting fetcher is kept");
+        let connection = match result {
+            Ok(connection) => connection,
+            Err(error) => return fetcher.disconnect(cx, LogLevel::Debug, error),
+        };
+        fetcher.link = Link::Connected(Session {
+            connection,
+            to_subscribe: fetcher.partitions.iter().copied().collect(),
+            to_acknowledge: Vec::new(),
+            to_cancel: Vec::new(),
+            received: VecDeque::new(),
+            outstanding: 0,
+            unused: 0,
+            throttle: None,
+            is_disk_low: false,
+            is_at_producer_limit: false,
+            ping_at: cx.now.monotonic + PING_INTERVAL,
+            received_at: cx.now.monotonic,
+        });
+    }
+
+    pub(crate) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {
+        if let Some(fetcher) = self.find(connection) {
+            fetcher.disconnect(cx, LogLevel::Debug, "the connection was closed");
+        }
+    }
+
+    pub(crate) fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
+        let Some(fetcher) = self.find(connection) else { return };
+        let Link::Connected(session) = &mut fetcher.link else { return };
+        (session.received_at, fetcher.failures) = (cx.now.monotonic, 0);
+        let result = Response::decode(frame).and_then(|updates| {
+            for (update, records) in updates {
+                if let UpdateKind::Oversized(bytes) = update.kind {
+                    session.received_at = cx.now.monotonic + Micros(u64::from(bytes) / SLOWEST_BYTES_PER_MICROSECOND);
+                    continue;
+                }
+                if matches!(update.kind, UpdateKind::Records { is_throttled: true, .. }) {
+                    fetcher.throttled_at = Some(cx.now.monotonic);
+                }
+                if !records.is_empty() {
+                    fetcher.timeouts = 0;
+                }
+                session.unused -= UPDATE_BYTES + records.len() as i64;
+                session.received.push_back((update, records));
+            }
+            if session.unused < -OVERDRAFT_MAX { Err(ProtocolError::CreditExceeded) } else { Ok(()) }
+        });
+        if let Err(error) = result {
+            fetcher.disconnect(cx, LogLevel::Warn, error);
+        }
+    }
+
+    /// Reports a follower's progress after its durable end or log start offset changed.
+    pub(crate) fn handle_change(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, id: PartitionId) {
+        let Some(following) = table.following_mut(id) else { return };
+        advance_log_start(cx, id, following);
+        if let Some(Fetcher { link: Link::Connected(session), .. }) = self.fetchers.get_mut(&following.leader)
+            && following.acknowledged != (cx.logs.durable_end_offset(id), cx.logs.log_start_offset(id))
+        {
+            session.to_acknowledge.push(id);
+        }
+    }
+
+    /// Appends received records while the log has capacity.
+    pub(crate) fn poll_appends(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) {
+        for fetcher in self.fetchers.values_mut() {
+            let Link::Connected(session) = &mut fetcher.link else { continue };
+            while let Some((update, mut records)) = session.received.pop_front() {
+                let bytes = records.len();
+                let is_done = session.apply(cx, table, &mut self.shared, update, &mut records);
+                session.outstanding -=
+                    if is_done { UPDATE_BYTES + bytes as i64 } else { (bytes - records.len()) as i64 };
+                if !is_done {
+                    session.received.push_front((update, records));
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Connects, and sends subscriptions, acknowledgements and credit.
+    pub(crate) fn poll_requests(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable, epoch: BrokerEpoch) {
+        let now = cx.now.monotonic;
+        while self.shared.retries.first().is_some_and(|(at, _)| *at <= now) {
+            let (_, id) = self.shared.retries.pop_first().expect("checked above");
+            if let Some(following) = table.following_mut(id).filter(|following| following.stream.is_none()) {
+                self.add(now, following.leader, id);
+            }
+        }
+        let window = (cx.config.memory.reads as i64 / self.fetchers.len().max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
+        let throttle = cx.config.replication.follower_throttle.map(|rate| {
+            let is_throttled = |fetcher: &&Fetcher| fetcher.throttled_at.is_some_and(|at| now < at + THROTTLE_MEMORY);
+            cx.per_shard(rate) / self.fetchers.values().filter(is_throttled).count().max(1) as u64
+        });
+        let template = Request { broker_epoch: epoch.0, throttle, ..Request::default() };
+        self.fetchers.retain(|_, fetcher| fetcher.poll(cx, table, &mut self.shared, &template, window));
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let deadline = |fetcher: &Fetcher| match &fetcher.link {
+            Link::Disconnected { retry_at } => Some(*retry_at),
+            Link::Connecting(_) => None,
+            Link::Connected(session) => Some(session.ping_at),
+        };
+        self.fetchers.values().filter_map(deadline).chain(self.shared.retries.first().map(|(at, _)| *at)).min()
+    }
+
+    fn find(&mut self, id: ConnectionId) -> Option<&mut Fetcher> {
+        self.fetchers.values_mut().find(|it| matches!(&it.link, Link::Connected(session) if session.connection == id))
+    }
+}
+
+impl Fetcher {
+    /// Returns whether the fetcher is still needed.
+    fn poll(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        shared: &mut Shared,
+        template: &Request,
+        window: i64,
+    ) -> bool {
+        let now = cx.now.monotonic;
+        let is_due = match &self.link {
+            Link::Disconnected { retry_at } => *retry_at <= now,
+            Link::Connecting(_) => false,
+            Link::Connected(session) => session.ping_at <= now,
+        };
+        if is_due && !self.has_partitions(table) {
+            self.disconnect(cx, LogLevel::Debug, "no partition is left");
+            return false;
+        }
+        match &mut self.link {
+            Link::Disconnected { .. } if is_due => self.connect(cx, shared),
+            Link::Disconnected { .. } | Link::Connecting(_) => {}
+            Link::Connected(session) if is_due && session.has_timed_out(cx, self.timeouts) => {
+                self.timeouts = (self.timeouts + 1).min(TIMEOUT_DOUBLINGS_MAX);
+                self.disconnect(cx, LogLevel::Info, "the leader does not respond");
+            }
+            Link::Connected(session) => {
+                while let Some(request) = session.next_request(cx, table, shared, self.leader, template, window) {
+                    cx.actions.push(Action::Reply { connection: session.connection, pieces: request.encode() });
+                }
+            }
+        }
+        true
+    }
+
+    /// Returns whether any partition follows this leader, discarding others until it finds one.
+    fn has_partitions(&mut self, table: &mut ReplicaTable) -> bool {
+        while let Some(id) = self.partitions.first() {
+            if table.following_mut(*id).is_some_and(|following| following.leader == self.leader) {
+                return true;
+            }
+            self.partitions.pop_first();
+        }
+        false
+    }
+
+    fn connect(&mut self, cx: &mut ReplicaContext<'_>, shared: &mut Shared) {
+        let Some(address) = self.leader.address(cx.image) else {
+            return self.disconnect(cx, LogLevel::Debug, "its address is unknown");
+        };
+        shared.last_number += 1;
+        let attempt = ConnectId(shared.last_number);
+        cx.actions.push(Action::Connect { attempt, address: address.into() });
+        self.link = Link::Connecting(attempt);
+    }
+
+    fn disconnect(&mut self, cx: &mut ReplicaContext<'_>, level: LogLevel, reason: impl Display) {
+        if let Link::Connected(session) = &self.link {
+            cx.actions.push(Action::Close(session.connection));
+        }
+        let LeaderShard { broker: BrokerId(broker), shard, .. } = self.leader;
+        cx.log(level, format!("not fetching from shard {} of broker {broker}: {reason}", shard.0));
+        self.link = Link::Disconnected { retry_at: cx.now.monotonic + backoff(self.failures) };
+        self.failures = self.failures.saturating_add(1);
+    }
+}
+
+impl Session {
+    fn has_timed_out(&self, cx: &ReplicaContext<'_>, doublings: u32) -> bool {
+        self.received_at + Micros(cx.config.replication.replica_socket_timeout().0 << doublings) <= cx.now.monotonic
+    }
+
+    fn next_request(
+        &mut self,
+        cx: &ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        shared: &mut Shared,
+        leader: LeaderShard,
+        template: &Request,
+        window: i64,
+    ) -> Option<Request> {
+        let (credit, is_ping) = ((window - self.outstanding).max(0), self.ping_at <= cx.now.monotonic);
+        let has_entries =
+            !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
+        let is_disk_low = cx.logs.is_disk_low();
+        let is_at_producer_limit = cx.logs.is_at_producer_limit();
+        let is_known = self.throttle == template.throttle
+            && self.is_disk_low == is_disk_low
+            && self.is_at_producer_limit == is_at_producer_limit;
+        if !has_entries && !is_ping && credit < window / 4 && is_known {
+            return None;
+        }
+        let (broker_epoch, throttle) = (template.broker_epoch, template.throttle);
+        self.is_disk_low = is_disk_low;
+        self.is_at_producer_limit = is_at_producer_limit;
+        let mut request = Request {
+            broker_epoch,
+            credit: credit as u32,
+            throttle,
+            is_ping,
+            is_disk_low,
+            is_at_producer_limit,
+            ..Request::default()
+        };
+        (self.outstanding, self.unused, self.throttle) = (self.outstanding + credit, self.unused + credit, throttle);
+        if is_ping {
+            self.ping_at = cx.now.monotonic + PING_INTERVAL;
+        }
+        request.cancellations.extend(take_some(&mut self.to_cancel));
+        for id in take_some(&mut self.to_subscribe) {
+            let resume_at = table.resume_offset(id);
+            let Some(following) = table.following_mut(id).filter(|it| it.leader == leader) else { continue };
+            shared.last_number += 1;
+            let stream = StreamId { follower_partition: id.0, leader_partition: u32::MAX, number: shared.last_number };
+            let log = cx.logs.partition(id);
+            assert!(!log.is_truncating, "a follower reports its position only between truncations");
+            (following.stream, following.acknowledged) = (Some(stream), (log.durable_end, log.log_start));
+            let last_epoch = log.epochs.latest().map(|epoch| epoch.0);
+            request.subscriptions.push(Subscription {
+                topic_id: log.topic_id.0,
+                partition: log.index,
+                leader_epoch: log.leader_epoch.0,
+                fetch_offset: resume_at.filter(|_| last_epoch.is_none()).unwrap_or(log.log_end),
+                last_epoch,
+                position: Ack { stream, durable_end: log.durable_end, log_start: log.log_start },
+            });
+        }
+        for id in take_some(&mut self.to_acknowledge) {
+            let Some(following) = table.following_mut(id).filter(|it| it.leader == leader) else { continue };
+            // Progress made before the leader accepts the subscription is reported with its first update.
+            let Some(stream) = following.stream.filter(|stream| stream.leader_partition != u32::MAX) else { continue };
+            let position @ (durable_end, log_start) = (cx.logs.durable_end_offset(id), cx.logs.log_start_offset(id));
+            if core::mem::replace(&mut following.acknowledged, position) != position {
+                request.acks.push(Ack { stream, durable_end, log_start });
+            }
+        }
+        Some(request)
+    }
+
+    /// Applies an update, consuming `records`. Returns false if the rest must wait for log capacity.
+    fn apply(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        shared: &mut Shared,
+        Update { stream, kind }: Update,
+        records: &mut Bytes,
+    ) -> bool {
+        let id = PartitionId(stream.follower_partition);
+        let is_current = |following: &&mut Following| following.stream.is_some_and(|it| it.number == stream.number);
+        let Some(following) = table.following_mut(id).filter(is_current) else {
+            self.to_cancel.extend((!records.is_empty()).then_some(stream));
+            return true;
+        };
+        if following.stream.replace(stream) != Some(stream) {
+            self.to_acknowledge.push(id);
+        }
+        let log = cx.logs.partition(id);
+        assert!(!log.is_truncating, "a replica stops following before its log is truncated");
+        let committed = high_watermark(log);
+        let started = match kind {
+            UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, following, records) {
+                Ok(false) => return false,
+                Ok(true) => {
+                    (following.leader_log_start, following.failures) = (log_start, 0);
+                    let known = cx.logs.partition(id).replicated_end;
+                    cx.logs.set_replicated_end(id, known.max(high_watermark));
+                    let current = replica::high_watermark(cx.logs.partition(id));
+                    assert!(current >= committed, "only a truncation lowers a follower's high watermark");
+                    advance_log_start(cx, id, following);
+                    return true;
+                }
+                // The leader's log starts within this batch.
+                Err(Rejected::StartsEarlier(base)) => {
+                    table.set_resume_offset(id, Some(cx.logs.log_end_offset(id)));
+                    cx.logs.reset(id, base, cx.actions).is_ok()
+                }
+                Err(Rejected::Invalid(error)) => {
+                    if following.failures < u32::MAX {
+                        let log = cx.logs.partition(id);
+                        cx.log(LogLevel::Error, format!("cannot replicate {}-{}: {error}", log.topic, log.index));
+                    }
+                    // Log once, and retry at the slowest rate.
+                    following.failures = u32::MAX;
+                    self.to_cancel.push(stream);
+                    false
+                }
+            },
+            UpdateKind::Diverged { epoch, end } => {
+                let own = log.epochs.end_of(LeaderEpoch(epoch), log.leader_epoch, log.log_end);
+                let end = own.map_or(end, |(_, own_end)| own_end.min(end));
+                cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
+                cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
+                // An epoch whose records were all deleted can be removed only by starting over.
+                let can_truncate =
+                    end < cx.logs.log_end_offset(id) && !invalidates_compaction(cx, cx.logs.partition(id), end);
+                match if can_truncate {
+                    cx.logs.truncate(id, end, cx.actions)
+                } else {
+                    Err(TruncateError::BelowLogStart)
+                } {
+                    Err(TruncateError::BelowLogStart) => cx.logs.reset(id, Offset(0), cx.actions).is_ok(),
+                    result => result.is_ok(),
+                }
+            }
+            UpdateKind::Reset(offset) => {
+                cx.actions.push(Action::Mark(Mark::LogReset));
+                cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic, log.index));
+                table.set_resume_offset(id, None);
+                cx.logs.reset(id, offset, cx.actions).is_ok()
+            }
+            UpdateKind::Retry => false,
+            UpdateKind::Oversized(_) => return true,
+        };
+        if started {
+            table.take_offline(cx.logs, id);
+        } else if let Some(following) = table.following_mut(id) {
+            shared.retries.insert((cx.now.monotonic + backoff(following.failures), id));
+            following.failures = following.failures.saturating_add(1);
+            following.stream = None;
+        }
+        true
+    }
+}
+
+/// Returns whether truncating a compacted log at `end` would remove committed records, after an unclean election.
+///
+/// Compaction may have dropped earlier records in favor of those. The leader still has them, so the log is fetched again.
+fn invalidates_compaction(cx: &ReplicaContext<'_>, log: &PartitionLog, end: Offset) -> bool {
+    let compacted_end = log.compaction.compacted_end;
+    if compacted_end <= log.log_start || end >= compacted_end.max(high_watermark(log)) {
+        return false;
+    }
+
+    // The compacted end is only an upper bound. A replica that can be elected diverges above the committed records.
+    let node = BrokerId(cx.config.node_id);
+    let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+    !assignment.is_some_and(|it| it.isr.contains(&node) || it.elr.contains(&node))
+}
+
+/// Removes as many entries as fit into a message.
+fn take_some<T>(list: &mut Vec<T>) -> impl Iterator<Item = T> {
+    list.drain(list.len().saturating_sub(ENTRIES_MAX)..)
+}
+
+enum Rejected {
+    /// The log is empty, and the first batch starts at this lower offset.
+    StartsEarlier(Offset),
+    Invalid(FollowerAppendError),
+}
+
+/// Appends batches from the front of `records`. Returns whether all of them fitted.
+fn append(
+    cx: &mut ReplicaContext<'_>,
+    shared: &mut Shared,
+    id: PartitionId,
+    following: &mut Following,
+    records: &mut Bytes,
+) -> Result<bool, Rejected> {
+    while !records.is_empty() {
+        let (batch, _) =
+            RecordBatch::split_from(records).map_err(|_| Rejected::Invalid(FollowerAppendError::Checksum))?;
+        let (log, size, base) = (cx.logs.partition(id), batch.size(), Offset(batch.base_offset()));
+        if base < log.log_end && log.epochs.latest().is_none() {
+            return Err(Rejected::StartsEarlier(base));
+        }
+        // An oversized batch is rejected, so it must not wait for capacity.
+        let is_storable = size <= log.config.stored_batch_bytes_max() && cx.logs.can_hold(size);
+        if is_storable && !cx.logs.has_capacity(size) {
+            return Ok(false);
+        }
+        let appended = match cx.logs.append_as_follower(cx.now, id, &batch) {
+            Err(FollowerAppendError::DiskFull) if ends_transactions(cx.logs.partition(id), &batch) => {
+                cx.logs.append_reserved_as_follower(cx.now, id, &batch)
+            }
+            appended => appended,
+        };
+        appended.map_err(Rejected::Invalid)?;
+        if cx.logs.partition(id).topic == TRANSACTION_STATE_TOPIC {
+            following.transactions.apply(&batch);
+        }
+        shared.bytes_in += size as u64;
+        shared.reassignment_bytes_in += if following.is_adding { size as u64 } else { 0 };
+        records.advance(size);
+    }
+    Ok(true)
+}
+
+/// Follows the leader's log start offset as far as the local high watermark. A full journal postpones this.
+fn advance_log_start(cx: &mut ReplicaContext<'_>, id: PartitionId, following: &Following) {
+    let log = cx.logs.partition(id);
+    let target = following.leader_log_start.min(high_watermark(log));
+    if target > log.log_start && log.log_start_pending.is_none() {
+        cx.logs.try_begin_log_start(id, target);
+    }
+}

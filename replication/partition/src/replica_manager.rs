@@ -1,0 +1,587 @@
+//! The replica manager: makes a shard's logs and their roles match the metadata, and runs replication.
+//!
+//! Invariants:
+//! - A replica neither leads nor follows before this process is registered, so a restarted broker never leads in its
+//!   previous epoch.
+//! - A replica is offline while its log is truncated, emptied or dropped.
+//! - A corrupt replica is emptied only after another in-sync replica has verified all its segments. So if all replicas are
+//!   corrupt, each keeps the records that the others may lack.
+//! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+
+use bytes::Bytes;
+use corelog_base::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
+use corelog_base::metrics::ReplicationStats;
+use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_storage::scrub::Integrity;
+use corelog_storage::{LogEvents, LogStore, PartitionId, TruncateError};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+
+use crate::fetcher::Fetchers;
+use crate::follower_sessions::FollowerSessions;
+use crate::leader::{Follower, Leader};
+use crate::low_disk::LowDiskMonitor;
+use crate::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
+use crate::rpc::{Call, CallOwner, PartitionRpc};
+
+/// Minimum time between submissions of ISR changes, which batches them.
+const PROPOSAL_INTERVAL: Micros = Micros::from_millis(20);
+/// Time after which unresolved proposals are submitted again.
+const PROPOSAL_RETRY: Micros = Micros::from_secs(1);
+const ISR_CHANGES_PER_RECORD_MAX: usize = 2_048;
+const RESETS_PER_SUBMISSION_MAX: usize = 256;
+/// Lag checks per `replica.lag.time.max.ms`.
+const CHECKS_PER_LAG_TIME: u64 = 8;
+
+/// The progress of a corrupt replica's repair.
+#[derive(Debug, Default)]
+struct Repair {
+    /// The identity of the corrupt replica, once the repair has begun.
+    assigned_at: Option<u64>,
+    /// An in-sync replica that was found intact since then.
+    source: Option<BrokerId>,
+    has_warned: bool,
+}
+
+/// The replicas of one shard.
+#[derive(Debug, Default)]
+pub struct Replicas {
+    table: ReplicaTable,
+    sessions: FollowerSessions,
+    fetchers: Fetchers,
+    low_disk: LowDiskMonitor,
+    /// Whether this node is cut off from the cluster, which may have elected other leaders.
+    is_isolated: bool,
+    corrupt: BTreeMap<PartitionId, Repair>,
+    /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
+    unsent_checks: Vec<(PartitionId, BrokerId)>,
+    /// The next check of all partitions for lag. `None` in a standalone broker.
+    check_at: Option<Instant>,
+    /// The earliest time for the next submission.
+    submit_at: Instant,
+    /// Set while proposals may be unresolved.
+    resubmit_at: Option<Instant>,
+    isr_shrinks: u64,
+    isr_expands: u64,
+    failed_isr_updates: u64,
+}
+
+impl Replicas {
+    /// Creates the replicas of recovered logs. In a cluster, each high watermark resumes from its checkpointed hint.
+    pub fn new(cx: &mut ReplicaContext<'_>) -> Self {
+        let mut replicas = Self { check_at: cx.config.cluster.is_some().then_some(Instant::ZERO), ..Self::default() };
+        for id in cx.logs.iter().map(|log| log.id).collect::<Vec<_>>() {
+            replicas.insert(cx.logs, id);
+        }
+        replicas.reconcile_all(cx);
+        replicas.table.role_changes.clear();
+        replicas
+    }
+
+    /// Returns whether partitions may have other replicas, now or later.
+    #[inline]
+    pub fn is_clustered(&self) -> bool {
+        self.check_at.is_some()
+    }
+
+    #[inline]
+    pub fn is_leader(&self, id: PartitionId) -> bool {
+        self.table.leader(id).is_some()
+    }
+
+    /// Returns whether this replica leads and its ISR satisfies `min.insync.replicas`.
+    #[inline]
+    pub fn has_min_isr(&self, id: PartitionId) -> bool {
+        self.table.leader(id).is_some_and(|leader| leader.has_min_isr)
+    }
+
+    /// Returns whether `min.insync.replicas` depends on a follower whose disk is nearly full. The leader then refuses
+    /// new records, because that follower would stop at them and never store the markers that end open transactions.
+    #[inline]
+    pub fn lacks_follower_space(&self, id: PartitionId) -> bool {
+        let low = &self.table.low_disk_brokers;
+        !low.is_empty()
+            && self.table.leader(id).is_some_and(|leader| {
+                leader.in_sync().filter(|follower| low.contains(&follower.broker)).count() > leader.spare_followers
+            })
+    }
+
+    pub fn set_isolated(&mut self, is_isolated: bool) {
+        self.is_isolated = is_isolated;
+    }
+
+    /// Returns whether this node is isolated and does not reach an in-sync follower, which may be the leader by now.
+    /// Records that this replica accepted would then be lost.
+    #[inline]
+    pub fn may_be_deposed(&self, now: Instant, id: PartitionId) -> bool {
+        let is_silent =
+            |follower: &Follower| follower.stream.as_ref().is_none_or(|it| self.sessions.is_silent(now, it.session));
+        self.is_isolated && self.table.leader(id).is_some_and(|leader| leader.in_sync().any(is_silent))
+    }
+
+    /// Returns whether consumers may read this replica's committed records.
+    pub fn is_online(&self, id: PartitionId) -> bool {
+        self.table.get(id).is_some_and(|replica| !matches!(replica.role, Role::Offline))
+    }
+
+    /// Returns whether a new leader's high watermark may still be below that of its predecessor (KIP-207).
+    pub fn is_high_watermark_stale(&self, logs: &LogStore, id: PartitionId) -> bool {
+        self.table.leader(id).is_none_or(|leader| high_watermark(logs.partition(id)) < leader.start_offset)
+    }
+
+    /// Returns whether a write of this leader is committed.
+    pub fn commit_status(&self, logs: &LogStore, point: CommitPoint) -> Commit {
+        match self.table.leader(point.partition) {
+            Some(leader) if leader.since <= point.epoch => match high_watermark(logs.partition(point.partition)) {
+                committed if committed >= point.end => Commit::Committed,
+                _ => Commit::Pending,
+            },
+            _ => Commit::Lost,
+        }
+    }
+
+    /// Returns the lowest log start offset of the replicas that may be elected, or `None` unless this replica leads.
+    pub fn low_watermark(&self, logs: &LogStore, id: PartitionId) -> Option<Offset> {
+        let leader = self.table.leader(id)?;
+        let eligible = leader.followers.iter().filter(|follower| follower.is_eligible);
+        let followers = leader.awaited().chain(eligible).map(|follower| follower.log_start);
+        followers.chain([logs.log_start_offset(id)]).min()
+    }
+
+    /// Returns the most up-to-date in-sync follower in `rack` that has `offset`, unless the leader is there (KIP-392).
+    pub fn preferred_read_replica(
+        &self,
+        image: &MetadataImage,
+        node: BrokerId,
+        id: PartitionId,
+        rack: &str,
+        offset: Offset,
+    ) -> Option<BrokerId> {
+        let is_in_rack = |id| image.brokers().get(&id).is_some_and(|broker| broker.rack.as_deref() == Some(rack));
+        let candidates = self.table.leader(id).filter(|_| !is_in_rack(node))?.in_sync().filter(|follower| {
+            is_in_rack(follower.broker) && (follower.log_start..=follower.durable_end).contains(&offset)
+        });
+        candidates.max_by_key(|follower| follower.durable_end).map(|follower| follower.broker)
+    }
+
+    /// Asks the controller to empty a replica and have it fetched again. That waits for an intact in-sync replica.
+    fn report_corruption(&mut self, id: PartitionId) {
+        if self.is_clustered() && !self.corrupt.contains_key(&id) {
+            self.corrupt.insert(id, Repair::default());
+            self.resubmit_at = Some(Instant::ZERO);
+        }
+    }
+
+    /// Returns the reserve weight of the transactions in the partitions of `__transaction_state` that this shard follows.
+    pub fn reserve_weight(&self) -> usize {
+        self.table.ids().filter_map(|id| self.table.following(id)).map(|it| it.transactions.weight()).sum()
+    }
+
+    pub fn corrupt_replicas(&self) -> usize {
+        self.corrupt.len()
+    }
+
+    /// Sends the calls that [`Self::poll`] has prepared.
+    pub fn send_checks(&mut self, logs: &LogStore, calls: &mut PartitionRpc) {
+        while let Some((id, broker)) = self.unsent_checks.pop() {
+            let (log, call) = (logs.partition(id), Call::CheckReplica { broker: broker.0 });
+            calls.send(CallOwner::Repair(id, broker), log.topic_id, log.index, call);
+        }
+    }
+
+    /// Runs [`Call::CheckReplica`].
+    pub fn check_replica(&self, cx: &mut ReplicaContext<'_>, id: PartitionId) -> Result<(), ErrorCode> {
+        let log = cx.logs.partition(id);
+        let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+        let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&BrokerId(cx.config.node_id)));
+        let may_be_emptied = self.corrupt.get(&id).is_some_and(|repair| repair.source.is_some());
+        if !is_in_sync || may_be_emptied || !self.is_online(id) {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        match cx.logs.check_integrity(cx.now.monotonic, id) {
+            Integrity::Unknown => Err(ErrorCode::OFFSET_NOT_AVAILABLE),
+            Integrity::Corrupt => Err(ErrorCode::CORRUPT_MESSAGE),
+            Integrity::Intact => Ok(()),
+        }
+    }
+
+    /// Handles the result of [`Call::CheckReplica`].
+    pub fn handle_replica_checked(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        broker: BrokerId,
+        code: ErrorCode,
+    ) {
+        let Some(repair) = self.corrupt.get_mut(&id).filter(|it| it.source.is_none() && cx.logs.exists(id)) else {
+            return;
+        };
+        let name = format!("{}-{}", cx.logs.partition(id).topic, cx.logs.partition(id).index);
+        if code.is_none() {
+            cx.actions.push(Action::Mark(Mark::CorruptReplicaRepaired));
+            (repair.source, self.resubmit_at) = (Some(broker), Some(Instant::ZERO));
+            cx.log(
+                LogLevel::Warn,
+                format!("{name} is corrupt: repairing it, since broker {broker} has an intact copy"),
+            );
+        } else if code == ErrorCode::CORRUPT_MESSAGE && !core::mem::replace(&mut repair.has_warned, true) {
+            let message = format!("{name} is also corrupt on broker {broker}: keeping it until a replica is intact");
+            cx.log(LogLevel::Error, message);
+        }
+    }
+
+    pub fn stats(&self, logs: &LogStore) -> ReplicationStats {
+        let failures = self.table.ids().filter_map(|id| Some(self.table.following(id)?.failures));
+        let mut stats = ReplicationStats {
+            isr_shrinks: self.isr_shrinks,
+            isr_expands: self.isr_expands,
+            corrupt_replicas: self.corrupt.len() as u64,
+            bytes_in: self.fetchers.bytes_in(),
+            bytes_out: self.sessions.bytes_out,
+            reassignment_bytes_in: self.fetchers.reassignment_bytes_in(),
+            reassignment_bytes_out: self.sessions.reassignment_bytes_out,
+            failed_isr_updates: self.failed_isr_updates,
+            failed_partitions: failures.filter(|failures| *failures == u32::MAX).count() as u64,
+            ..ReplicationStats::default()
+        };
+        for (id, leader) in self.table.ids().filter_map(|id| Some((id, self.table.leader(id)?))) {
+            stats.leaders += 1;
+            stats.under_replicated += u64::from(leader.in_sync().count() < leader.replication_factor - 1);
+            stats.at_min_isr += u64::from(leader.has_min_isr && leader.spare_followers == 0);
+            stats.under_min_isr += u64::from(!leader.has_min_isr);
+            for follower in leader.followers.iter().filter(|follower| follower.durable_end != Offset::NONE) {
+                let lag = logs.log_end_offset(id) - follower.durable_end;
+                stats.follower_lag_max = stats.follower_lag_max.max(u64::try_from(lag).unwrap_or(0));
+            }
+        }
+        stats
+    }
+
+    /// Returns the partitions whose role changed since the last call, each with whether it gained or lost leadership.
+    pub fn take_role_changes(&mut self) -> Vec<(PartitionId, bool)> {
+        core::mem::take(&mut self.table.role_changes)
+    }
+
+    /// Reconciles every existing replica, after a change that concerns no particular partition.
+    pub fn reconcile_all(&mut self, cx: &mut ReplicaContext<'_>) {
+        for id in self.table.ids() {
+            if let Some(replica) = self.table.get(id) {
+                self.reconcile_key(cx, replica.topic_id, replica.index);
+            }
+        }
+    }
+
+    /// Removes the log of a deleted partition.
+    pub fn remove(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
+        self.table.remove(id);
+        cx.logs.remove(id, cx.actions);
+    }
+
+    /// Creates, empties or drops a partition's log as its assignment requires, and gives it its role.
+    pub fn reconcile(&mut self, cx: &mut ReplicaContext<'_>, topic: &TopicImage, partition: &PartitionAssignment) {
+        let (node, index) = (BrokerId(cx.config.node_id), partition.index.0);
+        if !cx.topology.owns(topic.id(), index) {
+            return;
+        }
+        let is_assigned = partition.replicas.contains(&node);
+        let id = match cx.logs.find(topic.id(), index) {
+            Some(id) => id,
+            None if is_assigned => {
+                let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+                let id = cx.logs.create(topic.id(), topic.name(), index, partition.leader_epoch, config);
+                self.insert(cx.logs, id);
+                id
+            }
+            None => return,
+        };
+        let log = cx.logs.partition(id);
+        let (previous_epoch, assigned_at) = (log.leader_epoch, partition.assigned_at(node));
+        let is_obsolete = !is_assigned || assigned_at > log.assigned_at;
+        if is_obsolete && !log.is_truncating && !cx.logs.is_stopping() {
+            self.table.set_resume_offset(id, None);
+            let started = match is_assigned {
+                true => cx.logs.assign_replica(id, assigned_at, cx.actions),
+                false => cx.logs.drop_replica(id, cx.actions),
+            };
+            started.expect("no other change is in progress, and the assignment is newer");
+        }
+        cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
+        if is_obsolete || cx.logs.partition(id).is_truncating || cx.broker_epoch.is_none() {
+            return self.table.take_offline(cx.logs, id);
+        }
+        match LeaderShard::of(cx.image, topic.id(), partition) {
+            _ if partition.leader == Some(node) => self.lead(cx, id, topic, partition),
+            None => self.table.set_role(cx.logs, id, Role::Leaderless),
+            Some(leader) => {
+                let is_following = self.table.following_mut(id).is_some_and(|following| following.leader == leader);
+                if !is_following || previous_epoch != partition.leader_epoch {
+                    self.follow(cx, id, leader);
+                }
+                if let Some(following) = self.table.following_mut(id) {
+                    following.is_adding = partition.adding.contains(&node);
+                }
+            }
+        }
+    }
+
+    /// Handles a peer connection: from a follower, or to a leader if `attempt` is set.
+    pub fn handle_connected(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        connection: ConnectionId,
+        attempt: Option<ConnectId>,
+        peer: BrokerId,
+    ) {
+        match attempt {
+            Some(attempt) => self.fetchers.handle_connect(cx, attempt, Ok::<_, ConnectError>(connection)),
+            None => self.sessions.open(cx, connection, peer),
+        }
+    }
+
+    pub fn handle_connect_failed(&mut self, cx: &mut ReplicaContext<'_>, attempt: ConnectId, error: &ConnectError) {
+        self.fetchers.handle_connect(cx, attempt, Err(error));
+    }
+
+    pub fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
+        match self.sessions.contains(connection) {
+            _ if cx.logs.is_stopping() => {}
+            true => self.sessions.handle_frame(cx, &mut self.table, connection, frame),
+            false => self.fetchers.handle_frame(cx, connection, frame),
+        }
+    }
+
+    /// Keeps an inbound connection open although it carries no replication requests.
+    pub fn keep_alive(&mut self, now: Instant, connection: ConnectionId) {
+        self.sessions.keep_alive(now, connection);
+    }
+
+    pub fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {
+        self.sessions.handle_closed(cx, &mut self.table, connection);
+        self.fetchers.handle_closed(cx, connection);
+    }
+
+    /// Reacts to appends, syncs, finished reads and finished truncations.
+    pub fn handle_log_events(&mut self, cx: &mut ReplicaContext<'_>, events: &LogEvents) {
+        for id in &events.removed {
+            // The replica may have been assigned again while it was being dropped.
+            if let Some(replica) = self.table.remove(*id) {
+                self.reconcile_key(cx, replica.topic_id, replica.index);
+            }
+        }
+        if cx.logs.is_stopping() {
+            return;
+        }
+        events.corrupt.iter().for_each(|id| self.report_corruption(*id));
+        for (id, result) in &events.truncated {
+            self.handle_truncated(cx, *id, *result);
+        }
+        for id in events.appended.iter().chain(&events.advanced) {
+            self.sessions.handle_change(cx, &mut self.table, *id);
+        }
+        for id in &events.advanced {
+            self.fetchers.handle_change(cx, &mut self.table, *id);
+        }
+        for (read, result) in &events.reads {
+            self.sessions.handle_read(cx, &mut self.table, *read, result);
+        }
+    }
+
+    /// Appends the records received from leaders. Call this before admitting producers, which compete for log capacity.
+    pub fn poll_appends(&mut self, cx: &mut ReplicaContext<'_>) {
+        if !cx.logs.is_stopping() {
+            self.fetchers.poll_appends(cx, &mut self.table);
+        }
+    }
+
+    /// Sends to leaders and followers. Returns records to submit to the controller, if any.
+    pub fn poll(&mut self, cx: &mut ReplicaContext<'_>) -> Option<Vec<MetadataRecord>> {
+        if cx.logs.is_stopping() {
+            return None;
+        }
+        if self.check_at.is_some_and(|at| at <= cx.now.monotonic) {
+            self.check_lag(cx);
+        }
+        self.sessions.poll(cx, &mut self.table);
+        if let Some(epoch) = cx.broker_epoch {
+            self.fetchers.poll_requests(cx, &mut self.table, epoch);
+        }
+        let transfers = self.low_disk.poll(cx, &mut self.table);
+        let mut records = self.poll_proposals(cx);
+        records.extend(transfers);
+        (!records.is_empty()).then_some(records)
+    }
+
+    /// Returns the time by which [`Self::poll`] must be called.
+    #[inline]
+    pub fn next_deadline(&self, logs: &LogStore) -> Option<Instant> {
+        let check_at = self.check_at.filter(|_| !logs.is_stopping())?;
+        let submit_at = (!self.table.unsent_proposals.is_empty()).then_some(self.submit_at);
+        let deadlines = [
+            self.sessions.next_deadline(),
+            self.fetchers.next_deadline(),
+            self.low_disk.next_deadline(),
+            submit_at,
+            self.resubmit_at,
+        ];
+        deadlines.into_iter().flatten().chain([check_at]).min()
+    }
+
+    fn insert(&mut self, logs: &mut LogStore, id: PartitionId) {
+        self.table.insert(logs.partition(id));
+        if self.is_clustered() {
+            logs.begin_replication(id);
+        }
+    }
+
+    fn reconcile_key(&mut self, cx: &mut ReplicaContext<'_>, topic_id: TopicId, index: i32) {
+        if let Some(topic) = cx.image.topic_by_id(topic_id)
+            && let Some(partition) = topic.partition(PartitionIndex(index))
+        {
+            self.reconcile(cx, topic, partition);
+        }
+    }
+
+    fn lead(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        topic: &TopicImage,
+        partition: &PartitionAssignment,
+    ) {
+        assert!(cx.broker_epoch.is_some(), "only a registered broker leads");
+        if !self.is_leader(id) {
+            let leader = Leader::new(cx.logs.partition(id));
+            self.table.set_role(cx.logs, id, Role::Leader(leader));
+        }
+        let (leader, log) = (self.table.leader_mut(id).expect("set above"), cx.logs.partition(id));
+        self.failed_isr_updates += u64::from(leader.is_proposal_rejected(partition));
+        let change = leader.update(cx.now.monotonic, log, partition, cx.image.min_isr(topic, partition));
+        self.isr_expands += u64::from(change > 0);
+        self.isr_shrinks += u64::from(change < 0);
+        if change != 0 {
+            // The low watermark may have changed.
+            cx.logs.notify_advanced(id);
+        }
+        self.table.advance(cx, id);
+    }
+
+    fn follow(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId, leader: LeaderShard) {
+        assert!(cx.broker_epoch.is_some(), "only a registered broker follows");
+        assert_ne!(leader.broker, BrokerId(cx.config.node_id), "a replica does not follow itself");
+
+        let acknowledged = (Offset::NONE, Offset::NONE);
+        let following = Following {
+            leader,
+            stream: None,
+            acknowledged,
+            leader_log_start: Offset::NONE,
+            failures: 0,
+            is_adding: false,
+            transactions: Default::default(),
+        };
+        self.table.set_role(cx.logs, id, Role::Follower(following));
+        self.fetchers.add(cx.now.monotonic, leader, id);
+    }
+
+    fn handle_truncated(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        result: Result<Offset, TruncateError>,
+    ) {
+        let Some(replica) = self.table.get(id).filter(|_| cx.logs.exists(id)) else { return };
+        let (topic_id, index, log) = (replica.topic_id, replica.index, cx.logs.partition(id));
+        match result {
+            Ok(_) => {
+                cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+                self.reconcile_key(cx, topic_id, index);
+            }
+            // It stays offline until the controller resets it or the next lag check.
+            Err(error) => {
+                cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic));
+                if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled) {
+                    self.report_corruption(id);
+                }
+            }
+        }
+    }
+
+    /// Removes lagging followers from ISRs, and retries work that had to be postponed.
+    fn check_lag(&mut self, cx: &mut ReplicaContext<'_>) {
+        let (now, lag_max) = (cx.now.monotonic, Micros::from_millis(cx.config.replication.replica_lag_time_max_ms));
+        self.check_at = Some(now.saturating_add(Micros(lag_max.0 / CHECKS_PER_LAG_TIME).max(PROPOSAL_INTERVAL)));
+        for id in self.table.ids() {
+            if !cx.logs.exists(id) {
+                continue;
+            }
+            let log = cx.logs.partition(id);
+            if let Some(leader) = self.table.leader_mut(id) {
+                leader.expire_holds(now, lag_max);
+                if leader.propose_shrink(now, log, lag_max) {
+                    let lagging = leader.proposal.iter().flat_map(|change| &change.remove).map(|broker| broker.0);
+                    let (lagging, topic) = (lagging.collect::<Vec<_>>(), &log.topic);
+                    cx.actions.push(Action::Mark(Mark::LaggingFollowerRemoved));
+                    cx.log(LogLevel::Info, format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index));
+                    self.table.unsent_proposals.insert(id);
+                }
+                self.table.advance(cx, id);
+            } else if !self.is_online(id) {
+                self.reconcile_key(cx, log.topic_id, log.index);
+            } else if self.table.following_mut(id).is_some_and(|it| it.leader_log_start > log.log_start) {
+                self.fetchers.handle_change(cx, &mut self.table, id);
+            }
+        }
+    }
+
+    fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<MetadataRecord> {
+        let (now, node, mut records) = (cx.now.monotonic, BrokerId(cx.config.node_id), vec![]);
+        if self.resubmit_at.take_if(|at| *at <= now).is_some() {
+            let is_pending = |id: &PartitionId| self.table.leader(*id).is_some_and(|leader| leader.proposal.is_some());
+            let pending: Vec<_> = self.table.ids().filter(is_pending).collect();
+            self.table.unsent_proposals.extend(pending);
+            self.request_resets(cx, &mut records);
+        }
+        if self.submit_at <= now && !self.table.unsent_proposals.is_empty() {
+            self.submit_at = now + PROPOSAL_INTERVAL;
+            let mut changes = Vec::new();
+            while changes.len() < ISR_CHANGES_PER_RECORD_MAX
+                && let Some(id) = self.table.unsent_proposals.pop_first()
+            {
+                changes.extend(self.table.leader(id).and_then(|leader| leader.proposal.clone()));
+            }
+            records.extend((!changes.is_empty()).then_some(MetadataRecord::AlterIsr { leader: node, changes }));
+        }
+        if !records.is_empty() || !self.corrupt.is_empty() {
+            self.resubmit_at.get_or_insert(now + PROPOSAL_RETRY);
+        }
+        records
+    }
+
+    /// Requests the reset of each corrupt replica that has an intact in-sync copy, and looks for one for the others.
+    fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
+        let broker_id = BrokerId(cx.config.node_id);
+        self.corrupt.retain(|id, repair| {
+            let Some(log) = cx.logs.exists(*id).then(|| cx.logs.partition(*id)) else { return false };
+            let (topic_id, partition) = (log.topic_id, PartitionIndex(log.index));
+            let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at);
+            let Some(state) = cx.image.partition(topic_id, partition) else { return false };
+            if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
+                return false;
+            }
+            repair.source.take_if(|source| !state.isr.contains(source));
+            if repair.source.is_none() {
+                let others = state.isr.iter().filter(|other| **other != broker_id);
+                self.unsent_checks.extend(others.map(|other| (*id, *other)));
+            } else if records.len() < RESETS_PER_SUBMISSION_MAX {
+                records.push(MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at });
+            }
+            true
+        });
+    }
+}

@@ -1,0 +1,489 @@
+//! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
+//! write markers, and share groups to reach the share coordinator and dead-letter topics. Only the call that precedes
+//! a repair may go to a follower.
+//!
+//! Invariants:
+//! - Every call gets exactly one result, within [`CALL_TIMEOUT`]. Nothing is retried here.
+//! - A call runs only in the leader epoch for which it was sent, and never after a later call from the same shard. A delayed
+//!   marker therefore cannot overtake its retry and end the next transaction.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use corelog_base::io::{Action, ConnectId, Pieces};
+use corelog_base::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, ShardId};
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_storage::{Marker, PartitionId};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::protocol::{self, ENTRIES_MAX, MessageKind};
+use crate::replica::{LeaderShard, ReplicaContext};
+use crate::share_state::{ShareState, StateKey, StateOperation};
+
+const CALL_TIMEOUT: Micros = Micros::from_secs(5);
+/// An unused connection is closed after this time, before the other side expires it.
+const IDLE_TIMEOUT: Micros = Micros::from_secs(8);
+/// Partitions per [`Call::AddPartitions`].
+pub const PARTITIONS_PER_CALL_MAX: usize = 256;
+/// Calls per message. A call is at most 100 KiB long, so a message stays within the peer frame limit.
+const CALLS_PER_MESSAGE_MAX: usize = 32;
+/// Payload bytes per message, unless one call has more.
+const PAYLOAD_BYTES_MAX: usize = 256 << 10;
+/// Distinguishes the connection attempts of this module from those of the fetchers.
+const ATTEMPT_FLAG: u64 = 1 << 63;
+
+/// A request to the leader of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Call {
+    /// To the transaction coordinator.
+    AddPartitions(AddPartitions),
+    /// Appends a marker. Succeeds once it is below the high watermark.
+    WriteMarker { marker: Marker },
+    /// To the share coordinator.
+    ShareState { key: StateKey, operation: StateOperation },
+    /// Makes the leader reload a group's share partition, whose state was replaced or deleted.
+    UnloadShare { group: String },
+    /// Returns [`CallOutput::LogBounds`].
+    LogBounds,
+    /// Appends a batch to a dead-letter topic. Succeeds once it is below the high watermark.
+    AppendDeadLetters { batch: Vec<u8> },
+    /// To the replica on `broker`. Succeeds if that is in sync and has just verified all its segments. Fails with
+    /// `OFFSET_NOT_AVAILABLE` while it is doing so, and with `CORRUPT_MESSAGE` if one is unreadable.
+    CheckReplica { broker: i32 },
+}
+
+impl Call {
+    /// Returns the approximate size of the parts that can be much larger than an id.
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Self::ShareState { operation: StateOperation::Write(state), .. } => size_of_val(&*state.batches),
+            Self::AppendDeadLetters { batch } => batch.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// The data that a successful call returns.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub enum CallOutput {
+    ShareState(ShareState),
+    LogBounds { start: i64, high_watermark: i64 },
+}
+
+/// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct AddPartitions {
+    pub transactional_id: String,
+    pub producer_id: i64,
+    pub producer_epoch: ProducerEpoch,
+    /// Topic names and partition indexes.
+    pub partitions: Vec<(String, i32)>,
+    pub verify_only: bool,
+}
+
+/// Identifies a call on the shard that sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct CallId(pub u64);
+
+/// The component that receives a call's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallOwner {
+    Transactions,
+    Groups,
+    /// The first and the end index of the verdicts that a connection's Produce request waits for.
+    Verification(ConnectionId, usize, usize),
+    /// An entry of a delayed operation.
+    Request(RequestId, usize),
+    /// Like [`Self::Request`], with the output.
+    ShareRequest(RequestId, usize),
+    SharePartitions,
+    /// The group coordinator's changes to share state.
+    ShareGroups,
+    /// See [`crate::high_watermarks`].
+    Metrics,
+    /// A corrupt replica, and the broker that checks its own copy.
+    Repair(PartitionId, BrokerId),
+}
+
+/// Identifies a received call, for [`PartitionRpc::respond`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallTicket {
+    origin: Origin,
+    id: CallId,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Local,
+    Shard(ShardId),
+    Peer(ConnectionId),
+}
+
+/// A call with its destination.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub struct Envelope {
+    id: CallId,
+    pub topic_id: [u8; 16],
+    pub partition: i32,
+    pub leader_epoch: i32,
+    pub call: Call,
+}
+
+/// A message between the shards of a node.
+#[derive(Debug)]
+pub enum ShardCall {
+    Request(Envelope),
+    Response(CallId, ErrorCode),
+    Output(CallId, CallOutput),
+}
+
+/// A message between brokers.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+enum PeerCalls {
+    Requests { broker_epoch: u64, shard: u16, calls: Vec<Envelope> },
+    Responses(Vec<(CallId, i16)>),
+    Output(CallId, CallOutput),
+}
+
+#[derive(Debug)]
+struct Pending {
+    owner: CallOwner,
+    deadline: Instant,
+    link: Option<LeaderShard>,
+}
+
+/// An outbound connection.
+#[derive(Debug)]
+struct Link {
+    attempt: ConnectId,
+    connection: Option<ConnectionId>,
+    unsent: Vec<Envelope>,
+    idle_at: Instant,
+}
+
+/// The calls that a shard has sent or received.
+#[derive(Debug, Default)]
+pub struct PartitionRpc {
+    last_id: u64,
+    unrouted: Vec<(CallOwner, Envelope)>,
+    /// Ordered by id, and so by deadline.
+    pending: BTreeMap<CallId, Pending>,
+    links: BTreeMap<LeaderShard, Link>,
+    results: VecDeque<(CallOwner, CallId, ErrorCode)>,
+    /// Received calls, in order.
+    pub incoming: VecDeque<(CallTicket, Envelope)>,
+    to_shards: VecDeque<(ShardId, ShardCall)>,
+    to_peers: BTreeMap<ConnectionId, Vec<(CallId, i16)>>,
+    outputs_to_peers: Vec<(ConnectionId, CallId, CallOutput)>,
+    /// The outputs that belong to `results`.
+    outputs: BTreeMap<CallId, CallOutput>,
+    /// The broker of each inbound connection.
+    callers: BTreeMap<ConnectionId, BrokerId>,
+    /// The broker epoch and id of the last call from each remote shard.
+    last_received: BTreeMap<(BrokerId, u16), (u64, CallId)>,
+}
+
+impl PartitionRpc {
+    /// Sends a call to the leader of a partition. The result is the callee's code, or:
+    ///
+    /// - `UNKNOWN_TOPIC_OR_PARTITION` if the partition does not exist, or `NOT_LEADER_OR_FOLLOWER`: the call did not run.
+    /// - `NETWORK_EXCEPTION` or `REQUEST_TIMED_OUT`: it may have run, or may still.
+    pub fn send(&mut self, owner: CallOwner, topic_id: TopicId, partition: i32, call: Call) -> CallId {
+        self.last_id += 1;
+        let id = CallId(self.last_id);
+        self.unrouted.push((owner, Envelope { id, topic_id: topic_id.0, partition, leader_epoch: -1, call }));
+        id
+    }
+
+    /// Completes a received call.
+    pub fn respond(&mut self, CallTicket { origin, id }: CallTicket, code: ErrorCode) {
+        match origin {
+            Origin::Local => self.complete(id, code),
+            Origin::Shard(shard) => self.to_shards.push_back((shard, ShardCall::Response(id, code))),
+            Origin::Peer(connection) => self.to_peers.entry(connection).or_default().push((id, code.0)),
+        }
+    }
+
+    /// Completes a received call successfully.
+    pub fn respond_with(&mut self, CallTicket { origin, id }: CallTicket, output: CallOutput) {
+        match origin {
+            Origin::Local => self.complete_with(id, output),
+            Origin::Shard(shard) => self.to_shards.push_back((shard, ShardCall::Output(id, output))),
+            Origin::Peer(connection) => self.outputs_to_peers.push((connection, id, output)),
+        }
+    }
+
+    pub fn handle_shard_call(&mut self, from: ShardId, message: ShardCall) {
+        match message {
+            ShardCall::Request(envelope) => self.receive(Origin::Shard(from), envelope),
+            ShardCall::Response(id, code) => self.complete(id, code),
+            ShardCall::Output(id, output) => self.complete_with(id, output),
+        }
+    }
+
+    /// Returns whether this module started a connection attempt.
+    pub fn owns_attempt(attempt: ConnectId) -> bool {
+        attempt.0 & ATTEMPT_FLAG != 0
+    }
+
+    /// Records the broker of an inbound connection, which may carry calls.
+    pub fn handle_accepted(&mut self, connection: ConnectionId, broker: BrokerId) {
+        self.callers.insert(connection, broker);
+    }
+
+    /// Handles the result of a connection attempt.
+    pub fn handle_connect(&mut self, attempt: ConnectId, result: Option<ConnectionId>, actions: &mut Vec<Action>) {
+        match (self.links.iter_mut().find(|(_, link)| link.attempt == attempt), result) {
+            (Some((_, link)), Some(_)) => link.connection = result,
+            (Some((&leader, _)), None) => self.disconnect(leader, actions),
+            (None, _) => actions.extend(result.map(Action::Close)),
+        }
+    }
+
+    pub fn handle_closed(&mut self, connection: ConnectionId, actions: &mut Vec<Action>) {
+        self.callers.remove(&connection);
+        if let Some((&leader, link)) = self.links.iter_mut().find(|(_, link)| link.connection == Some(connection)) {
+            link.connection = None;
+            self.disconnect(leader, actions);
+        }
+    }
+
+    /// Returns whether a peer frame belongs to this module.
+    pub fn owns_frame(frame: &[u8]) -> bool {
+        MessageKind::of(frame) == Some(MessageKind::Rpc)
+    }
+
+    /// Handles a peer frame. A malformed one closes the connection.
+    pub fn handle_frame(&mut self, connection: ConnectionId, frame: &Bytes, actions: &mut Vec<Action>) {
+        match (protocol::split_header(frame).map(|(message, _)| message), self.callers.get(&connection)) {
+            (Ok(PeerCalls::Requests { broker_epoch, shard, calls }), Some(&broker)) => {
+                for envelope in calls {
+                    let last = self.last_received.entry((broker, shard)).or_insert((0, CallId(0)));
+                    if *last < (broker_epoch, envelope.id) {
+                        *last = (broker_epoch, envelope.id);
+                        self.receive(Origin::Peer(connection), envelope);
+                    }
+                }
+            }
+            (Ok(PeerCalls::Responses(results)), None) => {
+                results.into_iter().for_each(|(id, code)| self.complete(id, ErrorCode(code)));
+            }
+            (Ok(PeerCalls::Output(id, output)), None) => self.complete_with(id, output),
+            _ => actions.push(Action::Close(connection)),
+        }
+    }
+
+    /// Routes new calls, expires old ones, and sends to other brokers.
+    pub fn poll(&mut self, cx: &mut ReplicaContext<'_>) {
+        let now = cx.now.monotonic;
+        for (owner, envelope) in core::mem::take(&mut self.unrouted) {
+            self.route(cx, owner, envelope);
+        }
+        while let Some((&id, &Pending { link, .. })) =
+            self.pending.first_key_value().filter(|(_, it)| it.deadline <= now)
+        {
+            self.complete(id, ErrorCode::REQUEST_TIMED_OUT);
+            // The connection may be dead.
+            if let Some(leader) = link {
+                self.disconnect(leader, cx.actions);
+            }
+        }
+        let (broker_epoch, shard) = (cx.broker_epoch.unwrap_or_default().0, cx.topology.shard_id.0);
+        self.links.retain(|_, link| {
+            while let Some(connection) = link.connection.filter(|_| !link.unsent.is_empty()) {
+                let mut bytes = 0;
+                let fits = |it: &&Envelope| {
+                    bytes += it.call.payload_bytes();
+                    bytes <= PAYLOAD_BYTES_MAX
+                };
+                let count = link.unsent.iter().take(CALLS_PER_MESSAGE_MAX).take_while(fits).count().max(1);
+                let calls = link.unsent.drain(..count).collect();
+                cx.actions.push(message(connection, &PeerCalls::Requests { broker_epoch, shard, calls }));
+            }
+            cx.actions.extend(link.connection.filter(|_| link.idle_at <= now).map(Action::Close));
+            link.idle_at > now
+        });
+        for (connection, id, output) in self.outputs_to_peers.drain(..).filter(|it| self.callers.contains_key(&it.0)) {
+            cx.actions.push(message(connection, &PeerCalls::Output(id, output)));
+        }
+        while let Some((connection, results)) = self.to_peers.pop_first() {
+            if self.callers.contains_key(&connection) {
+                let responses = results.chunks(ENTRIES_MAX).map(|some| PeerCalls::Responses(some.to_vec()));
+                cx.actions.extend(responses.map(|responses| message(connection, &responses)));
+            }
+        }
+    }
+
+    /// Returns the next message for another shard.
+    pub fn poll_shard_call(&mut self) -> Option<(ShardId, ShardCall)> {
+        self.to_shards.pop_front()
+    }
+
+    /// Returns the next result of a call that this shard sent.
+    pub fn poll_result(&mut self) -> Option<(CallOwner, CallId, ErrorCode)> {
+        self.results.pop_front()
+    }
+
+    /// Returns the output of a call whose result was just polled.
+    pub fn take_output(&mut self, id: CallId) -> Option<CallOutput> {
+        self.outputs.remove(&id)
+    }
+
+    /// Returns whether anything waits to be sent or delivered.
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        !(self.unrouted.is_empty()
+            && self.results.is_empty()
+            && self.to_shards.is_empty()
+            && self.to_peers.is_empty()
+            && self.outputs_to_peers.is_empty())
+    }
+
+    /// Returns whether no call or connection exists.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        !self.has_output() && self.pending.is_empty() && self.links.is_empty() && self.incoming.is_empty()
+    }
+
+    #[inline]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        if self.has_output() {
+            return Some(Instant::ZERO);
+        }
+        let expiry = self.pending.first_key_value().map(|(_, pending)| pending.deadline);
+        self.links.values().map(|link| link.idle_at).chain(expiry).min()
+    }
+
+    fn route(&mut self, cx: &mut ReplicaContext<'_>, owner: CallOwner, mut envelope: Envelope) {
+        let (id, topic_id, now) = (envelope.id, TopicId(envelope.topic_id), cx.now.monotonic);
+        let Some(partition) = cx.image.partition(topic_id, PartitionIndex(envelope.partition)) else {
+            return self.results.push_back((owner, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+        };
+        let destination = match envelope.call {
+            Call::CheckReplica { broker } => LeaderShard::on(cx.image, BrokerId(broker), topic_id, partition),
+            _ => LeaderShard::of(cx.image, topic_id, partition),
+        };
+        let Some(leader) = destination else {
+            return self.results.push_back((owner, id, ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        };
+        envelope.leader_epoch = partition.leader_epoch.0;
+        let is_remote = leader.broker.0 != cx.config.node_id;
+        self.pending.insert(id, Pending { owner, deadline: now + CALL_TIMEOUT, link: is_remote.then_some(leader) });
+        if !is_remote {
+            return match cx.topology.owner(topic_id, envelope.partition) {
+                shard if shard == cx.topology.shard_id => self.receive(Origin::Local, envelope),
+                shard => self.to_shards.push_back((shard, ShardCall::Request(envelope))),
+            };
+        }
+        if !self.links.contains_key(&leader) {
+            let attempt = ConnectId(id.0 | ATTEMPT_FLAG);
+            let Some(address) = leader.address(cx.image) else {
+                return self.complete(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            };
+            cx.actions.push(Action::Connect { attempt, address: address.into() });
+            self.links.insert(leader, Link { attempt, connection: None, unsent: Vec::new(), idle_at: now });
+        }
+        let link = self.links.get_mut(&leader).expect("inserted above");
+        link.unsent.push(envelope);
+        link.idle_at = now + IDLE_TIMEOUT;
+    }
+
+    fn receive(&mut self, origin: Origin, envelope: Envelope) {
+        self.incoming.push_back((CallTicket { origin, id: envelope.id }, envelope));
+    }
+
+    fn complete(&mut self, id: CallId, code: ErrorCode) {
+        self.results.extend(self.pending.remove(&id).map(|pending| (pending.owner, id, code)));
+    }
+
+    fn complete_with(&mut self, id: CallId, output: CallOutput) {
+        self.outputs.extend(self.pending.contains_key(&id).then_some((id, output)));
+        self.complete(id, ErrorCode::NONE);
+    }
+
+    /// Closes a link and fails its calls.
+    fn disconnect(&mut self, leader: LeaderShard, actions: &mut Vec<Action>) {
+        actions.extend(self.links.remove(&leader).and_then(|link| link.connection).map(Action::Close));
+        let failed = self.pending.extract_if(.., |_, pending| pending.link == Some(leader));
+        self.results.extend(failed.map(|(id, pending)| (pending.owner, id, ErrorCode::NETWORK_EXCEPTION)));
+    }
+}
+
+fn message(connection: ConnectionId, calls: &PeerCalls) -> Action {
+    Action::Reply { connection, pieces: Pieces::from_iter([protocol::header(MessageKind::Rpc, calls, 0)]) }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::{format, vec};
+
+    use corelog_base::io::Piece;
+
+    use super::*;
+    use crate::share_state::{DeliveryState, StateBatch};
+
+    #[test]
+    fn released_encodings_are_unchanged() {
+        let (topic_id, producer_epoch, id) = (*b"0123456789abcdef", ProducerEpoch(1), CallId(2));
+        let request = |call| {
+            // A new variant needs a sample.
+            let (Call::AddPartitions(_)
+            | Call::WriteMarker { .. }
+            | Call::UnloadShare { .. }
+            | Call::LogBounds
+            | Call::AppendDeadLetters { .. }
+            | Call::CheckReplica { .. }
+            | Call::ShareState {
+                operation:
+                    StateOperation::Create { .. }
+                    | StateOperation::Initialize { .. }
+                    | StateOperation::Read { .. }
+                    | StateOperation::Write(_)
+                    | StateOperation::Delete,
+                ..
+            }) = call;
+            let calls = vec![Envelope { id, topic_id, partition: 3, leader_epoch: 4, call }];
+            PeerCalls::Requests { broker_epoch: 5, shard: 6, calls }
+        };
+        let key = StateKey { topic_id, partition: 7, group: "group".into() };
+        let share = |operation| request(Call::ShareState { key: key.clone(), operation });
+        let states =
+            [DeliveryState::Available, DeliveryState::Acknowledged, DeliveryState::Archiving, DeliveryState::Archived];
+        let batches = states.map(|state| StateBatch { first: 8, last: 9, state, deliveries: 10 }).into();
+        let state = ShareState { state_epoch: 11, leader_epoch: 12, start_offset: 13, batches };
+        let (transactional_id, partitions) = ("a long transactional id".into(), vec![("topic".into(), 7)]);
+        let add = AddPartitions { transactional_id, producer_id: 8, producer_epoch, partitions, verify_only: true };
+        let marker =
+            Marker { producer_id: 7, producer_epoch, coordinator_epoch: 8, is_commit: true, transaction_version: 2 };
+        let samples = [
+            ("add partitions", request(Call::AddPartitions(add))),
+            ("write marker", request(Call::WriteMarker { marker })),
+            ("create share state", share(StateOperation::Create { start_offset: 8 })),
+            ("initialize share state", share(StateOperation::Initialize { state_epoch: 8, start_offset: 9 })),
+            ("read share state", share(StateOperation::Read { leader_epoch: 8 })),
+            ("write share state", share(StateOperation::Write(state.clone()))),
+            ("delete share state", share(StateOperation::Delete)),
+            ("unload share", request(Call::UnloadShare { group: "group".into() })),
+            ("log bounds", request(Call::LogBounds)),
+            ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),
+            ("check replica", request(Call::CheckReplica { broker: 7 })),
+            ("responses", PeerCalls::Responses(vec![(id, 3)])),
+            ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
+            ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
+        ];
+        let frames = samples.map(|(label, calls)| {
+            let (PeerCalls::Requests { .. }
+            | PeerCalls::Responses(_)
+            | PeerCalls::Output(_, CallOutput::ShareState(_) | CallOutput::LogBounds { .. })) = calls;
+            let Piece::Memory(frame) = protocol::header(MessageKind::Rpc, &calls, 0) else { panic!("a file range") };
+            let (decoded, _) = protocol::split_header::<PeerCalls>(&frame.slice(4..)).unwrap();
+            assert_eq!(format!("{decoded:?}"), format!("{calls:?}"));
+            (label, frame)
+        });
+        corelog_harness::formats::assert_encodings_unchanged("calls-1", frames);
+    }
+}

@@ -1,0 +1,211 @@
+//! The durable state of a share partition, and the operations that its leader and coordinator exchange (KIP-932).
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_base::internal_topics::SHARE_STATE_TOPIC;
+use corelog_metadata::MetadataImage;
+use corelog_wire::ids::TopicId;
+use corelog_wire::share_group_state as wire;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::transactions::partition_of;
+
+/// The value of an offset, epoch or count that is not set.
+pub const UNSET: i32 = -1;
+
+/// Identifies a share partition.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct StateKey {
+    pub topic_id: [u8; 16],
+    pub partition: i32,
+    pub group: String,
+}
+
+impl StateKey {
+    pub fn new(group: &str, topic_id: TopicId, partition: i32) -> Self {
+        Self { topic_id: topic_id.0, partition, group: group.into() }
+    }
+
+    /// Returns the number of entries that a key of `group` counts as against limits. Every key copies the group id.
+    pub fn weight(group: &str) -> usize {
+        1 + group.len() / 256
+    }
+
+    /// Returns the partition whose leader is the coordinator, if the state topic exists. Kafka chooses the same one.
+    pub fn coordinator(&self, image: &MetadataImage) -> Option<(TopicId, i32)> {
+        let topic = image.topic_by_name(SHARE_STATE_TOPIC)?;
+        let key = format!("{}:{}:{}", self.group, TopicId(self.topic_id), self.partition);
+        Some((topic.id(), partition_of(&key, topic.partitions().len() as i32)))
+    }
+}
+
+/// The stored state of a record, with Kafka's codes. Acquisitions are not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum DeliveryState {
+    Available = 0,
+    Acknowledged = 2,
+    /// Waits to be written to the dead-letter topic.
+    Archiving = 3,
+    Archived = 4,
+}
+
+/// The offsets `first..=last`, all in the same state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StateBatch {
+    pub first: i64,
+    pub last: i64,
+    pub state: DeliveryState,
+    pub deliveries: i16,
+}
+
+impl StateBatch {
+    /// Returns `None` if the range, count or state is invalid.
+    pub fn from_wire(batch: wire::StateBatch) -> Option<Self> {
+        let state = match batch.delivery_state {
+            0 => DeliveryState::Available,
+            2 => DeliveryState::Acknowledged,
+            3 => DeliveryState::Archiving,
+            4 => DeliveryState::Archived,
+            _ => return None,
+        };
+        let (first, last, deliveries) = (batch.first_offset, batch.last_offset, batch.delivery_count);
+        (0 <= first && first <= last && last < i64::MAX && deliveries >= 0).then_some(Self {
+            first,
+            last,
+            state,
+            deliveries,
+        })
+    }
+
+    pub fn to_wire(self) -> wire::StateBatch {
+        wire::StateBatch {
+            first_offset: self.first,
+            last_offset: self.last,
+            delivery_state: self.state as i8,
+            delivery_count: self.deliveries,
+        }
+    }
+}
+
+/// The state of a share partition, or a change to it.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ShareState {
+    /// Raised by every initialization. Fences writes that are based on an earlier state.
+    pub state_epoch: i32,
+    /// Fences the writes of earlier partition leaders.
+    pub leader_epoch: i32,
+    /// All records below it are finished. [`UNSET`] until the reset policy has been applied.
+    pub start_offset: i64,
+    /// In a complete state: ascending, disjoint and not below the start offset.
+    pub batches: Vec<StateBatch>,
+}
+
+impl ShareState {
+    /// Applies a change. The start offset never decreases. Where batches overlap, the higher delivery count wins, and
+    /// then the later state, so a repeated change has no effect.
+    pub fn merge(&mut self, leader_epoch: i32, start_offset: i64, changed: &[StateBatch]) {
+        self.leader_epoch = self.leader_epoch.max(leader_epoch);
+        self.start_offset = self.start_offset.max(start_offset);
+        let mut edges = Vec::new();
+        for (index, batch) in self.batches.iter().chain(changed).enumerate() {
+            if batch.last >= self.start_offset {
+                let rank = (batch.deliveries, batch.state, index);
+                edges.extend([(batch.first.max(self.start_offset), rank), (batch.last + 1, rank)]);
+            }
+        }
+        edges.sort_unstable();
+        self.batches.clear();
+        let (mut covering, mut first) = (BTreeSet::new(), 0);
+        for (offset, rank) in edges {
+            if let Some(&(deliveries, state, _)) = covering.last().filter(|_| first < offset) {
+                match self.batches.last_mut() {
+                    Some(it) if (it.last + 1, it.deliveries, it.state) == (first, deliveries, state) => {
+                        it.last = offset - 1;
+                    }
+                    _ => self.batches.push(StateBatch { first, last: offset - 1, state, deliveries }),
+                }
+            }
+            if !covering.remove(&rank) {
+                covering.insert(rank);
+            }
+            first = offset;
+        }
+    }
+
+    /// Returns the number of finished offsets in `from..end`.
+    pub fn finished(&self, from: i64, end: i64) -> i64 {
+        let is_finished = |it: &&StateBatch| matches!(it.state, DeliveryState::Acknowledged | DeliveryState::Archived);
+        self.batches.iter().filter(is_finished).map(|it| (end.min(it.last + 1) - from.max(it.first)).max(0)).sum()
+    }
+
+    /// Returns Kafka's `DeliveryCompleteCount`.
+    pub fn delivery_complete_count(&self) -> i32 {
+        match self.start_offset < 0 {
+            true => UNSET,
+            false => i32::try_from(self.finished(0, i64::MAX)).unwrap_or(i32::MAX),
+        }
+    }
+}
+
+/// A request to the share coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum StateOperation {
+    /// Creates the state, unless it exists.
+    Create {
+        start_offset: i64,
+    },
+    /// Replaces the state. An [`UNSET`] epoch selects the next one.
+    Initialize {
+        state_epoch: i32,
+        start_offset: i64,
+    },
+    /// Returns the state, after fencing the leaders before `leader_epoch` unless that is [`UNSET`].
+    Read {
+        leader_epoch: i32,
+    },
+    Write(ShareState),
+    Delete,
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn by_offset(batches: &[StateBatch], from: i64) -> BTreeMap<i64, (i16, DeliveryState)> {
+        let mut offsets = BTreeMap::new();
+        for batch in batches {
+            for offset in batch.first.max(from)..=batch.last {
+                let known = offsets.entry(offset).or_insert((batch.deliveries, batch.state));
+                *known = (batch.deliveries, batch.state).max(*known);
+            }
+        }
+        offsets
+    }
+
+    proptest! {
+        #[test]
+        fn merging_matches_a_model_per_offset(
+            drawn in prop::collection::vec((0_i64..40, 0_i64..10, any::<bool>(), 0_i16..3), 0..12),
+            start_offset in -1_i64..20,
+        ) {
+            let batches: Vec<_> = (drawn.into_iter())
+                .map(|(first, len, is_done, deliveries)| {
+                    let state = if is_done { DeliveryState::Archived } else { DeliveryState::Available };
+                    StateBatch { first, last: first + len, state, deliveries }
+                })
+                .collect();
+            let mut state = ShareState { state_epoch: 0, leader_epoch: 0, start_offset: -1, batches: Vec::new() };
+            batches.chunks(3).for_each(|some| state.merge(0, -1, some));
+            state.merge(0, start_offset, &[]);
+            prop_assert_eq!(by_offset(&state.batches, 0), by_offset(&batches, start_offset));
+            prop_assert!(state.batches.windows(2).all(|pair| pair[0].last < pair[1].first));
+        }
+    }
+}
