@@ -17,6 +17,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("wire", &["wire/testing"]),
     ("wire/testing", &["wire"]),
     ("tests/harness", &[]),
+    ("tools/xtask", &[]),
     ("wire/tls", &[]),
     ("wire/client", &["wire", "wire/tls"]),
     ("replication/metadata", &["wire", "tests/harness"]),

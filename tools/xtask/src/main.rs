@@ -1,0 +1,51 @@
+//! Development tasks, run as `cargo xtask TASK`.
+
+mod error;
+mod process;
+mod test;
+mod workspace;
+
+use std::process::ExitCode;
+
+use crate::error::{Error, Result};
+use crate::workspace::Workspace;
+
+const USAGE: &str = "\
+usage: cargo xtask TASK [--help | ARGUMENT...]
+
+  test       run a test tier; the same as tests/run";
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match run(&arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => error.report(),
+    }
+}
+
+fn run(arguments: &[String]) -> Result<()> {
+    type Task = fn(&Workspace, &[String]) -> Result<()>;
+
+    let Some((name, arguments)) = arguments.split_first() else {
+        return Err(Error::Usage(USAGE));
+    };
+    let (task, usage): (Task, &str) = match name.as_str() {
+        "test" => (test::run, test::USAGE),
+        name if is_help(name) => {
+            println!("{USAGE}");
+            return Ok(());
+        }
+        _ => return Err(Error::Usage(USAGE)),
+    };
+    if arguments.first().is_some_and(|argument| is_help(argument)) {
+        println!("{usage}");
+        return Ok(());
+    }
+
+    process::clean_up_on_signals()?;
+    task(&Workspace::enter()?, arguments)
+}
+
+fn is_help(argument: &str) -> bool {
+    matches!(argument, "-h" | "--help")
+}

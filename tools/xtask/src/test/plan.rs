@@ -1,0 +1,134 @@
+//! Tiers and stages, and the command line that selects them.
+
+use std::time::Duration;
+
+use crate::error::{Error, Result};
+use crate::workspace::variable;
+
+pub(crate) const USAGE: &str = "\
+Runs the tests.
+
+usage: tests/run [full | long] [STAGE...]
+
+  (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
+  full       stages: packages tests clients pipelines doctests lints counts. Run by CI.
+  long       the same with complete test matrices, then: docs audit packaging engines crash mutants fuzz soak.
+
+The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";
+
+/// Each tier includes the stages of those before it.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+pub(super) enum Tier {
+    Default,
+    Full,
+    Long,
+}
+
+impl Tier {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Full => "full",
+            Self::Long => "long",
+        }
+    }
+}
+
+/// Each stage, and the first tier that includes it.
+const STAGES: &[(&str, Tier)] = &[
+    ("tests", Tier::Default),
+    ("packages", Tier::Full),
+    ("clients", Tier::Full),
+    ("pipelines", Tier::Full),
+    ("doctests", Tier::Full),
+    ("lints", Tier::Full),
+    ("counts", Tier::Full),
+    ("docs", Tier::Long),
+    ("audit", Tier::Long),
+    ("packaging", Tier::Long),
+    ("engines", Tier::Long),
+    ("crash", Tier::Long),
+    ("mutants", Tier::Long),
+    ("fuzz", Tier::Long),
+    ("soak", Tier::Long),
+];
+
+pub(super) struct Plan {
+    pub(super) tier: Tier,
+    pub(super) stages: Vec<String>,
+}
+
+impl Plan {
+    pub(super) fn parse(arguments: &[String]) -> Result<Self> {
+        let (tier, requested) = match arguments {
+            [first, rest @ ..] if first == "full" => (Tier::Full, rest),
+            [first, rest @ ..] if first == "long" => (Tier::Long, rest),
+            _ => (Tier::Default, arguments),
+        };
+
+        let mut available = Vec::new();
+        for &(stage, first_tier) in STAGES {
+            if first_tier <= tier {
+                available.push(stage.to_owned());
+            }
+        }
+        if !requested.iter().all(|stage| available.contains(stage)) {
+            return Err(Error::Usage(USAGE));
+        }
+
+        let stages = if requested.is_empty() { available } else { requested.to_vec() };
+        Ok(Self { tier, stages })
+    }
+
+    pub(super) fn includes(&self, stage: &str) -> bool {
+        assert!(STAGES.iter().any(|(known, _)| *known == stage), "a misspelled stage would never run: {stage}");
+        self.stages.iter().any(|selected| selected == stage)
+    }
+
+    /// Cargo's selection of packages and features. Every build uses the same, so that dependencies are compiled once.
+    pub(super) fn cargo_selection(&self) -> &'static [&'static str] {
+        match self.tier {
+            Tier::Default => &["--locked", "--workspace"],
+            Tier::Full | Tier::Long => {
+                &["--locked", "--workspace", "--features", "corelog-compat/librdkafka,corelog-compat/oracles"]
+            }
+        }
+    }
+
+    /// The time that one run of a test binary may take.
+    pub(super) fn time_limit(&self) -> Duration {
+        let mut seconds = if self.tier == Tier::Long { 7200 } else { 900 };
+
+        // The variable cannot raise the limit: a suite that exceeds its budget has to become cheaper.
+        if let Some(lower) = variable("CORELOG_TEST_TIME_LIMIT").and_then(|value| value.parse().ok()) {
+            seconds = u64::min(seconds, lower);
+        }
+        Duration::from_secs(seconds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stages(arguments: &str) -> Option<String> {
+        let arguments: Vec<String> = arguments.split_whitespace().map(str::to_owned).collect();
+        Some(Plan::parse(&arguments).ok()?.stages.join(" "))
+    }
+
+    #[test]
+    fn tiers_include_the_previous_ones() {
+        let full = "tests packages clients pipelines doctests lints counts";
+        assert_eq!(stages("").unwrap(), "tests");
+        assert_eq!(stages("full").unwrap(), full);
+        assert_eq!(stages("long").unwrap(), format!("{full} docs audit packaging engines crash mutants fuzz soak"));
+    }
+
+    #[test]
+    fn stages_must_belong_to_the_tier() {
+        assert_eq!(stages("full lints clients").unwrap(), "lints clients");
+        for arguments in ["lints", "full soak", "full long", "tests full", "long lint"] {
+            assert_eq!(stages(arguments), None, "{arguments}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The stages other than `packages` and `tests`. Most consist of *checks*: jobs that count as one test.
+
+use std::env::consts::ARCH;
+use std::path::Path;
+use std::time::Duration;
+
+use super::binaries::finish_test_job;
+use super::job::{Job, Limit, Priority};
+use super::machine;
+use super::report::Outcome;
+use super::runner::Runner;
+use crate::error::{Error, Result, require_success};
+use crate::workspace::variable;
+
+/// The exit status of a check that cannot run here. The last line of its log gives the reason.
+const SKIPPED: u8 = 77;
+
+const STREAM_ENGINES: &[&str] = &["streams-protocol", "connect", "flink", "spark", "storm", "samza"];
+
+pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
+    if runner.plan.includes("clients") {
+        check_command(runner, "clients", "tests/clients/run")?;
+    }
+    if runner.plan.includes("pipelines") {
+        check_command(runner, "pipelines", "tests/clients/pipelines.sh")?;
+        check_command(runner, "queues", "tests/clients/queue_faults.sh")?;
+        check_command(runner, "migration", "tests/clients/migration.sh")?;
+    }
+    Ok(())
+}
+
+/// These stages share a lane, because both lock Cargo's build directory.
+pub(super) fn doctests_and_lints(runner: &Runner<'_>) -> Result<()> {
+    let selection = runner.plan.cargo_selection();
+
+    if runner.plan.includes("doctests") {
+        // Selecting only the crates that have doctests would change the features of their dependencies, and rebuild them.
+        let job = Job::start(runner, "doctests", Priority::Lowest)?;
+        let mut cargo = job.command("cargo");
+        cargo.arg("test").args(selection).args(["--doc", "--no-fail-fast", "--", "--color=never"]);
+        let status = job.run(&mut cargo)?;
+        finish_test_job(job, &[status], &[])?;
+    }
+
+    if runner.plan.includes("lints") {
+        check(runner, "lints", Priority::Lowest, |job| {
+            run(job, "cargo fmt --all --check")?;
+            run(job, &format!("cargo clippy {} --all-targets -- -D warnings", selection.join(" ")))
+        })?;
+    }
+    Ok(())
+}
+
+pub(super) fn counts(runner: &Runner<'_>) -> Result<()> {
+    if !runner.plan.includes("counts") {
+        return Ok(());
+    }
+    check(runner, "counts", Priority::Lowest, |job| {
+        if !Path::new("perf/regression/baseline").join(ARCH).exists() {
+            return skip(job, &format!("no baseline for {ARCH}"));
+        }
+        run(job, "perf/regression/run counts")
+    })
+}
+
+/// Runs the stages that only the long tier has.
+pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
+    let plan = &runner.plan;
+
+    if plan.includes("docs") {
+        check(runner, "docs", Priority::Normal, |job| docs(runner, job))?;
+    }
+    if plan.includes("audit") {
+        check(runner, "audit", Priority::Normal, |job| audit(runner, job))?;
+    }
+    if plan.includes("packaging") {
+        check_command(runner, "packaging", "tools/packaging/tests/run")?;
+    }
+    if plan.includes("engines") {
+        for engine in STREAM_ENGINES {
+            check_command(runner, &format!("engines-{engine}"), &format!("tests/clients/pipelines.sh {engine}"))?;
+        }
+        check_command(runner, "consumer-protocol", "tests/clients/consumer_protocol.sh")?;
+        check_command(runner, "migration-3.9", "tests/clients/migration.sh 3.9")?;
+    }
+    if plan.includes("crash") {
+        check(runner, "crash", Priority::Normal, |job| crash(runner, job))?;
+    }
+    if plan.includes("mutants") {
+        check_command(runner, "mutants", "cargo run --locked -p corelog-tests --bin mutants")?;
+    }
+    if plan.includes("fuzz") {
+        check_command(runner, "fuzz", &format!("tests/fuzz/run -j {} 25", runner.core_count()?))?;
+    }
+    if plan.includes("soak") {
+        check_command(runner, "soak", "tests/soak --minutes 30")?;
+    }
+    Ok(())
+}
+
+fn docs(runner: &Runner<'_>, job: &Job<'_>) -> Result<()> {
+    let mut cargo = job.command("cargo");
+    cargo.arg("doc").args(runner.plan.cargo_selection()).args(["--no-deps", "--keep-going"]);
+    cargo.env("RUSTDOCFLAGS", format!("{} -D warnings", variable("RUSTDOCFLAGS").unwrap_or_default()));
+    require_success(job.run(&mut cargo)?)
+}
+
+fn audit(runner: &Runner<'_>, job: &mut Job<'_>) -> Result<()> {
+    if !runner.is_installed("cargo-deny") {
+        let mut cargo = job.command("cargo");
+        cargo.args(["install", "--locked", "--debug", "--no-default-features", "cargo-deny@0.20.2", "--root"]);
+        require_success(job.run(cargo.arg(runner.workspace.target.join("tools")))?)?;
+    }
+    run(job, "cargo-deny --locked check bans licenses sources")?;
+
+    job.limit = Limit::WallTime(Duration::from_secs(60));
+    if run(job, "cargo-deny --locked fetch db").is_err() {
+        return skip(job, "advisory database unreachable");
+    }
+
+    job.limit = Limit::None;
+    run(job, "cargo-deny --locked check advisories")
+}
+
+fn crash(runner: &Runner<'_>, job: &Job<'_>) -> Result<()> {
+    if !machine::has_root(runner) {
+        return skip(job, "needs root");
+    }
+    run(job, "cargo run --locked --release -p corelog-tests --bin crash -- --cycles 1000")
+}
+
+/// Runs `steps` as one test. They fail with [`Error::Status`]; any other error aborts the lane.
+fn check(
+    runner: &Runner<'_>,
+    name: &str,
+    priority: Priority,
+    steps: impl FnOnce(&mut Job<'_>) -> Result<()>,
+) -> Result<()> {
+    let mut job = Job::start(runner, name, priority)?;
+    let mut outcome = Outcome::default();
+
+    match steps(&mut job) {
+        Ok(()) => outcome.passed = 1,
+        Err(Error::Status(SKIPPED)) => {
+            let log = job.read_log()?;
+            outcome.skipped = 1;
+            outcome.skip_notes.push(format!("{name} ({})", log.lines().last().unwrap_or_default()));
+        }
+        Err(Error::Status(_)) => outcome.failed = 1,
+        Err(error) => return Err(error),
+    }
+
+    job.finish(outcome);
+    Ok(())
+}
+
+fn check_command(runner: &Runner<'_>, name: &str, command_line: &str) -> Result<()> {
+    check(runner, name, Priority::Normal, |job| run(job, command_line))
+}
+
+/// Runs a step of a check. The command line is split at spaces.
+fn run(job: &Job<'_>, command_line: &str) -> Result<()> {
+    let mut words = command_line.split(' ');
+    let mut command = job.command(words.next().unwrap_or_default());
+    require_success(job.run(command.args(words))?)
+}
+
+/// Ends a check as skipped.
+fn skip(job: &Job<'_>, reason: &str) -> Result<()> {
+    job.log(reason)?;
+    Err(Error::Status(SKIPPED))
+}
