@@ -33,7 +33,6 @@ const CRATES: &[(&str, &[&str])] = &[
             "wire",
             "replication/metadata",
             "engine/base",
-            "engine/storage",
             "replication/control",
             "replication/partition",
             "tests/harness",

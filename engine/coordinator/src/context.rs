@@ -9,9 +9,8 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::{Now, Session, ShardTopology};
 use corelog_control::metadata::Metadata;
 use corelog_metadata::{Acls, ConfigResource};
-use corelog_partition::replica_manager::Replicas;
+use corelog_partition::Partitions;
 use corelog_partition::rpc::PartitionRpc;
-use corelog_storage::LogStore;
 
 /// Decides which topics a subscription by regular expression may match (KIP-848).
 pub trait TopicAuthorizer {
@@ -28,10 +27,8 @@ pub struct Context<'a> {
     pub now: Now,
     /// The shard's position in its node.
     pub topology: ShardTopology,
-    /// The shard's logs.
-    pub logs: &'a mut LogStore,
-    /// The roles of the shard's replicas.
-    pub replicas: &'a mut Replicas,
+    /// The shard's partitions.
+    pub partitions: Partitions<'a>,
     /// Calls to the leaders of other partitions.
     pub calls: &'a mut PartitionRpc,
     /// The shard's view of the cluster metadata.
@@ -48,6 +45,7 @@ impl<'a> Context<'a> {
     /// Returns a group's effective configuration. Parses its overrides, so keep the result off per-record paths.
     pub fn group_config(&self, group: &str) -> Cow<'a, GroupConfig> {
         let configs = self.metadata.image().resource_configs();
+        // The lookup allocates its key, and most clusters have no overrides.
         let overrides = if configs.is_empty() { None } else { configs.get(&ConfigResource::Group(group.into())) };
         match overrides {
             Some(overrides) => Cow::Owned(GroupConfig::with_overrides(self.config, overrides)),

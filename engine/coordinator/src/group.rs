@@ -32,7 +32,7 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, RequestId};
 use corelog_metadata::TopicImage;
-use corelog_storage::{Fetched, PartitionId, ReadId};
+use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
 use self::changes::{Change, ChangeSet};
@@ -99,7 +99,7 @@ impl GroupCoordinator {
     /// Creates an empty coordinator. `seed` is used to generate member ids.
     pub fn new(seed: u64) -> Self {
         Self {
-            runtime: Runtime::new(OFFSETS_TOPIC, |config| config.groups.load_buffer_bytes),
+            runtime: Runtime::new(OFFSETS_TOPIC, ReadOwner::GroupCoordinator, |config| config.groups.load_buffer_bytes),
             partitions: BTreeMap::new(),
             restoring: VecDeque::new(),
             expiration: Expiration::default(),

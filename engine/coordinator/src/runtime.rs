@@ -20,13 +20,13 @@ use alloc::vec::Vec;
 use corelog_base::config::BrokerConfig;
 use corelog_base::limits::CHANGE_SET_BYTES_MAX;
 use corelog_base::types::{Instant, LeaderEpoch};
-use corelog_storage::{Fetched, PartitionId, ReadId};
+use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 
 use self::loading::Loader;
 pub(crate) use self::loading::{Records, Replayed};
-use self::writes::WriteQueue;
 pub use self::writes::{BatchKind, ChangeSet, NewRecord, Waiter, Write, validated};
+use self::writes::{SizeLimits, WriteQueue};
 use crate::context::Context;
 
 /// An input for the owner's state machine. The integers are partition indexes.
@@ -57,7 +57,7 @@ struct Leadership {
 #[derive(Debug)]
 pub(crate) struct Runtime<C> {
     topic: &'static str,
-    /// Metadata offset at the last refresh.
+    /// The metadata offset at the last refresh, or `None` if a role has changed since.
     metadata_offset: Option<u64>,
     partitions: BTreeMap<i32, Leadership>,
     loader: Loader,
@@ -66,18 +66,20 @@ pub(crate) struct Runtime<C> {
 }
 
 impl<C> Runtime<C> {
-    /// `read_bytes` returns the configured size of a read during loading.
-    pub(crate) fn new(topic: &'static str, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
+    /// Creates the runtime for `topic`. The shard routes the results of its reads by `owner`. `read_bytes` returns the
+    /// configured size of a read during loading.
+    pub(crate) fn new(topic: &'static str, owner: ReadOwner, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
         Self {
             topic,
             metadata_offset: None,
             partitions: BTreeMap::new(),
-            loader: Loader::new(topic, read_bytes),
+            loader: Loader::new(topic, owner, read_bytes),
             writes: WriteQueue::default(),
             events: VecDeque::new(),
         }
     }
 
+    /// Returns the next input for the owner's state machine.
     pub(crate) fn poll_event(&mut self) -> Option<Event<C>> {
         self.events.pop_front()
     }
@@ -89,9 +91,10 @@ impl<C> Runtime<C> {
 
     /// Handles the gain or loss of leadership of a log of any topic. Returns whether it may concern this runtime.
     pub(crate) fn handle_leadership_change(&mut self, cx: &Context<'_>, id: PartitionId) -> bool {
-        let is_relevant = match cx.logs.exists(id) {
-            true => cx.logs.partition(id).topic == self.topic,
-            false => self.partitions.values().any(|partition| partition.log == id),
+        let is_relevant = if cx.partitions.exists(id) {
+            cx.partitions.replica(id).topic() == self.topic
+        } else {
+            self.partitions.values().any(|partition| partition.log == id)
         };
         if is_relevant {
             self.metadata_offset = None;
@@ -101,27 +104,40 @@ impl<C> Runtime<C> {
 
     /// Assigns and unassigns partitions to match the replicas' roles. Returns false if nothing can have changed.
     pub(crate) fn refresh(&mut self, cx: &Context<'_>) -> bool {
-        let image = cx.metadata.image();
-        if self.metadata_offset.replace(image.offset().0) == Some(image.offset().0) {
+        let offset = cx.metadata.image().offset().0;
+        if self.metadata_offset == Some(offset) {
             return false;
         }
-        let mut led = BTreeMap::new();
-        if let Some(topic) = image.topic_by_name(self.topic) {
-            for index in topic.partitions().iter().map(|partition| partition.index.0) {
-                let log = cx.logs.find(topic.id(), index).filter(|log| cx.replicas.is_leader(*log));
-                led.extend(log.map(|log| (index, Leadership { log, epoch: cx.logs.leader_epoch(log) })));
+        self.metadata_offset = Some(offset);
+
+        // A partition whose leader epoch changed is both unassigned and assigned, and so is loaded again.
+        let led = self.led_partitions(cx);
+        for (&index, old) in &self.partitions {
+            if led.get(&index) != Some(old) {
+                self.loader.cancel(index);
+                self.events.push_back(Event::Unassigned(index, self.writes.cancel(index)));
             }
         }
-        for (&index, _) in self.partitions.iter().filter(|(index, old)| led.get(index) != Some(old)) {
-            self.loader.cancel(index);
-            self.events.push_back(Event::Unassigned(index, self.writes.cancel(index)));
-        }
-        for (&index, new) in led.iter().filter(|(index, new)| self.partitions.get(index) != Some(new)) {
-            self.loader.begin(index, new.log);
-            self.events.push_back(Event::Assigned(index));
+        for (&index, new) in &led {
+            if self.partitions.get(&index) != Some(new) {
+                self.loader.begin(index, new.log);
+                self.events.push_back(Event::Assigned(index));
+            }
         }
         self.partitions = led;
         true
+    }
+
+    /// Returns the partitions of the topic that this shard leads now, by index.
+    fn led_partitions(&self, cx: &Context<'_>) -> BTreeMap<i32, Leadership> {
+        let mut led = BTreeMap::new();
+        let Some(topic) = cx.metadata.image().topic_by_name(self.topic) else { return led };
+        for partition in topic.partitions() {
+            if let Some(log) = cx.partitions.find_leader(topic.id(), partition.index.0) {
+                led.insert(partition.index.0, Leadership { log, epoch: cx.partitions.replica(log).leader_epoch() });
+            }
+        }
+        led
     }
 
     /// Performs a bounded amount of loading.
@@ -129,7 +145,7 @@ impl<C> Runtime<C> {
         self.loader.poll(cx, &mut self.events);
     }
 
-    /// Handles a completed read. Ignores reads that the runtime did not start.
+    /// Handles a completed read. Ignores it if its partition was unassigned meanwhile.
     pub(crate) fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         self.loader.handle_read(cx, read, result, &mut self.events);
     }
@@ -146,13 +162,16 @@ impl<C> Runtime<C> {
         waiter: Option<Waiter>,
     ) -> Result<(), ErrorCode> {
         let log = self.log(cx, index).ok_or(ErrorCode::NOT_COORDINATOR)?;
+
         // Unlike in Kafka, `max.message.bytes` does not limit the number of offsets in a commit.
-        let (config, size_max) = (&cx.logs.partition(log).config, self.batch_bytes_max(cx, index));
-        let set_max = (config.bounds.message_bytes_max.min(config.segment_bytes) as usize).min(CHANGE_SET_BYTES_MAX);
-        self.writes.add(index, log, set, waiter, cx.now.wall_ms, (size_max, set_max.max(size_max)))
+        let config = cx.partitions.replica(log).config();
+        let batch_bytes = self.batch_bytes_max(cx, index);
+        let storable_bytes = config.bounds.message_bytes_max.min(config.segment_bytes) as usize;
+        let set_bytes = storable_bytes.min(CHANGE_SET_BYTES_MAX).max(batch_bytes);
+        self.writes.add(index, log, set, waiter, cx.now.wall_ms, SizeLimits { batch_bytes, set_bytes })
     }
 
-    /// Appends queued batches while the log store has capacity. They become overdue at `deadline`.
+    /// Appends queued batches while there is log capacity. They become overdue at `deadline`.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>, deadline: Instant) {
         self.writes.flush(cx, deadline, &mut self.events);
     }
@@ -184,10 +203,9 @@ impl<C> Runtime<C> {
 
     /// Returns the partition's maximum batch size in bytes.
     pub(crate) fn batch_bytes_max(&self, cx: &Context<'_>, index: i32) -> usize {
-        self.log(cx, index).map_or(usize::MAX, |log| {
-            let config = &cx.logs.partition(log).config;
-            config.message_bytes_max().min(usize::try_from(config.segment_bytes).unwrap_or(usize::MAX))
-        })
+        let Some(log) = self.log(cx, index) else { return usize::MAX };
+        let config = cx.partitions.replica(log).config();
+        config.message_bytes_max().min(usize::try_from(config.segment_bytes).unwrap_or(usize::MAX))
     }
 
     /// Returns the leader epoch of an assigned partition.
@@ -197,6 +215,6 @@ impl<C> Runtime<C> {
 
     /// Returns the log of an assigned partition.
     pub(crate) fn log(&self, cx: &Context<'_>, index: i32) -> Option<PartitionId> {
-        self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.logs.exists(*log))
+        self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.partitions.exists(*log))
     }
 }

@@ -26,10 +26,9 @@ use corelog_base::config::ShareOffsetReset;
 use corelog_base::limits;
 use corelog_base::metrics::{ShareCounts, SharePartitionStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, Principal, RequestId};
-use corelog_partition::replica;
 use corelog_partition::rpc::{CallId, CallOutput};
 use corelog_partition::share_state::StateKey;
-use corelog_storage::{LogEvents, LogStore, PartitionId, ReadId, Slices};
+use corelog_partition::{LogEvents, PartitionId, ReadId, ReadOwner, ReplicaHandle, Slices};
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
 
@@ -331,12 +330,12 @@ impl SharePartitions {
         for key in events.advanced.iter().flat_map(|log| self.table.keys_of(*log)).collect::<Vec<_>>() {
             self.table.touch(&key);
         }
-        for (read, result) in &events.reads {
+        for (read, result) in events.reads_of(ReadOwner::SharePartition) {
             if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
                 partition.reader.handle_read(*read, result);
             }
         }
-        for (read, result) in &events.lookups {
+        for (read, result) in events.lookups_of(ReadOwner::SharePartition) {
             if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
                 partition.handle_lookup(cx, *read, *result);
             }
@@ -387,7 +386,7 @@ impl SharePartitions {
         while let Some(key) = self.table.queue.pop() {
             let Some(partition) = self.table.partitions.get_mut(&key) else { continue };
             partition.is_queued = false;
-            if cx.logs.is_stopping() || !partition.advance(cx, &mut self.shared) {
+            if cx.partitions.is_stopping() || !partition.advance(cx, &mut self.shared) {
                 self.unload(&key);
                 continue;
             }
@@ -432,17 +431,21 @@ impl SharePartitions {
     }
 
     /// Iterates over the statistics of the loaded share partitions.
-    pub fn stats(&self, logs: &LogStore) -> impl Iterator<Item = SharePartitionStats> {
-        self.table.partitions.iter().filter_map(|((log, group), partition)| {
-            let log = logs.partition(*log);
-            let (start_offset, (acquired, lag)) = partition.progress(replica::high_watermark(log))?;
-            let (group, topic) = (String::from(&**group), log.topic.clone());
-            Some(SharePartitionStats { group, topic, partition: log.index, start_offset, acquired, lag })
+    pub fn stats<'a>(
+        &self,
+        replica: impl Fn(PartitionId) -> ReplicaHandle<'a>,
+    ) -> impl Iterator<Item = SharePartitionStats> {
+        self.table.partitions.iter().filter_map(move |((log, group), partition)| {
+            let log = replica(*log);
+            let (start_offset, (acquired, lag)) = partition.progress(log.offsets().high_watermark)?;
+            let (group, topic) = (String::from(&**group), String::from(log.topic()));
+            Some(SharePartitionStats { group, topic, partition: log.index(), start_offset, acquired, lag })
         })
     }
 }
 
 fn key_of(cx: &Context<'_>, (topic_id, index): TopicPartition, holder: &ShareMember) -> Result<Key, ErrorCode> {
-    let log = cx.logs.find(topic_id, index).filter(|log| cx.replicas.is_leader(*log) && !cx.logs.is_stopping());
+    let log =
+        cx.partitions.find(topic_id, index).filter(|log| cx.partitions.is_leader(*log) && !cx.partitions.is_stopping());
     Ok((log.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, Arc::clone(&holder.group)))
 }

@@ -21,7 +21,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, RequestId};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::rpc::{AddPartitions, CallId, CallTicket};
-use corelog_storage::{Fetched, PartitionId, ReadId};
+use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::transaction_state::TransactionLogKey;
 
@@ -69,7 +69,9 @@ pub struct TransactionCoordinator {
 impl TransactionCoordinator {
     pub fn new() -> Self {
         Self {
-            runtime: Runtime::new(TRANSACTION_STATE_TOPIC, |config| config.transactions.load_buffer_bytes),
+            runtime: Runtime::new(TRANSACTION_STATE_TOPIC, ReadOwner::TransactionCoordinator, |config| {
+                config.transactions.load_buffer_bytes
+            }),
             partitions: BTreeMap::new(),
             shared: Shared::default(),
             is_requesting_ids: false,

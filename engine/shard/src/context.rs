@@ -7,11 +7,11 @@ use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::{Now, Session, ShardTopology};
 use corelog_control::metadata::Metadata;
-use corelog_partition::replica::ReplicaContext;
+use corelog_partition::Partitions;
+use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
 use corelog_partition::rpc::PartitionRpc;
-use corelog_partition::transactions::TransactionWrites;
-use corelog_storage::LogStore;
+use corelog_partition::transaction_writes::TransactionWrites;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
@@ -25,8 +25,8 @@ use crate::security::{AuditEvent, AuditLog, Authorizer, Resource};
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     pub(crate) topology: ShardTopology,
-    pub(crate) logs: &'a mut LogStore,
-    pub(crate) replicas: &'a mut Replicas,
+    pub(crate) partitions: Partitions<'a>,
+    /// Calls to the leaders of other partitions.
     pub(crate) calls: &'a mut PartitionRpc,
     pub(crate) transaction_writes: &'a mut TransactionWrites,
     pub(crate) metadata: &'a mut Metadata,
@@ -48,8 +48,7 @@ impl Context<'_> {
         corelog_coordinator::context::Context {
             now: self.now,
             topology: self.topology,
-            logs: self.logs,
-            replicas: self.replicas,
+            partitions: self.partitions.reborrow(),
             calls: self.calls,
             metadata: self.metadata,
             authorizer: self.authorizer.map(|authorizer| authorizer as _),
@@ -59,15 +58,15 @@ impl Context<'_> {
     }
 
     /// Borrows the replicas together with the state that they operate on.
+    #[inline]
     pub(crate) fn replication(&mut self) -> (&mut Replicas, ReplicaContext<'_>) {
-        let Self { now, topology, logs, replicas, metadata, config, actions, .. } = self;
-        (replicas, ReplicaContext::new(*now, *topology, logs, metadata, config, actions))
+        self.partitions.replication(self.now, self.topology, self.metadata, self.config, self.actions)
     }
 
     /// Borrows the calls together with the state that routes them.
     pub(crate) fn call_routing(&mut self) -> (&mut PartitionRpc, ReplicaContext<'_>) {
-        let Self { now, topology, logs, calls, metadata, config, actions, .. } = self;
-        (calls, ReplicaContext::new(*now, *topology, logs, metadata, config, actions))
+        let (_, cx) = self.partitions.replication(self.now, self.topology, self.metadata, self.config, self.actions);
+        (self.calls, cx)
     }
 
     /// Checks an operation, and records a denial in the audit log. Handlers use `RequestContext::authorize`.
@@ -104,7 +103,10 @@ impl Context<'_> {
 
     #[inline]
     fn allowed(&self, session: &Session, resource: Resource<'_>) -> Operations {
-        self.authorizer.map_or(Operations::ALL, |it| it.allowed(self.metadata.image().acls(), session, resource))
+        match self.authorizer {
+            Some(authorizer) => authorizer.allowed(self.metadata.image().acls(), session, resource),
+            None => Operations::ALL,
+        }
     }
 
     /// Records an event in the audit log.

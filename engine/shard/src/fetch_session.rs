@@ -64,12 +64,10 @@ pub(crate) struct PartitionResponseState {
 /// The session mode of one fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FetchContext {
+    /// A full fetch that creates no session.
     Sessionless,
     /// A full fetch that creates a session if the cache has capacity.
-    Full {
-        uses_topic_ids: bool,
-        owner: Principal,
-    },
+    Full { uses_topic_ids: bool, owner: Principal },
     /// An incremental fetch, whose response contains only changed partitions.
     Incremental {
         id: i32,
@@ -97,6 +95,7 @@ pub(crate) struct FetchSessions {
     by_last_use: BTreeSet<(u64, i32)>,
     /// Ids of the sessions old enough to be evicted by a larger one, ordered by size.
     evictable: BTreeSet<(usize, i32)>,
+    /// The number of cached partitions, over all sessions.
     partitions: usize,
     random: SplitMix64,
 }
@@ -109,13 +108,14 @@ struct FetchSession {
     last_used_ms: u64,
     /// The epoch expected in the next request.
     epoch: i32,
-    /// Partitions in fetch order.
+    /// Partitions in fetch order. One moves to the end by taking `next_position` as its key.
     order: BTreeMap<u64, CachedPartition>,
     /// Each partition's key in `order`.
     positions: BTreeMap<(TopicKey, i32), u64>,
     next_position: u64,
     /// The partition count included in the cache's total.
     cached_size: usize,
+    /// Whether it is listed in [`FetchSessions::evictable`].
     is_evictable: bool,
 }
 
@@ -151,6 +151,8 @@ impl FetchSessions {
         forgotten: impl Iterator<Item = (TopicKey, i32)>,
     ) -> Result<FetchContext, ErrorCode> {
         let session = self.sessions.get_mut(&request.id).filter(|session| session.owner == *request.principal);
+
+        // A full fetch closes the client's previous session.
         if request.epoch == INITIAL_EPOCH || request.epoch == FINAL_EPOCH {
             if session.is_some() {
                 self.remove(request.id);
@@ -160,6 +162,7 @@ impl FetchSessions {
                 _ => FetchContext::Full { uses_topic_ids: request.uses_topic_ids, owner: request.principal.clone() },
             });
         }
+
         let Some(session) = session else {
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         };
@@ -169,6 +172,7 @@ impl FetchSessions {
         if session.uses_topic_ids != request.uses_topic_ids {
             return Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR);
         }
+
         session.update(partitions, forgotten);
         let size = session.order.len();
         let others = self.partitions - session.cached_size;
@@ -181,6 +185,7 @@ impl FetchSessions {
             self.remove(request.id);
             return Ok(FetchContext::Sessionless);
         }
+
         session.epoch = next_epoch(session.epoch);
         let epoch = session.epoch;
         partitions.clear();
@@ -222,6 +227,7 @@ impl FetchSessions {
         (self.sessions.len(), self.partitions)
     }
 
+    /// Caches the partitions of a full fetch. Returns the new session's id, or [`NO_SESSION`] if there is no room.
     fn create(
         &mut self,
         now_ms: u64,
@@ -233,13 +239,10 @@ impl FetchSessions {
         if partitions.is_empty() || partitions.len() > limits::FETCH_SESSION_PARTITIONS_MAX {
             return NO_SESSION;
         }
-        let is_full = |cache: &Self| {
-            cache.sessions.len() >= cache.slots_max
-                || cache.partitions + partitions.len() > limits::FETCH_SESSIONS_PARTITIONS_MAX
-        };
-        if self.slots_max == 0 || is_full(self) && !self.evict_one(now_ms, partitions.len()) || is_full(self) {
+        if !self.make_room(now_ms, partitions.len()) {
             return NO_SESSION;
         }
+
         let mut session = FetchSession {
             owner: owner.clone(),
             uses_topic_ids,
@@ -255,6 +258,7 @@ impl FetchSessions {
         for (requested, state) in partitions.iter().zip(state) {
             session.add(requested.clone(), *state);
         }
+
         let id = self.unused_id();
         self.sessions.insert(id, session);
         self.by_last_use.insert((now_ms, id));
@@ -262,20 +266,27 @@ impl FetchSessions {
         id
     }
 
-    /// Evicts a stale session, or else an evictable one with fewer than `size` partitions. Returns whether it found
-    /// one.
-    fn evict_one(&mut self, now_ms: u64, size: usize) -> bool {
-        let Some(&(last_used_ms, oldest)) = self.by_last_use.first() else { return false };
+    /// Returns whether a new session of `size` partitions fits, after evicting at most one other.
+    fn make_room(&mut self, now_ms: u64, size: usize) -> bool {
+        if !self.has_room(size) {
+            self.evict_one(now_ms, size);
+        }
+        self.has_room(size)
+    }
+
+    fn has_room(&self, size: usize) -> bool {
+        self.sessions.len() < self.slots_max && self.partitions + size <= limits::FETCH_SESSIONS_PARTITIONS_MAX
+    }
+
+    /// Evicts a stale session, or else an evictable one with fewer than `size` partitions, if there is one.
+    fn evict_one(&mut self, now_ms: u64, size: usize) {
+        let Some(&(last_used_ms, oldest)) = self.by_last_use.first() else { return };
         if now_ms.saturating_sub(last_used_ms) > limits::FETCH_SESSION_EVICTION_MS {
             self.remove(oldest);
-            return true;
-        }
-        match self.evictable.first() {
-            Some(&(smallest, id)) if smallest < size => {
-                self.remove(id);
-                true
-            }
-            _ => false,
+        } else if let Some(&(smallest, id)) = self.evictable.first()
+            && smallest < size
+        {
+            self.remove(id);
         }
     }
 
@@ -285,6 +296,8 @@ impl FetchSessions {
         self.by_last_use.remove(&(session.last_used_ms, id));
         session.last_used_ms = now_ms;
         self.by_last_use.insert((now_ms, id));
+
+        // The size is part of the key in `evictable`, so the entry is replaced.
         if session.is_evictable {
             self.evictable.remove(&(session.cached_size, id));
         }
@@ -317,6 +330,7 @@ impl FetchSessions {
 }
 
 impl FetchSession {
+    /// Applies the changes of an incremental request. A new partition has no offsets yet, so the next response includes it.
     fn update(&mut self, updates: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
         for requested in updates {
             match self.positions.get(&key(requested)) {
@@ -336,6 +350,7 @@ impl FetchSession {
                 }
             }
         }
+
         for key in forgotten {
             if let Some(position) = self.positions.remove(&key) {
                 self.order.remove(&position);
@@ -373,10 +388,12 @@ impl FetchSession {
             || cached.high_watermark != state.high_watermark
             || cached.last_stable_offset != state.last_stable_offset
             || cached.log_start_offset != state.log_start_offset;
+
         // Ensures that the first response after an error includes the partition.
         cached.high_watermark = if is_error { Offset::NONE } else { state.high_watermark };
         cached.last_stable_offset = state.last_stable_offset;
         cached.log_start_offset = state.log_start_offset;
+
         // Failing partitions rotate too, or they would use up the byte limit of every fetch.
         if state.has_records || is_error {
             let cached = self.order.remove(&position).expect("looked up above");

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, IdMap, Instant, RequestId};
 use corelog_metadata::quorum::ProposalId;
-use corelog_storage::{AckPoint, PartitionId, ReadId};
+use corelog_partition::{AckPoint, PartitionId, ReadId};
 use slab::Slab;
 
 /// The delayed operations of a shard, of type `T`.
@@ -40,6 +40,7 @@ pub(crate) struct ReadWaiter {
     pub(crate) bytes: usize,
 }
 
+/// The deadlines of all operations. Those of short-lived operations are indexed only once one of them may have passed.
 #[derive(Debug, Default)]
 struct Deadlines {
     indexed: BTreeSet<(Instant, RequestId)>,
@@ -123,13 +124,12 @@ impl<T> Purgatory<T> {
 
     /// Returns the next waiter whose ack point is reached. Its operation may already have been removed.
     pub(crate) fn next_acknowledged(&mut self, reached: impl Fn(AckPoint) -> bool) -> Option<RequestId> {
-        self.acks.iter_mut().find_map(|queue| {
-            let (ack, id) = *queue.front()?;
-            reached(ack).then(|| {
-                queue.pop_front();
-                id
-            })
-        })
+        for queue in &mut self.acks {
+            if let Some((_, id)) = queue.pop_front_if(|(ack, _)| reached(*ack)) {
+                return Some(id);
+            }
+        }
+        None
     }
 
     /// Registers entry `index` of a request for new records. If a partition is repeated, the last entry wins.
@@ -161,6 +161,7 @@ impl<T> Purgatory<T> {
         self.watches.range((partition, first)..=(partition, last)).map(|((_, id), index)| (*id, *index))
     }
 
+    /// Registers an operation for the result of a read or lookup.
     pub(crate) fn wait_for_read(&mut self, read: ReadId, awaited: ReadWaiter) {
         self.reads.insert(read, awaited);
     }
@@ -170,6 +171,7 @@ impl<T> Purgatory<T> {
         self.reads.remove(&read)
     }
 
+    /// Registers an operation for the result of a metadata proposal.
     pub(crate) fn wait_for_proposal(&mut self, id: RequestId, proposal: ProposalId) {
         self.proposals.entry(proposal).or_default().push(id);
     }
@@ -189,6 +191,7 @@ impl<T> Purgatory<T> {
         if self.deadlines.unindexed_from.is_some_and(|from| from <= now) {
             self.index_deadlines();
         }
+
         let &(deadline, id) = self.deadlines.indexed.first()?;
         if deadline > now {
             return None;
@@ -198,6 +201,7 @@ impl<T> Purgatory<T> {
         Some(id)
     }
 
+    /// Adds the deadlines of the short-lived operations to the index.
     #[cold]
     fn index_deadlines(&mut self) {
         for (id, key) in &self.by_id {
@@ -206,18 +210,14 @@ impl<T> Purgatory<T> {
                 self.deadlines.indexed.extend(entry.deadline.map(|deadline| (deadline, *id)));
             }
         }
-        (self.deadlines.unindexed, self.deadlines.unindexed_from) = (0, None);
+        self.deadlines.unindexed = 0;
+        self.deadlines.unindexed_from = None;
     }
 
     /// Returns a lower bound of the deadlines.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.deadlines
-            .indexed
-            .first()
-            .map(|(deadline, _)| *deadline)
-            .into_iter()
-            .chain(self.deadlines.unindexed_from)
-            .min()
+        let indexed = self.deadlines.indexed.first().map(|(deadline, _)| *deadline);
+        indexed.into_iter().chain(self.deadlines.unindexed_from).min()
     }
 
     /// Returns the ids of all operations in ascending order.
@@ -231,6 +231,7 @@ impl<T> Purgatory<T> {
         self.entries.get_mut(*self.by_id.get(&id)?)
     }
 
+    /// Removes the deadline and the watches of an entry.
     fn unregister(
         deadlines: &mut Deadlines,
         watches: &mut BTreeMap<(PartitionId, RequestId), usize>,
@@ -240,10 +241,13 @@ impl<T> Purgatory<T> {
         let deadline = entry.deadline.take();
         if core::mem::take(&mut entry.is_unindexed) {
             deadlines.unindexed -= 1;
-            deadlines.unindexed_from.take_if(|_| deadlines.unindexed == 0);
+            if deadlines.unindexed == 0 {
+                deadlines.unindexed_from = None;
+            }
         } else if let Some(deadline) = deadline {
             deadlines.indexed.remove(&(deadline, id));
         }
+
         for partition in core::mem::take(&mut entry.watched) {
             watches.remove(&(partition, id));
         }
@@ -307,7 +311,8 @@ mod tests {
 
     #[test]
     fn acknowledgements_come_in_order_per_level() {
-        let (mut purgatory, fsync) = (Purgatory::default(), Durability::Fsync);
+        let mut purgatory = Purgatory::default();
+        let fsync = Durability::Fsync;
         for (number, point) in
             [AckPoint::of(5, fsync), AckPoint::of(6, fsync), AckPoint::of(5, Durability::Write)].into_iter().enumerate()
         {
@@ -326,7 +331,8 @@ mod tests {
     #[test]
     fn watches_are_removed_with_the_operation() {
         let mut purgatory = Purgatory::default();
-        let (hot, cold) = (PartitionId(7), PartitionId(8));
+        let hot = PartitionId(7);
+        let cold = PartitionId(8);
         for number in 0..3 {
             purgatory.insert(id(number, 0), number, Some(Instant(100)));
             purgatory.watch(id(number, 0), hot, 4);

@@ -39,8 +39,8 @@ use corelog_base::metrics::ServerStats;
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Principal, RequestId, Session, ShardId};
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::ProposalId;
-use corelog_partition::transactions::Verdict;
-use corelog_storage::{Fetched, LogEvents, PartitionId};
+use corelog_partition::transaction_writes::Verdict;
+use corelog_partition::{Fetched, LogEvents, PartitionId, ReadOwner};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::{ErrorCode, ErrorCounts};
 use isolation::Isolation;
@@ -199,7 +199,7 @@ impl KafkaServer {
     /// Delivers acknowledgements, new records and finished reads to the operations that wait for them.
     pub(crate) fn handle_log_events(&mut self, env: &mut Env<'_>, events: &LogEvents) {
         if events.acks {
-            while let Some(id) = self.purgatory.next_acknowledged(|ack| env.cx.logs.reached(ack)) {
+            while let Some(id) = self.purgatory.next_acknowledged(|ack| env.cx.partitions.is_durable(ack)) {
                 self.trigger(env, id, Trigger::Acknowledged(Acknowledged));
             }
         }
@@ -214,7 +214,7 @@ impl KafkaServer {
         for partition in &events.removed {
             self.interrupt_watchers(env, *partition);
         }
-        for (read, result) in &events.reads {
+        for (read, result) in events.reads_of(ReadOwner::Request) {
             let Some(ReadWaiter { id, index, bytes }) = self.purgatory.take_read_waiter(*read) else { continue };
             // From here on the bytes are charged through the operation, unless it was cancelled.
             self.memory.used_bytes -= bytes;
@@ -226,7 +226,7 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::ReadDone(ReadDone { index, result }));
             }
         }
-        for (read, result) in &events.lookups {
+        for (read, result) in events.lookups_of(ReadOwner::Request) {
             let Some(ReadWaiter { id, index, .. }) = self.purgatory.take_read_waiter(*read) else { continue };
             self.trigger(env, id, Trigger::LookupDone(LookupDone(index, *result)));
         }

@@ -27,10 +27,11 @@ use corelog_metadata::controller::Rejection;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::{ProposalId, ProposeError};
 use corelog_metadata::{ApplyError, ConfigResource, MetadataDelta, MetadataRecord};
-use corelog_partition::replica::{self, ReplicaContext};
+use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
 use corelog_partition::rpc::PartitionRpc;
-use corelog_partition::transactions::TransactionWrites;
+use corelog_partition::transaction_writes::TransactionWrites;
+use corelog_partition::{Partitions, ReadOwner};
 use corelog_storage::superblock::Superblock;
 use corelog_storage::{LogStore, Volume};
 use corelog_wire::frame::FrameBuffer;
@@ -59,6 +60,7 @@ pub struct Shard {
     topology: ShardTopology,
     config: BrokerConfig,
     node: BrokerId,
+    /// Handlers and coordinators reach `logs` and `replicas` only through [`Partitions`].
     logs: LogStore,
     replicas: Replicas,
     calls: PartitionRpc,
@@ -73,6 +75,7 @@ pub struct Shard {
     /// Reusable buffer for encoding responses.
     response_memory: FrameBuffer,
     shutdown: Shutdown,
+    /// Whether the last [`Self::poll`] left work for the next iteration.
     has_more: bool,
     /// Whether the connection limits must be sent to the reactor.
     connection_limits_changed: bool,
@@ -91,6 +94,7 @@ impl Shard {
         superblock: Option<Superblock>,
     ) -> Self {
         assert_eq!(superblock.is_some(), topology.is_metadata_shard(), "only the metadata shard owns the superblock");
+
         let node = BrokerId(config.node_id);
         let server = KafkaServer::new(&config);
         let sync = ShardSync::new(topology, metadata.image().offset().0);
@@ -100,9 +104,12 @@ impl Shard {
                 services.telemetry.set(name, configs);
             }
         }
+
         // No replica has a follower or a read in flight yet, so this needs no time and causes no action.
-        let (now, actions) = (Now { monotonic: Instant::ZERO, wall_ms: 0 }, &mut Vec::new());
+        let now = Now { monotonic: Instant::ZERO, wall_ms: 0 };
+        let actions = &mut Vec::new();
         let replicas = Replicas::new(&mut ReplicaContext::new(now, topology, &mut logs, &metadata, &config, actions));
+
         Self {
             authorizer: Authorizer::new(&config.authorizer),
             audit: AuditLog::default(),
@@ -138,7 +145,7 @@ impl Shard {
 
     /// The high watermark of one of the [`Self::logs`], for tests and tools.
     pub fn high_watermark(log: &corelog_storage::log::partition_log::PartitionLog) -> corelog_base::types::Offset {
-        corelog_partition::replica::high_watermark(log)
+        corelog_partition::high_watermark(log)
     }
 
     /// The metadata, for tests and tools.
@@ -177,11 +184,8 @@ impl Shard {
             Event::Drained { connection } => server.handle_drained(&mut env, connection),
             Event::TlsChecked { check, result } => server.handle_tls_checked(&mut env, check.0, result),
             Event::ConnectionOpened { connection, client_addr, listener, principal } => {
-                server.handle_connection_opened(
-                    &mut env,
-                    connection,
-                    Session { principal, ..Session::anonymous(client_addr, listener) },
-                );
+                let session = Session { principal, ..Session::anonymous(client_addr, listener) };
+                server.handle_connection_opened(&mut env, connection, session);
             }
             Event::Verified { connection, result } => {
                 server.handle_verified_login(&mut env, connection, result.map(|it| *it))
@@ -195,6 +199,7 @@ impl Shard {
                 server.handle_connection_closed(&mut env, connection);
                 env.services.close_share_sessions(&mut env.cx, connection);
             }
+
             // A cluster node keeps serving until the control plane has moved its leaderships.
             Event::Stop if env.cx.config.cluster.is_some() => {}
             Event::Stop => shutdown.begin(&mut env, server),
@@ -205,12 +210,10 @@ impl Shard {
                 self.logs.log_dirs.volumes = space.into_iter().map(volume).collect();
             }
             Event::FreeSpace { bytes, total_bytes } => {
-                let per_shard = bytes / u64::from(self.topology.shard_count);
-                self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
-                let coordinated = self.services.transactions.reserve_weight() + self.replicas.reserve_weight();
-                self.logs.reserve_for_transactions(coordinated);
-                self.logs.shrink_journal(now.monotonic, self.config.journal.shrink_delay, actions);
+                self.handle_free_space(now, Volume { total_bytes, free_bytes: bytes }, actions);
             }
+
+            // Calls and replication share the peer listener. Each has its own outbound connections and kind of frame.
             Event::PeerConnected { connection, attempt: Some(attempt), .. } if PartitionRpc::owns_attempt(attempt) => {
                 env.cx.calls.handle_connect(attempt, Some(connection), env.cx.actions);
             }
@@ -218,10 +221,12 @@ impl Shard {
                 env.cx.calls.handle_connect(attempt, None, env.cx.actions);
             }
             Event::PeerFrame { connection, frame } if PartitionRpc::owns_frame(&frame) => {
-                env.cx.replicas.keep_alive(now.monotonic, connection);
+                let (replicas, _) = env.cx.replication();
+                replicas.keep_alive(now.monotonic, connection);
                 env.cx.calls.handle_frame(connection, &frame, env.cx.actions);
             }
             Event::PeerConnected { connection, attempt, peer } => {
+                // An inbound connection may turn out to carry either.
                 if attempt.is_none() {
                     env.cx.calls.handle_accepted(connection, peer.node);
                 }
@@ -245,6 +250,16 @@ impl Shard {
         }
     }
 
+    /// Takes this shard's part of the free space, and sizes the journal for it.
+    fn handle_free_space(&mut self, now: Now, volume: Volume, actions: &mut Vec<Action>) {
+        let per_shard = volume.free_bytes / u64::from(self.topology.shard_count);
+        self.logs.set_free_bytes(volume, per_shard, actions);
+
+        let coordinated = self.services.transactions.reserve_weight() + self.replicas.reserve_weight();
+        self.logs.reserve_for_transactions(coordinated);
+        self.logs.shrink_journal(now.monotonic, self.config.journal.shrink_delay, actions);
+    }
+
     /// Removes the next outgoing message. Call this once for each [`Action::Send`] and [`Action::Move`], in order.
     ///
     /// # Panics
@@ -255,6 +270,7 @@ impl Shard {
 
     /// Ends an iteration. Call this after each batch of events and when the deadline has passed.
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        // One component's output may be another's input, so repeat until none has any.
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
             self.metadata.poll(now, actions);
@@ -263,12 +279,14 @@ impl Shard {
             }
             self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
-            self.logs.poll(now, &replica::high_watermark, actions);
+            self.logs.poll(now, actions);
+
             if !self.logs.has_events() && !self.calls.has_output() && !self.metadata.has_work() {
                 self.has_more = false;
                 break;
             }
         }
+
         for (id, operation) in self.metadata.take_requests() {
             self.services.outbox.send(self.topology.control_id(), ControlMessage::Operation(id, operation), actions);
         }
@@ -278,20 +296,29 @@ impl Shard {
             }
         }
         self.audit.poll(now.monotonic, actions);
+
+        // Requests may be waiting for a budget that was used up.
         self.has_more |= self.logs.reset_recompression_budget();
         self.logs.reset_lookup_budget();
         self.server.reset_fan_out_budget();
+
         if core::mem::take(&mut self.connection_limits_changed) && self.topology.is_metadata_shard() {
-            let ip_rates = ip_rates(self.metadata.image());
-            actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
-            let listeners = self.config.tls_listeners();
-            if !listeners.is_empty() {
-                actions.push(Action::LoadTls(TlsUpdate { listeners, check: None }.into()));
-            }
+            self.send_listener_settings(actions);
         }
         if self.shutdown.has_begun() {
             let (server, shutdown, mut env) = self.split(now, actions);
             shutdown.poll(&mut env, server);
+        }
+    }
+
+    /// Passes the connection limits and TLS settings, which are node-wide, to the reactor.
+    fn send_listener_settings(&self, actions: &mut Vec<Action>) {
+        let ip_rates = ip_rates(self.metadata.image());
+        actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
+
+        let listeners = self.config.tls_listeners();
+        if !listeners.is_empty() {
+            actions.push(Action::LoadTls(TlsUpdate { listeners, check: None }.into()));
         }
     }
 
@@ -342,36 +369,21 @@ impl Shard {
         now: Now,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut KafkaServer, &'a mut Shutdown, Env<'a>) {
-        let Self {
-            server,
-            shutdown,
-            services,
-            logs,
-            replicas,
-            calls,
-            transaction_writes,
-            metadata,
-            quotas,
-            config,
-            response_memory,
-            ..
-        } = self;
         let cx = Context {
             now,
             topology: self.topology,
+            partitions: Partitions::new(&mut self.logs, &mut self.replicas),
+            calls: &mut self.calls,
+            transaction_writes: &mut self.transaction_writes,
+            metadata: &mut self.metadata,
+            quotas: &mut self.quotas,
             authorizer: self.authorizer.as_ref(),
             audit: &self.audit,
-            logs,
-            replicas,
-            calls,
-            transaction_writes,
-            metadata,
-            quotas,
-            config,
-            response_memory,
+            config: &self.config,
+            response_memory: &mut self.response_memory,
             actions,
         };
-        (server, shutdown, Env { services, cx })
+        (&mut self.server, &mut self.shutdown, Env { services: &mut self.services, cx })
     }
 
     /// Opens a connection with an arbitrary session.
@@ -382,43 +394,32 @@ impl Shard {
         server.handle_connection_opened(&mut env, id, session);
     }
 
-    /// Advances the server and the coordinator.
+    /// Advances the server, the coordinators and replication.
+    ///
+    /// Writers get log capacity in this order: followers, markers, coordinators, producers.
     fn poll_server(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (server, _, mut env) = self.split(now, actions);
-        let is_clustered = env.cx.replicas.is_clustered();
+        let is_clustered = env.cx.partitions.is_clustered();
         server.handle_timeouts(&mut env);
-        if env.cx.logs.has_events() {
-            let events = env.cx.logs.take_events();
-            events.removed.iter().for_each(|log| env.services.shares.unload_log(*log));
-            if is_clustered {
-                let (replicas, mut cx) = env.cx.replication();
-                replicas.handle_log_events(&mut cx, &events);
-                announce_role_changes(server, &mut env);
-            }
-            if events.acks {
-                // Apply durable coordinator writes before any client is told about them.
-                env.services.coordinator.apply_committed(&mut env.cx.for_coordinator());
-            }
-            for (read, result) in &events.reads {
-                env.services.coordinator.handle_read(&mut env.cx.for_coordinator(), *read, result);
-                env.services.transactions.handle_read(&mut env.cx.for_coordinator(), *read, result);
-                env.services.share_coordinator.handle_read(&mut env.cx.for_coordinator(), *read, result);
-            }
-            env.services.shares.handle_log_events(&env.cx.for_coordinator(), &events);
-            server.handle_log_events(&mut env, &events);
-            env.cx.logs.recycle_events(events);
+        if env.cx.partitions.has_events() {
+            deliver_log_events(server, &mut env);
         }
+
         if is_clustered {
             let (replicas, mut cx) = env.cx.replication();
             replicas.poll_appends(&mut cx);
         }
         env.services.shares.poll(&mut env.cx.for_coordinator());
         calls::poll(server, &mut env);
-        env.services.share_coordinator.poll(&mut env.cx.for_coordinator());
+
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
-        env.services.coordinator.flush(&mut env.cx.for_coordinator());
-        env.services.transactions.flush(&mut env.cx.for_coordinator());
+        let coordinator_cx = &mut env.cx.for_coordinator();
+        env.services.share_coordinator.poll(coordinator_cx);
+        env.services.coordinator.flush(coordinator_cx);
+        env.services.transactions.flush(coordinator_cx);
         server.poll_requests(&mut env);
+
+        // Run the work that those requests have caused, and complete the operations that waited for it.
         env.services.coordinator.poll(&mut env.cx.for_coordinator());
         if env.services.coordinator.poll_state_topic_request() {
             env.services.create_share_state_topic(&mut env.cx);
@@ -426,13 +427,9 @@ impl Shard {
         env.services.poll_transactions(&mut env.cx);
         env.services.shares.poll(&mut env.cx.for_coordinator());
         server.poll_delayed(&mut env);
+
         if is_clustered {
-            let (replicas, mut cx) = env.cx.replication();
-            if let Some(records) = replicas.poll(&mut cx) {
-                env.services.outbox.send(env.cx.topology.control_id(), ControlMessage::Submit(records), env.cx.actions);
-            }
-            env.cx.replicas.send_checks(env.cx.logs, env.cx.calls);
-            announce_role_changes(server, &mut env);
+            poll_replication(server, &mut env);
         }
     }
 
@@ -519,6 +516,8 @@ impl Shard {
     ) {
         let _ = self.apply_metadata(now, delta, actions);
         self.services.outbox.send(owner, ControlMessage::MetadataApplied(self.metadata.image().offset().0), actions);
+
+        // Sub-requests may have been waiting for this change.
         for origin in self.topology.others() {
             self.dispatch_deferred(now, origin, actions);
         }
@@ -536,10 +535,12 @@ impl Shard {
 
     /// On the metadata shard, applies a committed entry and sends it to the other shards.
     fn apply(&mut self, now: Now, Applied { delta, entry, .. }: Applied, actions: &mut Vec<Action>) {
-        let (offset, result) = (entry.offset.0, self.apply_metadata(now, delta, actions));
+        let offset = entry.offset.0;
+        let result = self.apply_metadata(now, delta, actions);
         if let Some(proposal) = entry.proposal {
             self.sync.track_proposal(offset, proposal, result);
         }
+
         let entry = Arc::new(entry);
         for to in self.topology.others() {
             self.services.outbox.send(to, ControlMessage::Metadata(Arc::clone(&entry)), actions);
@@ -555,12 +556,14 @@ impl Shard {
         }
     }
 
+    /// Delivers the result of a proposal to the components that wait for it.
     fn handle_decision(&mut self, now: Now, id: ProposalId, result: &Result<(), Rejection>, actions: &mut Vec<Action>) {
         self.services.producer_ids.handle_decision(id, result);
         let (server, _, mut env) = self.split(now, actions);
         server.handle_proposal(&mut env, id, result);
     }
 
+    /// Routes an I/O completion to the component that started it.
     fn handle_completion(
         &mut self,
         now: Now,
@@ -570,7 +573,7 @@ impl Shard {
     ) {
         match op.owner() {
             OpOwner::Storage(_) => {
-                if let Err(error) = self.logs.handle_completion(now, op, result, &replica::high_watermark, actions) {
+                if let Err(error) = self.logs.handle_completion(now, op, result, actions) {
                     actions.push(Action::Fatal { message: format!("{error}") });
                 }
             }
@@ -580,13 +583,58 @@ impl Shard {
     }
 }
 
-/// Tells the coordinator and the delayed operations about replicas whose role changed.
+/// Passes the events of the logs to replication, the coordinators and the server, in that order.
+#[inline]
+fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
+    let events = env.cx.partitions.take_events();
+    for id in &events.removed {
+        env.services.shares.unload_log(*id);
+    }
+    if env.cx.partitions.is_clustered() {
+        let (replicas, mut cx) = env.cx.replication();
+        replicas.handle_log_events(&mut cx, &events);
+        announce_role_changes(server, env);
+    }
+
+    let cx = &mut env.cx.for_coordinator();
+    if events.acks {
+        // Apply durable coordinator writes before any client is told about them.
+        env.services.coordinator.apply_committed(cx);
+    }
+    for (read, result) in &events.reads {
+        match read.owner() {
+            ReadOwner::GroupCoordinator => env.services.coordinator.handle_read(cx, *read, result),
+            ReadOwner::TransactionCoordinator => env.services.transactions.handle_read(cx, *read, result),
+            ReadOwner::ShareCoordinator => env.services.share_coordinator.handle_read(cx, *read, result),
+            // These take their reads from `events`, together with the other events that concern them.
+            ReadOwner::Follower | ReadOwner::SharePartition | ReadOwner::Request => {}
+        }
+    }
+    env.services.shares.handle_log_events(cx, &events);
+
+    server.handle_log_events(env, &events);
+    env.cx.partitions.recycle_events(events);
+}
+
+/// Sends to leaders and followers, and submits ISR changes to the control plane.
+#[inline]
+fn poll_replication(server: &mut KafkaServer, env: &mut Env<'_>) {
+    let (replicas, mut cx) = env.cx.replication();
+    if let Some(records) = replicas.poll(&mut cx) {
+        env.services.outbox.send(env.cx.topology.control_id(), ControlMessage::Submit(records), env.cx.actions);
+    }
+    env.cx.partitions.send_replica_checks(env.cx.calls);
+    announce_role_changes(server, env);
+}
+
+/// Tells the coordinators and the delayed operations about replicas whose role changed.
 fn announce_role_changes(server: &mut KafkaServer, env: &mut Env<'_>) {
-    for (id, is_leadership_change) in env.cx.replicas.take_role_changes() {
+    for (id, is_leadership_change) in env.cx.partitions.take_role_changes() {
         if is_leadership_change {
-            env.services.coordinator.handle_leadership_change(&mut env.cx.for_coordinator(), id);
-            env.services.transactions.handle_leadership_change(&mut env.cx.for_coordinator(), id);
-            env.services.share_coordinator.handle_leadership_change(&mut env.cx.for_coordinator(), id);
+            let cx = &mut env.cx.for_coordinator();
+            env.services.coordinator.handle_leadership_change(cx, id);
+            env.services.transactions.handle_leadership_change(cx, id);
+            env.services.share_coordinator.handle_leadership_change(cx, id);
             env.services.shares.unload_log(id);
         }
         server.interrupt_watchers(env, id);

@@ -47,7 +47,7 @@ use crate::submit::Io;
 use crate::tail_cache::TailCache;
 use crate::throttle::Throttle;
 use crate::writeback::WriteBack;
-use crate::{Bound, LogEvents, PartitionId, StorageError};
+use crate::{LogEvents, PartitionId, StorageError};
 
 /// Decompressed bytes processed per poll. A single batch may exceed this.
 const WORK_BYTES_PER_POLL: usize = 64 << 10;
@@ -203,7 +203,7 @@ impl Compactor {
 
     /// Advances the current job or scan. Only offsets below `bound` are compacted.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, bound: Bound<'_>, cx: &mut CompactionContext<'_>) {
+    pub(crate) fn poll(&mut self, now: Now, cx: &mut CompactionContext<'_>) {
         self.pacer.wake_at = None;
         if let Some(job) = self.job.take() {
             return self.run_job(now, job, cx);
@@ -226,11 +226,11 @@ impl Compactor {
             }
         }
         if let Some(scan) = self.scan.take() {
-            self.scan_partitions(now, bound, scan, cx);
+            self.scan_partitions(now, scan, cx);
         }
     }
 
-    fn scan_partitions(&mut self, now: Now, bound: Bound<'_>, mut scan: Scan, cx: &mut CompactionContext<'_>) {
+    fn scan_partitions(&mut self, now: Now, mut scan: Scan, cx: &mut CompactionContext<'_>) {
         let available = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
         let (page, next) = cx.partitions.page_mut(scan.next, PARTITIONS_PER_POLL);
         for partition in page {
@@ -239,7 +239,7 @@ impl Compactor {
             }
             if partition.compaction.is_uncleanable {
                 scan.uncleanable += 1;
-                let dirty = selection::log_to_clean(partition, bound(partition), None, now.wall_ms);
+                let dirty = selection::log_to_clean(partition, partition.committed_end(), None, now.wall_ms);
                 scan.uncleanable_bytes += dirty.map_or(0, |it| it.dirty_bytes);
                 continue;
             }
@@ -252,7 +252,9 @@ impl Compactor {
                 cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id);
             }
 
-            let Some(all) = selection::log_to_clean(partition, bound(partition), None, now.wall_ms) else { continue };
+            let Some(all) = selection::log_to_clean(partition, partition.committed_end(), None, now.wall_ms) else {
+                continue;
+            };
             scan.dirtiest = scan.dirtiest.max(all.ratio);
             if !all.is_due {
                 continue;
@@ -269,7 +271,7 @@ impl Compactor {
                 continue;
             }
 
-            let ready = selection::log_to_clean(partition, bound(partition), Some(checkpointed), now.wall_ms);
+            let ready = selection::log_to_clean(partition, partition.committed_end(), Some(checkpointed), now.wall_ms);
             let divisor = if partition.compaction.ran_out_of_space { 1 } else { OPTIMISTIC_SPACE_DIVISOR };
             if let Some(ready) = ready
                 && ready.is_due
@@ -300,14 +302,15 @@ impl Compactor {
         }
 
         if let Some((_, id)) = scan.best {
-            self.start_job(now, bound, id, cx);
+            self.start_job(now, id, cx);
         }
     }
 
-    fn start_job(&mut self, now: Now, bound: Bound<'_>, id: PartitionId, cx: &mut CompactionContext<'_>) {
+    fn start_job(&mut self, now: Now, id: PartitionId, cx: &mut CompactionContext<'_>) {
         // The topic may have been deleted during the scan.
         let Some(p) = cx.partitions.get(id) else { return };
-        let Some(range) = selection::log_to_clean(p, bound(p), Some(p.compaction.checkpointed_end()), now.wall_ms)
+        let Some(range) =
+            selection::log_to_clean(p, p.committed_end(), Some(p.compaction.checkpointed_end()), now.wall_ms)
         else {
             return;
         };

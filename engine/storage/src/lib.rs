@@ -53,9 +53,6 @@ pub use refusals::RefusedTopic;
 use smallvec::SmallVec;
 pub use store::LogStore;
 
-/// Maps a partition to the exclusive upper bound of the offsets that a task may touch. Supplied by the replica layer.
-pub type Bound<'a> = &'a dyn Fn(&log::partition_log::PartitionLog) -> Offset;
-
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u32);
@@ -178,9 +175,50 @@ impl FlushPoint {
     }
 }
 
-/// Identifies a pending read or timestamp lookup.
+/// The component that started a read or timestamp lookup, and receives its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadOwner {
+    /// A Fetch or ListOffsets request.
+    Request,
+    /// A follower's session. Its traffic is not counted as consumed.
+    Follower,
+    /// The group coordinator, while it loads a partition.
+    GroupCoordinator,
+    /// The transaction coordinator, while it loads a partition.
+    TransactionCoordinator,
+    /// The share coordinator, while it loads a partition.
+    ShareCoordinator,
+    /// A share partition.
+    SharePartition,
+}
+
+impl ReadOwner {
+    /// Indexed by discriminant.
+    const ALL: [Self; 6] = [
+        Self::Request,
+        Self::Follower,
+        Self::GroupCoordinator,
+        Self::TransactionCoordinator,
+        Self::ShareCoordinator,
+        Self::SharePartition,
+    ];
+}
+
+/// Identifies a pending read or timestamp lookup: a sequence number, followed by one byte for the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
+
+impl ReadId {
+    fn new(number: u64, owner: ReadOwner) -> Self {
+        Self(number << 8 | owner as u64)
+    }
+
+    /// Returns the component that receives the result.
+    #[inline]
+    pub fn owner(self) -> ReadOwner {
+        ReadOwner::ALL[usize::from(self.0 as u8)]
+    }
+}
 
 /// Whole batches as slices of the buffers that hold them, usually just one.
 pub type Slices = SmallVec<[Bytes; 1]>;
@@ -288,6 +326,21 @@ pub struct LogEvents {
 }
 
 impl LogEvents {
+    /// Iterates over the completed reads that `owner` started.
+    #[inline]
+    pub fn reads_of(&self, owner: ReadOwner) -> impl Iterator<Item = &(ReadId, Result<Fetched, ErrorCode>)> {
+        self.reads.iter().filter(move |(read, _)| read.owner() == owner)
+    }
+
+    /// Iterates over the completed timestamp lookups that `owner` started.
+    #[inline]
+    pub fn lookups_of(
+        &self,
+        owner: ReadOwner,
+    ) -> impl Iterator<Item = &(ReadId, Result<Option<FoundOffset>, ErrorCode>)> {
+        self.lookups.iter().filter(move |(read, _)| read.owner() == owner)
+    }
+
     /// Returns whether there are no events.
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
@@ -373,8 +426,8 @@ pub struct ReadRequest {
     pub min_one_batch: bool,
     /// Allow a file range as the result, for zero-copy sends.
     pub zero_copy: bool,
-    /// Whether the reader is a follower, whose traffic is not counted as consumed.
-    pub is_follower: bool,
+    /// The reader, which receives the result of a disk read.
+    pub owner: ReadOwner,
 }
 
 /// The immediate result of a read.

@@ -48,7 +48,9 @@ use crate::read::files::OpenSegments;
 use crate::read::timestamps::find_in_tail;
 use crate::read::verified::VerifiedRanges;
 use crate::submit::{Io, opened_files};
-use crate::{Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, Read, ReadId, ReadRequest, TimestampTarget};
+use crate::{
+    Fetched, FoundOffset, LogEvents, Lookup, PartitionId, Read, ReadId, ReadOwner, ReadRequest, TimestampTarget,
+};
 
 /// Maximum size of one read, unless a single batch is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
@@ -167,9 +169,9 @@ impl Job {
     }
 
     /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
-    fn refresh_bound(&mut self, p: &PartitionLog, bound: Bound<'_>) {
+    fn refresh_bound(&mut self, p: &PartitionLog) {
         if !matches!(self.purpose, Purpose::Fetch { .. }) {
-            self.end = bound(p);
+            self.end = p.committed_end();
         }
     }
 }
@@ -266,10 +268,10 @@ impl Reads {
         is_read_committed: bool,
         cx: &mut ReadContext<'_>,
     ) -> Read {
-        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower } = request;
-        let (id, purpose) = (self.new_id(), Purpose::Fetch { from, max_bytes, min_one_batch });
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, owner } = request;
+        let (id, purpose) = (self.new_id(owner), Purpose::Fetch { from, max_bytes, min_one_batch });
         let mut job = Job::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
-        (job.is_zero_copy, job.is_follower) = (zero_copy, is_follower);
+        (job.is_zero_copy, job.is_follower) = (zero_copy, owner == ReadOwner::Follower);
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
         self.read_segment(partition, job, cx);
         Read::Pending(id)
@@ -280,9 +282,9 @@ impl Reads {
         (can_start || !self.lookups.is_empty() || !self.claimed.is_empty()).then_some(Instant::ZERO)
     }
 
-    fn new_id(&mut self) -> ReadId {
+    fn new_id(&mut self, owner: ReadOwner) -> ReadId {
         self.next_id += 1;
-        ReadId(self.next_id)
+        ReadId::new(self.next_id, owner)
     }
 
     /// Whether a read of `bytes` fits the limits on reads in flight.
@@ -422,7 +424,7 @@ impl Reads {
 
     /// Starts deferred lookups and queued reads as far as the scan budget and the memory limit allow.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Instant, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
+    pub(crate) fn poll(&mut self, now: Instant, partitions: &Partitions, cx: &mut ReadContext<'_>) {
         self.now = now;
         if now >= self.expire_at {
             self.expire_at = now.saturating_add(EXPIRY_INTERVAL);
@@ -433,13 +435,13 @@ impl Reads {
             self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
         {
             let p = &partitions[partition];
-            report(self.start_lookup(id, p, target, bound(p), cx), id, cx.events);
+            report(self.start_lookup(id, p, target, p.committed_end(), cx), id, cx.events);
         }
         while self.waiting.front().is_some_and(|job| self.may_start(job.reserved))
             && let Some(mut job) = self.waiting.pop_front()
         {
             let p = &partitions[job.partition];
-            job.refresh_bound(p, bound);
+            job.refresh_bound(p);
             if job.file_generation != p.compaction.file_generation {
                 self.restart(p, job, cx);
             } else if is_deleted(p, job.segment) {
@@ -517,11 +519,10 @@ impl Reads {
         partition: &PartitionLog,
         op: OpId,
         result: IoResult,
-        bound: Bound<'_>,
         cx: &mut ReadContext<'_>,
     ) {
         let mut job = self.jobs.remove(&op).expect("the operation is in flight");
-        job.refresh_bound(partition, bound);
+        job.refresh_bound(partition);
         self.reserved_bytes -= job.reserved;
         let is_opening = core::mem::take(&mut job.is_opening);
         let is_outdated = job.file_generation != partition.compaction.file_generation;

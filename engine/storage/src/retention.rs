@@ -17,7 +17,7 @@ use crate::removal::Removals;
 use crate::submit::Io;
 use crate::tail_cache::TailCache;
 use crate::writeback::steps::removal_steps;
-use crate::{AckPoint, Bound, Durability, PartitionId};
+use crate::{AckPoint, Durability, PartitionId};
 
 /// The parts of the store that segment deletion borrows.
 pub(crate) struct RetentionContext<'a> {
@@ -63,7 +63,7 @@ impl Retention {
 
     /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
     #[inline]
-    pub(crate) fn poll(&mut self, now: Now, bound: Bound<'_>, partitions: &mut Partitions, journal: &mut Journal) {
+    pub(crate) fn poll(&mut self, now: Now, partitions: &mut Partitions, journal: &mut Journal) {
         if now.monotonic < self.next_check {
             return;
         }
@@ -76,9 +76,11 @@ impl Retention {
             log.remove_producers(|producer| {
                 producer.last_timestamp_ms <= expired_ms && producer.idle_since(now.monotonic, idle_min).is_some()
             });
-            log.unstable_markers.drop_before(bound(log));
+            log.unstable_markers.drop_before(log.committed_end());
             // If the journal is full, the next check retries.
-            if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
+            if let Some(target) =
+                log.retention_target(now.wall_ms, log.committed_end()).filter(|_| journal.has_reserve(0))
+            {
                 self.begin_log_start(log, target, journal);
             }
         }

@@ -38,8 +38,8 @@ use crate::tail_cache::TailCache;
 use crate::truncation::{Change, TruncationContext, Truncations};
 use crate::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::{
-    AbortedTransaction, AckPoint, AppendError, Appended, Bound, FollowerAppendError, JournalWatermarks, LogEvents,
-    LogLimits, Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadRequest, Slices, StorageError, TimestampTarget,
+    AbortedTransaction, AckPoint, AppendError, Appended, FollowerAppendError, JournalWatermarks, LogEvents, LogLimits,
+    Lookup, MARKER_BYTES, Marker, PartitionId, Read, ReadOwner, ReadRequest, Slices, StorageError, TimestampTarget,
     TruncateError, Volume,
 };
 
@@ -577,7 +577,7 @@ impl LogStore {
             return Read::Records { segments: Slices::new(), bytes: 0 };
         }
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
-            partition.counts.bytes_out += if request.is_follower { 0 } else { bytes as u64 };
+            partition.counts.bytes_out += if request.owner == ReadOwner::Follower { 0 } else { bytes as u64 };
             self.counts.tail_hits += 1;
             if let Some(aborted) = aborted.filter(|_| bytes > 0 && at < partition.producers.transactional_end) {
                 let mut search = AbortedSearch::new(at, partition.tail.end_of_read(at, bytes));
@@ -592,7 +592,7 @@ impl LogStore {
         self.counts.tail_misses += 1;
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
-        self.count_reads(id, request.is_follower, before);
+        self.count_reads(id, request.owner == ReadOwner::Follower, before);
         read
     }
 
@@ -615,6 +615,7 @@ impl LogStore {
     pub fn lookup_timestamp(
         &mut self,
         id: PartitionId,
+        owner: ReadOwner,
         target: TimestampTarget,
         end: Offset,
         actions: &mut Vec<Action>,
@@ -622,7 +623,7 @@ impl LogStore {
         if self.partitions[id].is_truncating {
             return Lookup::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        self.reads.lookup(&self.partitions[id], target, end, context!(Read, self, actions))
+        self.reads.lookup(&self.partitions[id], owner, target, end, context!(Read, self, actions))
     }
 
     /// Like [`Self::begin_log_start`], but returns `None` if the journal is full.
@@ -798,7 +799,7 @@ impl LogStore {
         self.removals.remove_dir(&partition);
     }
 
-    /// Routes an I/O completion to the task that started it. See [`Self::poll`] for `bound`.
+    /// Routes an I/O completion to the task that started it.
     ///
     /// # Errors
     /// The on-disk state is unknown and the process must exit.
@@ -807,7 +808,6 @@ impl LogStore {
         now: Now,
         op: OpId,
         result: IoResult,
-        bound: Bound<'_>,
         actions: &mut Vec<Action>,
     ) -> Result<(), StorageError> {
         let OpOwner::Storage(task) = op.owner() else { panic!("{op:?} was not started by the log store") };
@@ -829,7 +829,7 @@ impl LogStore {
                 self.repair.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
             }
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
-            StorageTask::Read => self.read_completed(op, result, bound, actions),
+            StorageTask::Read => self.read_completed(op, result, actions),
             StorageTask::Truncation => {
                 self.truncations.handle_completion(now, op, result, context!(Truncation, self, actions))?
             }
@@ -841,25 +841,25 @@ impl LogStore {
         Ok(())
     }
 
-    fn read_completed(&mut self, op: OpId, result: IoResult, bound: Bound<'_>, actions: &mut Vec<Action>) {
+    fn read_completed(&mut self, op: OpId, result: IoResult, actions: &mut Vec<Action>) {
         let Some((id, is_follower)) = self.reads.reader_of(op) else {
             return self.reads.handle_unclaimed(op, result, context!(Read, self, actions));
         };
         let before = self.events.reads.len();
-        self.reads.handle_completion(&self.partitions[id], op, result, bound, context!(Read, self, actions));
+        self.reads.handle_completion(&self.partitions[id], op, result, context!(Read, self, actions));
         self.count_reads(id, is_follower, before);
     }
 
     /// Submits the journal commit of this iteration and advances the background tasks.
     ///
-    /// Retention, compaction and pending timestamp lookups only touch offsets below a partition's `bound`.
-    pub fn poll(&mut self, now: Now, bound: Bound<'_>, actions: &mut Vec<Action>) {
+    /// Retention, compaction and pending timestamp lookups only touch offsets below [`PartitionLog::committed_end`].
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         self.disk.report_if_full(actions);
-        self.retention.poll(now, bound, &mut self.partitions, &mut self.journal);
+        self.retention.poll(now, &mut self.partitions, &mut self.journal);
         self.producer_limit.poll(now, &mut self.partitions, actions);
         self.refusals.poll(now.monotonic);
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
-        self.compactor.poll(now, bound, context!(Compaction, self, actions));
+        self.compactor.poll(now, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
         if !self.truncations.is_idle() {
             self.truncations.poll(now, context!(Truncation, self, actions));
@@ -903,9 +903,9 @@ impl LogStore {
         }
         let mut claimed_bytes = 0;
         while let Some((op, result)) = self.reads.poll_claimed(&mut claimed_bytes) {
-            self.read_completed(op, result, bound, actions);
+            self.read_completed(op, result, actions);
         }
-        self.reads.poll(now.monotonic, &self.partitions, bound, context!(Read, self, actions));
+        self.reads.poll(now.monotonic, &self.partitions, context!(Read, self, actions));
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.

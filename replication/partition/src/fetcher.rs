@@ -20,11 +20,13 @@ use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{FollowerAppendError, PartitionId, TruncateError};
 use corelog_wire::record_batch::RecordBatch;
 
+use crate::context::{LeaderShard, ReplicaContext};
+use crate::offsets::{end_of_epoch, high_watermark};
 use crate::protocol::{
     Ack, CREDIT_MAX, ENTRIES_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update,
     UpdateKind,
 };
-use crate::replica::{self, Following, LeaderShard, ReplicaContext, ReplicaTable, high_watermark};
+use crate::replica::{Following, ReplicaTable};
 use crate::transactions::ends_transactions;
 
 /// The least credit of a session, however many there are.
@@ -39,6 +41,9 @@ const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 const SLOWEST_BYTES_PER_MICROSECOND: u64 = 1;
 /// A fetcher shares the follower throttle for this long after it last received throttled records.
 const THROTTLE_MEMORY: Micros = Micros::from_secs(5);
+
+/// The value of [`StreamId::leader_partition`] until the leader has accepted the subscription.
+const NOT_ACCEPTED: u32 = u32::MAX;
 
 /// The outbound replication sessions of a shard.
 #[derive(Debug, Default)]
@@ -58,6 +63,17 @@ struct Shared {
     reassignment_bytes_in: u64,
 }
 
+/// The values that are the same for all requests of one poll.
+#[derive(Clone, Copy)]
+struct RequestSettings {
+    broker_epoch: BrokerEpoch,
+    /// Each session's share of the follower throttle, in bytes per second.
+    throttle: Option<u64>,
+    /// The bytes that each session may have outstanding.
+    window: i64,
+}
+
+/// Fetches all partitions that one shard of another broker leads.
 #[derive(Debug)]
 struct Fetcher {
     leader: LeaderShard,
@@ -72,6 +88,7 @@ struct Fetcher {
     throttled_at: Option<Instant>,
 }
 
+/// The state of a fetcher's connection.
 #[derive(Debug)]
 enum Link {
     Disconnected { retry_at: Instant },
@@ -79,6 +96,7 @@ enum Link {
     Connected(Session),
 }
 
+/// The state that ends with a connection. The next one subscribes to all partitions again.
 #[derive(Debug)]
 struct Session {
     connection: ConnectionId,
@@ -100,6 +118,18 @@ struct Session {
     ping_at: Instant,
     /// In the future while an oversized frame is due.
     received_at: Instant,
+}
+
+/// The next step for a subscription after an update from the leader.
+enum StreamAction {
+    /// The update was applied, and the subscription goes on.
+    Continue,
+    /// The rest of the records must wait for log capacity.
+    AwaitCapacity,
+    /// The log is being truncated or emptied, so the replica goes offline until that is done.
+    AwaitTruncation,
+    /// Subscribe again after a back-off.
+    Resubscribe,
 }
 
 /// Returns the delay after `failures` consecutive failures: 5 ms, doubling up to 640 ms.
@@ -142,6 +172,7 @@ impl Fetchers {
             Ok(connection) => connection,
             Err(error) => return fetcher.disconnect(cx, LogLevel::Debug, error),
         };
+
         fetcher.link = Link::Connected(Session {
             connection,
             to_subscribe: fetcher.partitions.iter().copied().collect(),
@@ -164,29 +195,34 @@ impl Fetchers {
         }
     }
 
+    /// Queues the updates of a response for [`Self::poll_appends`].
     pub(crate) fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
         let Some(fetcher) = self.find(connection) else { return };
         let Link::Connected(session) = &mut fetcher.link else { return };
-        (session.received_at, fetcher.failures) = (cx.now.monotonic, 0);
-        let result = Response::decode(frame).and_then(|updates| {
-            for (update, records) in updates {
-                if let UpdateKind::Oversized(bytes) = update.kind {
-                    session.received_at = cx.now.monotonic + Micros(u64::from(bytes) / SLOWEST_BYTES_PER_MICROSECOND);
-                    continue;
-                }
-                if matches!(update.kind, UpdateKind::Records { is_throttled: true, .. }) {
-                    fetcher.throttled_at = Some(cx.now.monotonic);
-                }
-                if !records.is_empty() {
-                    fetcher.timeouts = 0;
-                }
-                session.unused -= UPDATE_BYTES + records.len() as i64;
-                session.received.push_back((update, records));
+        session.received_at = cx.now.monotonic;
+        fetcher.failures = 0;
+
+        let updates = match Response::decode(frame) {
+            Ok(updates) => updates,
+            Err(error) => return fetcher.disconnect(cx, LogLevel::Warn, error),
+        };
+        for (update, records) in updates {
+            if let UpdateKind::Oversized(bytes) = update.kind {
+                session.received_at = cx.now.monotonic + Micros(u64::from(bytes) / SLOWEST_BYTES_PER_MICROSECOND);
+                continue;
             }
-            if session.unused < -OVERDRAFT_MAX { Err(ProtocolError::CreditExceeded) } else { Ok(()) }
-        });
-        if let Err(error) = result {
-            fetcher.disconnect(cx, LogLevel::Warn, error);
+            if matches!(update.kind, UpdateKind::Records { is_throttled: true, .. }) {
+                fetcher.throttled_at = Some(cx.now.monotonic);
+            }
+            if !records.is_empty() {
+                fetcher.timeouts = 0;
+            }
+            session.unused -= UPDATE_BYTES + records.len() as i64;
+            session.received.push_back((update, records));
+        }
+
+        if session.unused < -OVERDRAFT_MAX {
+            fetcher.disconnect(cx, LogLevel::Warn, ProtocolError::CreditExceeded);
         }
     }
 
@@ -208,12 +244,12 @@ impl Fetchers {
             while let Some((update, mut records)) = session.received.pop_front() {
                 let bytes = records.len();
                 let is_done = session.apply(cx, table, &mut self.shared, update, &mut records);
-                session.outstanding -=
-                    if is_done { UPDATE_BYTES + bytes as i64 } else { (bytes - records.len()) as i64 };
                 if !is_done {
+                    session.outstanding -= (bytes - records.len()) as i64;
                     session.received.push_front((update, records));
                     break;
                 }
+                session.outstanding -= UPDATE_BYTES + bytes as i64;
             }
         }
     }
@@ -223,17 +259,21 @@ impl Fetchers {
         let now = cx.now.monotonic;
         while self.shared.retries.first().is_some_and(|(at, _)| *at <= now) {
             let (_, id) = self.shared.retries.pop_first().expect("checked above");
-            if let Some(following) = table.following_mut(id).filter(|following| following.stream.is_none()) {
+            if let Some(following) = table.following(id)
+                && following.stream.is_none()
+            {
                 self.add(now, following.leader, id);
             }
         }
+
+        // The sessions share the read memory, and those with throttled records share the throttle.
         let window = (cx.config.memory.reads as i64 / self.fetchers.len().max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
         let throttle = cx.config.replication.follower_throttle.map(|rate| {
             let is_throttled = |fetcher: &&Fetcher| fetcher.throttled_at.is_some_and(|at| now < at + THROTTLE_MEMORY);
             cx.per_shard(rate) / self.fetchers.values().filter(is_throttled).count().max(1) as u64
         });
-        let template = Request { broker_epoch: epoch.0, throttle, ..Request::default() };
-        self.fetchers.retain(|_, fetcher| fetcher.poll(cx, table, &mut self.shared, &template, window));
+        let settings = RequestSettings { broker_epoch: epoch, throttle, window };
+        self.fetchers.retain(|_, fetcher| fetcher.poll(cx, table, &mut self.shared, settings));
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -251,14 +291,13 @@ impl Fetchers {
 }
 
 impl Fetcher {
-    /// Returns whether the fetcher is still needed.
+    /// Connects, checks the connection, and sends requests. Returns whether the fetcher is still needed.
     fn poll(
         &mut self,
         cx: &mut ReplicaContext<'_>,
         table: &mut ReplicaTable,
         shared: &mut Shared,
-        template: &Request,
-        window: i64,
+        settings: RequestSettings,
     ) -> bool {
         let now = cx.now.monotonic;
         let is_due = match &self.link {
@@ -270,6 +309,7 @@ impl Fetcher {
             self.disconnect(cx, LogLevel::Debug, "no partition is left");
             return false;
         }
+
         match &mut self.link {
             Link::Disconnected { .. } if is_due => self.connect(cx, shared),
             Link::Disconnected { .. } | Link::Connecting(_) => {}
@@ -278,7 +318,7 @@ impl Fetcher {
                 self.disconnect(cx, LogLevel::Info, "the leader does not respond");
             }
             Link::Connected(session) => {
-                while let Some(request) = session.next_request(cx, table, shared, self.leader, template, window) {
+                while let Some(request) = session.next_request(cx, table, shared, self.leader, settings) {
                     cx.actions.push(Action::Reply { connection: session.connection, pieces: request.encode() });
                 }
             }
@@ -307,6 +347,7 @@ impl Fetcher {
         self.link = Link::Connecting(attempt);
     }
 
+    /// Closes the connection, if there is one, and starts the back-off.
     fn disconnect(&mut self, cx: &mut ReplicaContext<'_>, level: LogLevel, reason: impl Display) {
         if let Link::Connected(session) = &self.link {
             cx.actions.push(Action::Close(session.connection));
@@ -323,31 +364,41 @@ impl Session {
         self.received_at + Micros(cx.config.replication.replica_socket_timeout().0 << doublings) <= cx.now.monotonic
     }
 
+    /// Returns the next request, or `None` if there is nothing to tell the leader.
     fn next_request(
         &mut self,
         cx: &ReplicaContext<'_>,
         table: &mut ReplicaTable,
         shared: &mut Shared,
         leader: LeaderShard,
-        template: &Request,
-        window: i64,
+        RequestSettings { broker_epoch, throttle, window }: RequestSettings,
     ) -> Option<Request> {
-        let (credit, is_ping) = ((window - self.outstanding).max(0), self.ping_at <= cx.now.monotonic);
-        let has_entries =
-            !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
+        let credit = (window - self.outstanding).max(0);
+        let is_ping = self.ping_at <= cx.now.monotonic;
         let is_disk_low = cx.logs.is_disk_low();
         let is_at_producer_limit = cx.logs.is_at_producer_limit();
-        let is_known = self.throttle == template.throttle
+
+        // A little credit is not worth a request of its own.
+        let has_entries =
+            !(self.to_subscribe.is_empty() && self.to_acknowledge.is_empty() && self.to_cancel.is_empty());
+        let is_known = self.throttle == throttle
             && self.is_disk_low == is_disk_low
             && self.is_at_producer_limit == is_at_producer_limit;
         if !has_entries && !is_ping && credit < window / 4 && is_known {
             return None;
         }
-        let (broker_epoch, throttle) = (template.broker_epoch, template.throttle);
+
+        self.outstanding += credit;
+        self.unused += credit;
+        self.throttle = throttle;
         self.is_disk_low = is_disk_low;
         self.is_at_producer_limit = is_at_producer_limit;
+        if is_ping {
+            self.ping_at = cx.now.monotonic + PING_INTERVAL;
+        }
+
         let mut request = Request {
-            broker_epoch,
+            broker_epoch: broker_epoch.0,
             credit: credit as u32,
             throttle,
             is_ping,
@@ -355,39 +406,69 @@ impl Session {
             is_at_producer_limit,
             ..Request::default()
         };
-        (self.outstanding, self.unused, self.throttle) = (self.outstanding + credit, self.unused + credit, throttle);
-        if is_ping {
-            self.ping_at = cx.now.monotonic + PING_INTERVAL;
-        }
         request.cancellations.extend(take_some(&mut self.to_cancel));
+        self.add_subscriptions(cx, table, shared, leader, &mut request);
+        self.add_acks(cx, table, leader, &mut request);
+        Some(request)
+    }
+
+    /// Starts a new stream for each queued partition that still follows `leader`.
+    fn add_subscriptions(
+        &mut self,
+        cx: &ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        shared: &mut Shared,
+        leader: LeaderShard,
+        request: &mut Request,
+    ) {
         for id in take_some(&mut self.to_subscribe) {
             let resume_at = table.resume_offset(id);
             let Some(following) = table.following_mut(id).filter(|it| it.leader == leader) else { continue };
-            shared.last_number += 1;
-            let stream = StreamId { follower_partition: id.0, leader_partition: u32::MAX, number: shared.last_number };
             let log = cx.logs.partition(id);
             assert!(!log.is_truncating, "a follower reports its position only between truncations");
-            (following.stream, following.acknowledged) = (Some(stream), (log.durable_end, log.log_start));
+
+            shared.last_number += 1;
+            let stream =
+                StreamId { follower_partition: id.0, leader_partition: NOT_ACCEPTED, number: shared.last_number };
+            following.stream = Some(stream);
+            following.acknowledged = (log.durable_end, log.log_start);
+
             let last_epoch = log.epochs.latest().map(|epoch| epoch.0);
+            let fetch_offset = match resume_at {
+                Some(offset) if last_epoch.is_none() => offset,
+                Some(_) | None => log.log_end,
+            };
             request.subscriptions.push(Subscription {
                 topic_id: log.topic_id.0,
                 partition: log.index,
                 leader_epoch: log.leader_epoch.0,
-                fetch_offset: resume_at.filter(|_| last_epoch.is_none()).unwrap_or(log.log_end),
+                fetch_offset,
                 last_epoch,
                 position: Ack { stream, durable_end: log.durable_end, log_start: log.log_start },
             });
         }
+    }
+
+    /// Reports the progress of each queued partition that still follows `leader`, unless the leader knows it.
+    fn add_acks(
+        &mut self,
+        cx: &ReplicaContext<'_>,
+        table: &mut ReplicaTable,
+        leader: LeaderShard,
+        request: &mut Request,
+    ) {
         for id in take_some(&mut self.to_acknowledge) {
             let Some(following) = table.following_mut(id).filter(|it| it.leader == leader) else { continue };
+
             // Progress made before the leader accepts the subscription is reported with its first update.
-            let Some(stream) = following.stream.filter(|stream| stream.leader_partition != u32::MAX) else { continue };
-            let position @ (durable_end, log_start) = (cx.logs.durable_end_offset(id), cx.logs.log_start_offset(id));
-            if core::mem::replace(&mut following.acknowledged, position) != position {
+            let Some(stream) = following.stream.filter(|it| it.leader_partition != NOT_ACCEPTED) else { continue };
+
+            let PartitionLog { durable_end, log_start, .. } = *cx.logs.partition(id);
+            if following.acknowledged != (durable_end, log_start) {
+                following.acknowledged = (durable_end, log_start);
                 request.acks.push(Ack { stream, durable_end, log_start });
             }
         }
-        Some(request)
     }
 
     /// Applies an update, consuming `records`. Returns false if the rest must wait for log capacity.
@@ -402,78 +483,122 @@ impl Session {
         let id = PartitionId(stream.follower_partition);
         let is_current = |following: &&mut Following| following.stream.is_some_and(|it| it.number == stream.number);
         let Some(following) = table.following_mut(id).filter(is_current) else {
-            self.to_cancel.extend((!records.is_empty()).then_some(stream));
+            // The leader still sends records for a subscription that has ended here.
+            if !records.is_empty() {
+                self.to_cancel.push(stream);
+            }
             return true;
         };
-        if following.stream.replace(stream) != Some(stream) {
+
+        // The first update has the leader's partition id, which acknowledgements need.
+        if following.stream != Some(stream) {
+            following.stream = Some(stream);
             self.to_acknowledge.push(id);
         }
+
         let log = cx.logs.partition(id);
         assert!(!log.is_truncating, "a replica stops following before its log is truncated");
         let committed = high_watermark(log);
-        let started = match kind {
+
+        let action = match kind {
             UpdateKind::Records { high_watermark, log_start, .. } => match append(cx, shared, id, following, records) {
-                Ok(false) => return false,
+                Ok(false) => StreamAction::AwaitCapacity,
                 Ok(true) => {
-                    (following.leader_log_start, following.failures) = (log_start, 0);
-                    let known = cx.logs.partition(id).replicated_end;
-                    cx.logs.set_replicated_end(id, known.max(high_watermark));
-                    let current = replica::high_watermark(cx.logs.partition(id));
-                    assert!(current >= committed, "only a truncation lowers a follower's high watermark");
+                    following.failures = 0;
+                    following.leader_log_start = log_start;
+                    advance_high_watermark(cx, id, high_watermark, committed);
                     advance_log_start(cx, id, following);
-                    return true;
+                    StreamAction::Continue
                 }
                 // The leader's log starts within this batch.
                 Err(Rejected::StartsEarlier(base)) => {
                     table.set_resume_offset(id, Some(cx.logs.log_end_offset(id)));
-                    cx.logs.reset(id, base, cx.actions).is_ok()
+                    StreamAction::after_truncation_request(cx.logs.reset(id, base, cx.actions))
                 }
                 Err(Rejected::Invalid(error)) => {
-                    if following.failures < u32::MAX {
+                    // Log once, and retry at the slowest rate.
+                    if following.failures != Following::APPEND_FAILED {
                         let log = cx.logs.partition(id);
                         cx.log(LogLevel::Error, format!("cannot replicate {}-{}: {error}", log.topic, log.index));
                     }
-                    // Log once, and retry at the slowest rate.
-                    following.failures = u32::MAX;
+                    following.failures = Following::APPEND_FAILED;
                     self.to_cancel.push(stream);
-                    false
+                    StreamAction::Resubscribe
                 }
             },
             UpdateKind::Diverged { epoch, end } => {
-                let own = log.epochs.end_of(LeaderEpoch(epoch), log.leader_epoch, log.log_end);
-                let end = own.map_or(end, |(_, own_end)| own_end.min(end));
-                cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
-                cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
-                // An epoch whose records were all deleted can be removed only by starting over.
-                let can_truncate =
-                    end < cx.logs.log_end_offset(id) && !invalidates_compaction(cx, cx.logs.partition(id), end);
-                match if can_truncate {
-                    cx.logs.truncate(id, end, cx.actions)
-                } else {
-                    Err(TruncateError::BelowLogStart)
-                } {
-                    Err(TruncateError::BelowLogStart) => cx.logs.reset(id, Offset(0), cx.actions).is_ok(),
-                    result => result.is_ok(),
-                }
+                StreamAction::after_truncation_request(truncate_diverged(cx, id, LeaderEpoch(epoch), end))
             }
             UpdateKind::Reset(offset) => {
                 cx.actions.push(Action::Mark(Mark::LogReset));
                 cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic, log.index));
                 table.set_resume_offset(id, None);
-                cx.logs.reset(id, offset, cx.actions).is_ok()
+                StreamAction::after_truncation_request(cx.logs.reset(id, offset, cx.actions))
             }
-            UpdateKind::Retry => false,
-            UpdateKind::Oversized(_) => return true,
+            UpdateKind::Retry => StreamAction::Resubscribe,
+            UpdateKind::Oversized(_) => StreamAction::Continue,
         };
-        if started {
-            table.take_offline(cx.logs, id);
-        } else if let Some(following) = table.following_mut(id) {
-            shared.retries.insert((cx.now.monotonic + backoff(following.failures), id));
-            following.failures = following.failures.saturating_add(1);
-            following.stream = None;
+
+        match action {
+            StreamAction::Continue => {}
+            StreamAction::AwaitCapacity => return false,
+            StreamAction::AwaitTruncation => table.take_offline(cx.logs, id),
+            StreamAction::Resubscribe => {
+                if let Some(following) = table.following_mut(id) {
+                    shared.retries.insert((cx.now.monotonic + backoff(following.failures), id));
+                    following.failures = following.failures.saturating_add(1);
+                    following.stream = None;
+                }
+            }
         }
         true
     }
+}
+
+impl StreamAction {
+    /// Returns the next step, given whether a truncation or reset could be started.
+    fn after_truncation_request(started: Result<(), TruncateError>) -> Self {
+        if started.is_ok() { Self::AwaitTruncation } else { Self::Resubscribe }
+    }
+}
+
+/// Adopts the leader's high watermark. `previous` is the follower's before the update.
+fn advance_high_watermark(
+    cx: &mut ReplicaContext<'_>,
+    id: PartitionId,
+    leader_high_watermark: Offset,
+    previous: Offset,
+) {
+    // A new leader's high watermark may be below one that its predecessor sent.
+    let known = cx.logs.partition(id).replicated_end;
+    cx.logs.set_replicated_end(id, known.max(leader_high_watermark));
+
+    let current = high_watermark(cx.logs.partition(id));
+    assert!(current >= previous, "only a truncation lowers a follower's high watermark");
+}
+
+/// Starts removing the records that the leader does not have. Its `epoch` ends at `leader_end` (KIP-101, KIP-279).
+fn truncate_diverged(
+    cx: &mut ReplicaContext<'_>,
+    id: PartitionId,
+    epoch: LeaderEpoch,
+    leader_end: Offset,
+) -> Result<(), TruncateError> {
+    // The logs can agree only as far as both have records of that epoch.
+    let log = cx.logs.partition(id);
+    let end = end_of_epoch(log, epoch).map_or(leader_end, |own| own.end.min(leader_end));
+    cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
+    cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
+
+    // An epoch whose records were all deleted can be removed only by starting over.
+    let log = cx.logs.partition(id);
+    if end < log.log_end && !invalidates_compaction(cx, log, end) {
+        match cx.logs.truncate(id, end, cx.actions) {
+            Err(TruncateError::BelowLogStart) => {}
+            result => return result,
+        }
+    }
+    cx.logs.reset(id, Offset(0), cx.actions)
 }
 
 /// Returns whether truncating a compacted log at `end` would remove committed records, after an unclean election.
@@ -496,6 +621,7 @@ fn take_some<T>(list: &mut Vec<T>) -> impl Iterator<Item = T> {
     list.drain(list.len().saturating_sub(ENTRIES_MAX)..)
 }
 
+/// The reason that a received batch was not appended.
 enum Rejected {
     /// The log is empty, and the first batch starts at this lower offset.
     StartsEarlier(Offset),
@@ -513,15 +639,20 @@ fn append(
     while !records.is_empty() {
         let (batch, _) =
             RecordBatch::split_from(records).map_err(|_| Rejected::Invalid(FollowerAppendError::Checksum))?;
-        let (log, size, base) = (cx.logs.partition(id), batch.size(), Offset(batch.base_offset()));
+        let log = cx.logs.partition(id);
+        let size = batch.size();
+        let base = Offset(batch.base_offset());
         if base < log.log_end && log.epochs.latest().is_none() {
             return Err(Rejected::StartsEarlier(base));
         }
+
         // An oversized batch is rejected, so it must not wait for capacity.
         let is_storable = size <= log.config.stored_batch_bytes_max() && cx.logs.can_hold(size);
         if is_storable && !cx.logs.has_capacity(size) {
             return Ok(false);
         }
+
+        // On a full disk, the records that end transactions may use the reserve, as they did on the leader.
         let appended = match cx.logs.append_as_follower(cx.now, id, &batch) {
             Err(FollowerAppendError::DiskFull) if ends_transactions(cx.logs.partition(id), &batch) => {
                 cx.logs.append_reserved_as_follower(cx.now, id, &batch)
@@ -529,11 +660,14 @@ fn append(
             appended => appended,
         };
         appended.map_err(Rejected::Invalid)?;
+
         if cx.logs.partition(id).topic == TRANSACTION_STATE_TOPIC {
             following.transactions.apply(&batch);
         }
         shared.bytes_in += size as u64;
-        shared.reassignment_bytes_in += if following.is_adding { size as u64 } else { 0 };
+        if following.is_adding {
+            shared.reassignment_bytes_in += size as u64;
+        }
         records.advance(size);
     }
     Ok(true)

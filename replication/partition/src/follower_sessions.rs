@@ -15,16 +15,18 @@ use corelog_base::io::{Action, LogLevel};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId};
-use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
+use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use crate::context::ReplicaContext;
 use crate::leader::{Follower, Stream, SyncState};
+use crate::offsets::high_watermark;
 use crate::protocol::{
     Ack, CREDIT_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update, UpdateKind,
     next_offset,
 };
-use crate::replica::{ReplicaContext, ReplicaTable, high_watermark};
+use crate::replica::ReplicaTable;
 use crate::throttle::Throttle;
 
 /// Bytes read from one partition before the next gets its turn.
@@ -41,31 +43,50 @@ const SILENCE_MAX: Micros = Micros::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct FollowerSessions {
     sessions: BTreeMap<ConnectionId, Session>,
+    /// The transfers that wait for the disk.
     reads: BTreeMap<ReadId, Transfer>,
     /// This shard's share of `leader.replication.throttled.rate`.
     throttle: Throttle,
-    /// Record bytes sent.
-    pub(crate) bytes_out: u64,
-    /// Of those, bytes for replicas that a reassignment is adding.
-    pub(crate) reassignment_bytes_out: u64,
+    pub(crate) sent: SentBytes,
 }
 
+/// Record bytes sent to followers.
+#[derive(Debug, Default)]
+pub(crate) struct SentBytes {
+    pub(crate) total: u64,
+    /// Of those, bytes for replicas that a reassignment is adding.
+    pub(crate) reassignment: u64,
+}
+
+impl SentBytes {
+    fn add(&mut self, transfer: Transfer, bytes: u64) {
+        self.total += bytes;
+        if transfer.is_reassignment {
+            self.reassignment += bytes;
+        }
+    }
+}
+
+/// The connection from one shard of a follower. It carries a stream for each subscribed partition.
 #[derive(Debug)]
 struct Session {
     connection: ConnectionId,
     follower: BrokerId,
     /// Whether the connection can send file ranges.
     may_splice: bool,
+    /// The bytes that the follower can still buffer. Negative after a batch that exceeded it.
     credit: i64,
     /// The follower's throttle, and its rate in bytes per second.
     throttle: Throttle,
     throttle_rate: Option<u64>,
     /// Streams with something to send.
     ready: VecDeque<StreamId>,
+    /// Streams that wait for a throttle's allowance.
     throttled: Deferred,
     /// Streams with only new offsets to send.
     offset_updates: Deferred,
     response: Response,
+    /// Whether a response is due even if it is empty.
     is_pinged: bool,
     is_disk_low: bool,
     last_request_at: Instant,
@@ -91,6 +112,7 @@ struct Transfer {
 }
 
 impl FollowerSessions {
+    /// Starts a session, without credit, on an accepted connection.
     pub(crate) fn open(&mut self, cx: &ReplicaContext<'_>, connection: ConnectionId, follower: BrokerId) {
         let session = Session {
             connection,
@@ -136,6 +158,7 @@ impl FollowerSessions {
         let Some(session) = self.sessions.remove(&id) else { return };
         self.update_low_disk_brokers(table);
         table.set_at_producer_limit(cx.logs, id, false);
+
         for partition in table.ids() {
             if let Some(follower) = table.leader_mut(partition).and_then(|leader| leader.follower(session.follower))
                 && follower.stream.as_ref().is_some_and(|stream| stream.session == id)
@@ -146,6 +169,7 @@ impl FollowerSessions {
         }
     }
 
+    /// Handles a follower's request. One that violates the protocol closes the session.
     pub(crate) fn handle_frame(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -167,9 +191,11 @@ impl FollowerSessions {
     /// Schedules the streams of a partition whose log end, high watermark or log start changed.
     pub(crate) fn handle_change(&mut self, cx: &ReplicaContext<'_>, table: &mut ReplicaTable, id: PartitionId) {
         let Some(leader) = table.leader_mut(id) else { return };
-        let (log, now) = (cx.logs.partition(id), cx.now.monotonic);
+        let log = cx.logs.partition(id);
+        let now = cx.now.monotonic;
         for follower in &mut leader.followers {
             follower.handle_append(now, log.log_end);
+
             let Some(stream) = follower.stream.as_mut().filter(|stream| !stream.is_scheduled) else { continue };
             let session = self.sessions.get_mut(&stream.session).expect("streams end with their session");
             if stream.next < log.log_end {
@@ -193,17 +219,19 @@ impl FollowerSessions {
         let records = result.as_ref().ok().cloned();
         if let Some(session) = self.sessions.get_mut(&transfer.session) {
             let bytes = session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
-            self.bytes_out += bytes;
-            self.reassignment_bytes_out += if transfer.is_reassignment { bytes } else { 0 };
+            self.sent.add(transfer, bytes);
         }
     }
 
     /// Sends what the credit allows, and closes expired sessions.
     pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) {
-        let (now, mut expired) = (cx.now.monotonic, None);
+        let now = cx.now.monotonic;
+        let mut expired = None;
         for session in self.sessions.values_mut() {
             session.release_deferred(now, table);
-            while let Some(id) = session.ready.pop_front_if(|_| session.credit > 0) {
+            while session.credit > 0
+                && let Some(id) = session.ready.pop_front()
+            {
                 let Some((transfer, read)) = session.begin_transfer(cx, table, &mut self.throttle, id) else {
                     continue;
                 };
@@ -216,9 +244,9 @@ impl FollowerSessions {
                     }
                 };
                 let bytes = session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
-                self.bytes_out += bytes;
-                self.reassignment_bytes_out += if transfer.is_reassignment { bytes } else { 0 };
+                self.sent.add(transfer, bytes);
             }
+
             if !session.response.is_empty() || session.is_pinged {
                 session.flush(cx);
             }
@@ -226,6 +254,8 @@ impl FollowerSessions {
                 expired = Some(session.connection);
             }
         }
+
+        // Any other expired session makes the next poll due at once.
         if let Some(connection) = expired {
             cx.actions.push(Action::Close(connection));
             self.handle_closed(cx, table, connection);
@@ -252,6 +282,7 @@ impl Session {
         self.throttle_rate = request.throttle;
         self.is_pinged |= request.is_ping;
         self.is_disk_low = request.is_disk_low;
+
         // This precedes the subscriptions, which could otherwise add the follower to an ISR.
         if self.is_disk_low && !table.low_disk_brokers.contains(&self.follower) {
             table.low_disk_brokers.push(self.follower);
@@ -267,7 +298,10 @@ impl Session {
                 Err(kind) => self.send(cx, Update { stream: subscription.position.stream, kind }, Fetched::empty()),
             }
         }
-        request.acks.iter().try_for_each(|ack| self.handle_ack(cx, table, ack))
+        for ack in &request.acks {
+            self.handle_ack(cx, table, ack)?;
+        }
+        Ok(())
     }
 
     /// Starts a stream, replacing the follower's previous one.
@@ -281,8 +315,12 @@ impl Session {
         let partition =
             cx.logs.find(TopicId(subscription.topic_id), subscription.partition).ok_or(UpdateKind::Retry)?;
         let log = cx.logs.partition(partition);
-        let leader = table.leader_mut(partition).filter(|_| log.leader_epoch.0 == subscription.leader_epoch);
-        let leader = leader.ok_or(UpdateKind::Retry)?;
+
+        // One of the two brokers has stale metadata.
+        if log.leader_epoch.0 != subscription.leader_epoch {
+            return Err(UpdateKind::Retry);
+        }
+        let leader = table.leader_mut(partition).ok_or(UpdateKind::Retry)?;
         let follower = leader.follower(self.follower).ok_or(UpdateKind::Retry)?;
         follower.handle_subscription(cx.now.monotonic, log, cx.image, broker_epoch, subscription)?;
         assert!(subscription.fetch_offset <= log.log_end, "an accepted follower is not ahead of its leader");
@@ -303,6 +341,7 @@ impl Session {
         Ok(id)
     }
 
+    /// Records a follower's progress, which may advance the high watermark. Ignores it if the stream has ended.
     fn handle_ack(
         &self,
         cx: &mut ReplicaContext<'_>,
@@ -313,6 +352,7 @@ impl Session {
         if follower.stream.as_ref().is_some_and(|stream| !(Offset(0)..=stream.next).contains(&ack.durable_end)) {
             return Err(ProtocolError::AckOutOfRange);
         }
+
         let id = PartitionId(ack.stream.leader_partition);
         if ack.log_start > follower.log_start {
             // DeleteRecords waits for this.
@@ -337,15 +377,21 @@ impl Session {
         }
     }
 
+    /// Queues a stream for its next read, unless it is queued or reading.
     fn schedule(&mut self, stream: &mut Stream) {
-        if !core::mem::replace(&mut stream.is_scheduled, true) {
+        if !stream.is_scheduled {
+            stream.is_scheduled = true;
             self.ready.push_back(stream.id);
         }
     }
 
+    /// Schedules the deferred streams that are due.
     fn release_deferred(&mut self, now: Instant, table: &mut ReplicaTable) {
         self.ready.extend(self.throttled.take_if_due(now));
-        for id in self.offset_updates.take_if_due(if self.ready.is_empty() { now } else { Instant::MAX }) {
+
+        // If a response is about to be sent anyway, the offset updates go with it.
+        let due_by = if self.ready.is_empty() { now } else { Instant::MAX };
+        for id in self.offset_updates.take_if_due(due_by) {
             if let Some(stream) = self.find(table, id).and_then(|follower| follower.stream.as_mut()) {
                 stream.is_deferred = false;
                 self.schedule(stream);
@@ -362,35 +408,56 @@ impl Session {
         id: StreamId,
     ) -> Option<(Transfer, Read)> {
         let follower = self.find(table, id)?;
-        let (partition, now, from) =
-            (PartitionId(id.leader_partition), cx.now.monotonic, follower.stream.as_ref()?.next);
-        // A follower subscribes again after rejecting a batch. That read must verify it, even if an earlier one has.
-        let zero_copy = self.may_splice && follower.stream.as_ref()?.has_sent;
+        let stream = follower.stream.as_ref()?;
+        let partition = PartitionId(id.leader_partition);
         let log = cx.logs.partition(partition);
+        let now = cx.now.monotonic;
+        let from = stream.next;
+
+        // A follower subscribes again after rejecting a batch. That read must verify it, even if an earlier one has.
+        let zero_copy = self.may_splice && stream.has_sent;
+
+        // Throttles apply only to records, and never to a follower that the high watermark waits for (KIP-73).
         let may_throttle = follower.state == SyncState::OutOfSync && from < log.log_end;
-        let leader_rate = (cx.config.replication.leader_throttle.map(|rate| cx.per_shard(rate)))
-            .filter(|_| may_throttle && log.config.leader_throttled.contains(log.index, cx.config.node_id));
-        let follower_rate = self
-            .throttle_rate
-            .filter(|_| may_throttle && log.config.follower_throttled.contains(log.index, self.follower.0));
-        let max_bytes = (READ_BYTES.min(self.credit as usize))
-            .min(leader_rate.map_or(usize::MAX, |rate| leader_throttle.available(now, rate)))
-            .min(follower_rate.map_or(usize::MAX, |rate| self.throttle.available(now, rate)));
+        let mut max_bytes = READ_BYTES.min(self.credit as usize);
+        let mut is_leader_throttled = false;
+        let mut is_follower_throttled = false;
+        if may_throttle
+            && let Some(rate) = cx.config.replication.leader_throttle
+            && log.config.leader_throttled.contains(log.index, cx.config.node_id)
+        {
+            is_leader_throttled = true;
+            max_bytes = max_bytes.min(leader_throttle.available(now, cx.per_shard(rate)));
+        }
+        if may_throttle
+            && let Some(rate) = self.throttle_rate
+            && log.config.follower_throttled.contains(log.index, self.follower.0)
+        {
+            is_follower_throttled = true;
+            max_bytes = max_bytes.min(self.throttle.available(now, rate));
+        }
         if max_bytes == 0 {
             self.throttled.push(id, now + THROTTLE_RETRY);
             return None;
         }
+
         let transfer = Transfer {
             session: self.connection,
             stream: id,
             charged: max_bytes,
-            is_leader_throttled: leader_rate.is_some(),
-            is_follower_throttled: follower_rate.is_some(),
+            is_leader_throttled,
+            is_follower_throttled,
             is_reassignment: follower.is_adding,
         };
         self.charge(leader_throttle, transfer, max_bytes as i64);
-        let request =
-            ReadRequest { from, end: log.log_end, max_bytes, min_one_batch: true, zero_copy, is_follower: true };
+        let request = ReadRequest {
+            from,
+            end: log.log_end,
+            max_bytes,
+            min_one_batch: true,
+            zero_copy,
+            owner: ReadOwner::Follower,
+        };
         Some((transfer, cx.logs.read(partition, request, cx.actions)))
     }
 
@@ -403,16 +470,19 @@ impl Session {
         transfer: Transfer,
         records: Option<Fetched>,
     ) -> u64 {
+        // Refund the advance. Only the bytes that are sent are charged below.
         let id = transfer.stream;
         self.charge(leader_throttle, transfer, -(transfer.charged as i64));
+
         let Some(stream) = self.find(table, id).and_then(|follower| follower.stream.as_mut()) else { return 0 };
         let Some(records) = records else {
             self.end_stream(cx, table, id);
             self.send(cx, Update { stream: id, kind: UpdateKind::Retry }, Fetched::empty());
             return 0;
         };
+
         let log = cx.logs.partition(PartitionId(id.leader_partition));
-        let (bytes, offsets) = (records.len(), (high_watermark(log), log.log_start));
+        let bytes = records.len();
         stream.is_scheduled = false;
         if bytes > limits::OVERSIZED_BYTES {
             if self.credit <= 0 {
@@ -420,18 +490,26 @@ impl Session {
                 self.schedule(stream);
                 return 0;
             }
+
+            // Announce the batch in a frame of its own, so that the follower extends its timeout.
             self.response.push(Update { stream: id, kind: UpdateKind::Oversized(bytes as u32) }, Fetched::empty());
             cx.actions.push(Action::Reply { connection: self.connection, pieces: self.response.take() });
         }
+
         let next = records.file_range().map(|found| found.next_offset).or_else(|| next_offset(records.slices()));
         if let Some(next) = next {
-            (stream.next, stream.has_sent) = (next, true);
+            stream.next = next;
+            stream.has_sent = true;
             if next < log.log_end {
                 self.schedule(stream);
             }
         }
-        if core::mem::replace(&mut stream.sent, offsets) != offsets || bytes > 0 {
-            let (high_watermark, log_start, is_throttled) = (offsets.0, offsets.1, transfer.is_follower_throttled);
+
+        let high_watermark = high_watermark(log);
+        let log_start = log.log_start;
+        if bytes > 0 || stream.sent != (high_watermark, log_start) {
+            stream.sent = (high_watermark, log_start);
+            let is_throttled = transfer.is_follower_throttled;
             let kind = UpdateKind::Records { bytes: bytes as u32, high_watermark, log_start, is_throttled };
             self.charge(leader_throttle, transfer, bytes as i64);
             self.send(cx, Update { stream: id, kind }, records);
@@ -439,6 +517,7 @@ impl Session {
         bytes as u64
     }
 
+    /// Charges `bytes` to the credit and to the throttles that apply. A negative number is a refund.
     fn charge(&mut self, leader_throttle: &mut Throttle, transfer: Transfer, bytes: i64) {
         self.credit -= bytes;
         if transfer.is_leader_throttled {
@@ -449,6 +528,7 @@ impl Session {
         }
     }
 
+    /// Adds an update to the response, and sends that if it is full.
     fn send(&mut self, cx: &mut ReplicaContext<'_>, update: Update, records: Fetched) {
         self.credit -= UPDATE_BYTES;
         self.response.push(update, records);
@@ -470,6 +550,10 @@ impl Deferred {
     }
 
     fn take_if_due(&mut self, now: Instant) -> Vec<StreamId> {
-        self.due.take_if(|due| *due <= now).map_or(Vec::new(), |_| core::mem::take(&mut self.streams))
+        if self.due.is_none_or(|due| due > now) {
+            return Vec::new();
+        }
+        self.due = None;
+        core::mem::take(&mut self.streams)
     }
 }

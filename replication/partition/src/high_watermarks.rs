@@ -17,6 +17,7 @@ const CALLS_PER_POLL: usize = 128;
 pub struct RemoteHighWatermarks {
     unsent: BTreeSet<(TopicId, i32)>,
     in_flight: BTreeMap<CallId, (TopicId, i32)>,
+    /// The high watermarks received so far, by topic and partition index.
     pub results: BTreeMap<(TopicId, i32), Offset>,
     /// Set while a scrape waits for the round.
     wait_until: Option<Instant>,
@@ -31,8 +32,11 @@ impl RemoteHighWatermarks {
         }
     }
 
+    /// Records a leader's response. A failed call leaves its partition without a result.
     pub fn handle_call_result(&mut self, id: CallId, output: Option<CallOutput>) {
-        if let (Some(key), Some(CallOutput::LogBounds { high_watermark, .. })) = (self.in_flight.remove(&id), output) {
+        if let Some(key) = self.in_flight.remove(&id)
+            && let Some(CallOutput::LogBounds { high_watermark, .. }) = output
+        {
             self.results.insert(key, Offset(high_watermark));
         }
         if self.is_complete() {
@@ -45,8 +49,11 @@ impl RemoteHighWatermarks {
         if self.wait_until.take_if(|until| *until <= now).is_some() {
             self.unsent.clear();
         }
-        for (topic, index) in core::iter::from_fn(|| self.unsent.pop_first()).take(CALLS_PER_POLL) {
-            self.in_flight.insert(calls.send(CallOwner::Metrics, topic, index, Call::LogBounds), (topic, index));
+
+        for _ in 0..CALLS_PER_POLL {
+            let Some((topic, index)) = self.unsent.pop_first() else { break };
+            let call = calls.send(CallOwner::Metrics, topic, index, Call::LogBounds);
+            self.in_flight.insert(call, (topic, index));
         }
     }
 
@@ -56,6 +63,7 @@ impl RemoteHighWatermarks {
         self.wait_until.is_some()
     }
 
+    /// Returns the time by which [`Self::poll`] must be called.
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.wait_until.map(|until| if self.unsent.is_empty() { until } else { Instant::ZERO })

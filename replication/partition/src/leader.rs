@@ -15,38 +15,46 @@ use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionEpoch, PartitionInde
 use corelog_metadata::{IsrChange, MetadataImage, PartitionAssignment};
 use corelog_storage::log::partition_log::PartitionLog;
 
+use crate::offsets::{EpochEnd, find_divergence, high_watermark};
 use crate::protocol::{Ack, StreamId, Subscription, UpdateKind};
-use crate::replica::high_watermark;
 
 /// A follower that trails the log end by less than this starts joining the ISR.
 const JOIN_LAG: Micros = Micros::from_secs(1);
 
+/// The state of a replica while it leads its partition.
 #[derive(Debug)]
 pub(crate) struct Leader {
     /// The first epoch of this uninterrupted leadership.
     pub(crate) since: LeaderEpoch,
     /// The log end offset at that time. An earlier leader may have committed everything below it.
     pub(crate) start_offset: Offset,
+    /// The current leader epoch.
     epoch: LeaderEpoch,
+    /// The version of the assignment that was last adopted, or -1.
     partition_epoch: PartitionEpoch,
+    /// Whether the committed ISR satisfies `min.insync.replicas`.
     pub(crate) has_min_isr: bool,
     /// The number of followers that the ISR can lose without falling below `min.insync.replicas`.
     pub(crate) spare_followers: usize,
     /// The number of replicas, without those that a reassignment is adding.
     pub(crate) replication_factor: usize,
     pub(crate) followers: Vec<Follower>,
+    /// The ISR change that the controller may still apply.
     pub(crate) proposal: Option<IsrChange>,
     /// The earliest time for a request to hand the partition over.
     pub(crate) next_transfer_at: Instant,
 }
 
+/// A follower's relation to the ISR. It joins by passing through these states in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SyncState {
+    /// The high watermark does not wait for it.
     OutOfSync,
     /// Nearly caught up. The high watermark waits for it, or it might never be reached under sustained load.
     Joining,
     /// Its addition to the ISR is pending.
     Proposed,
+    /// In the committed ISR, even if its removal is pending.
     InSync,
 }
 
@@ -59,7 +67,9 @@ pub(crate) struct Follower {
     pub(crate) is_eligible: bool,
     /// Whether a reassignment is adding it.
     pub(crate) is_adding: bool,
+    /// As last acknowledged in this leader epoch, or [`Offset::NONE`].
     pub(crate) durable_end: Offset,
+    /// As last acknowledged in this leader epoch, or [`Offset::NONE`].
     pub(crate) log_start: Offset,
     /// The log end offset at `target_since`. The follower lags for as long as it has not reached it.
     target: Offset,
@@ -104,6 +114,7 @@ pub(crate) struct Stream {
 }
 
 impl Leader {
+    /// Starts a leadership. It has no followers until the first [`Self::update`].
     pub(crate) fn new(log: &PartitionLog) -> Self {
         Self {
             since: log.leader_epoch,
@@ -133,8 +144,10 @@ impl Leader {
         if self.partition_epoch == assignment.partition_epoch && self.epoch == assignment.leader_epoch {
             return 0;
         }
-        let before = (self.partition_epoch.0 >= 0).then(|| self.in_sync().count());
-        if before.is_some() {
+
+        let is_first_update = self.partition_epoch.0 < 0;
+        let in_sync_before = self.in_sync().count();
+        if !is_first_update {
             assert!(assignment.leader_epoch >= self.epoch, "leader epochs never decrease");
             assert!(assignment.partition_epoch >= self.partition_epoch, "partition epochs never decrease");
         }
@@ -153,12 +166,21 @@ impl Leader {
         // The controller ignores a proposal that is based on an earlier partition epoch.
         self.proposal = None;
 
+        self.update_followers(now, log, assignment);
+        self.assert_isr();
+
+        if is_first_update { 0 } else { self.in_sync().count() as isize - in_sync_before as isize }
+    }
+
+    /// Makes the followers and their states match `assignment`.
+    fn update_followers(&mut self, now: Instant, log: &PartitionLog, assignment: &PartitionAssignment) {
         self.followers.retain(|follower| assignment.replicas.contains(&follower.broker));
         for &broker in assignment.replicas.iter().filter(|broker| Some(**broker) != assignment.leader) {
             if self.follower(broker).is_none() {
                 self.followers.push(Follower::new(broker, log.log_end, now));
             }
         }
+
         for follower in &mut self.followers {
             follower.is_eligible = assignment.elr.contains(&follower.broker);
             follower.is_adding = assignment.adding.contains(&follower.broker);
@@ -168,17 +190,16 @@ impl Leader {
                 SyncState::OutOfSync | SyncState::InSync => SyncState::OutOfSync,
             };
         }
-        self.assert_isr();
-
-        before.map_or(0, |before| self.in_sync().count() as isize - before as isize)
     }
 
     /// Returns whether `assignment` ends the pending proposal without its changes. Call this before [`Self::update`].
     pub(crate) fn is_proposal_rejected(&self, assignment: &PartitionAssignment) -> bool {
-        self.proposal.as_ref().filter(|it| it.partition_epoch != assignment.partition_epoch).is_some_and(|it| {
-            it.add.iter().any(|(broker, _)| !assignment.isr.contains(broker))
-                || it.remove.iter().any(|broker| assignment.isr.contains(broker))
-        })
+        let Some(proposal) = &self.proposal else { return false };
+        if proposal.partition_epoch == assignment.partition_epoch {
+            return false;
+        }
+        proposal.add.iter().any(|(broker, _)| !assignment.isr.contains(broker))
+            || proposal.remove.iter().any(|broker| assignment.isr.contains(broker))
     }
 
     pub(crate) fn follower(&mut self, broker: BrokerId) -> Option<&mut Follower> {
@@ -263,7 +284,10 @@ impl Leader {
         if self.proposal.is_some() {
             return false;
         }
-        let (committed, mut add) = (high_watermark(log).max(self.start_offset), Vec::new());
+
+        // An earlier leader may have committed more than this one's high watermark shows.
+        let committed = high_watermark(log).max(self.start_offset);
+        let mut add = Vec::new();
         for follower in self.followers.iter_mut().filter(|follower| follower.state == SyncState::Joining) {
             if follower.durable_end >= committed
                 && follower.log_start >= log.log_start
@@ -281,6 +305,7 @@ impl Leader {
         for follower in &mut self.followers {
             follower.is_close &= follower.lag(now) <= JOIN_LAG.min(lag_max);
         }
+
         let lagging = self.in_sync().filter(|follower| follower.lag(now) > lag_max);
         let remove = lagging.map(|follower| follower.broker).collect();
         self.proposal.is_none() && self.propose(log, Vec::new(), remove)
@@ -402,28 +427,36 @@ impl Follower {
 
         if self.durable_end >= self.target {
             self.is_close = self.durable_end >= log_end || now.saturating_duration_since(self.target_since) <= JOIN_LAG;
-            (self.target, self.target_since) = (log_end, now);
+            self.set_target(now, log_end);
         }
     }
 
     /// Starts the lag timer of a follower that was caught up.
     pub(crate) fn handle_append(&mut self, now: Instant, log_end: Offset) {
         if self.durable_end >= self.target {
-            (self.target, self.target_since) = (log_end, now);
+            self.set_target(now, log_end);
         }
     }
 
-    pub(crate) fn end_stream(&mut self) {
-        (self.stream, self.is_close) = (None, false);
+    fn set_target(&mut self, now: Instant, log_end: Offset) {
+        self.target = log_end;
+        self.target_since = now;
     }
 
+    pub(crate) fn end_stream(&mut self) {
+        self.stream = None;
+        self.is_close = false;
+    }
+
+    /// Returns for how long the follower has been short of its target.
     fn lag(&self, now: Instant) -> Micros {
         if self.durable_end >= self.target { Micros::ZERO } else { now.saturating_duration_since(self.target_since) }
     }
 
     /// Returns the broker epoch if the stream belongs to the broker's current, unfenced registration (KIP-841, KIP-903).
     fn eligible_epoch(&self, image: &MetadataImage) -> Option<BrokerEpoch> {
-        let (stream, broker) = (self.stream.as_ref()?, image.brokers().get(&self.broker)?);
+        let stream = self.stream.as_ref()?;
+        let broker = image.brokers().get(&self.broker)?;
         (!broker.is_fenced && broker.epoch == stream.broker_epoch).then_some(broker.epoch)
     }
 }
@@ -433,18 +466,23 @@ impl Follower {
 /// # Errors
 /// The update that tells the follower how to repair its log.
 fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), UpdateKind> {
-    let (offset, reset) = (subscription.fetch_offset, Err(UpdateKind::Reset(log.log_start)));
+    let offset = subscription.fetch_offset;
+    let reset = Err(UpdateKind::Reset(log.log_start));
     let Some(last_epoch) = subscription.last_epoch.map(LeaderEpoch) else {
+        // An empty log cannot diverge, but must continue at an offset that the leader has.
         return if (log.log_start..=log.log_end).contains(&offset) { Ok(()) } else { reset };
     };
+
+    // The logs cannot be compared where the leader has deleted its records.
     let is_comparable = log.epochs.starts().first().is_some_and(|first| first.epoch <= last_epoch);
     if offset < log.log_start || !is_comparable {
         return reset;
     }
-    let starts = log.epochs.starts();
-    let after = starts.partition_point(|start| start.epoch <= last_epoch);
-    let (epoch, end) = (starts[after - 1].epoch, starts.get(after).map_or(log.log_end, |next| next.start_offset));
-    if epoch == last_epoch && offset <= end { Ok(()) } else { Err(UpdateKind::Diverged { epoch: epoch.0, end }) }
+
+    match find_divergence(log, last_epoch, offset) {
+        None => Ok(()),
+        Some(EpochEnd { epoch, end }) => Err(UpdateKind::Diverged { epoch: epoch.0, end }),
+    }
 }
 
 #[cfg(test)]

@@ -1,18 +1,39 @@
-//! Replica state above storage: roles, the high watermark and replication.
+//! A shard's partitions: their roles, the high watermark and replication.
+//!
+//! [`Partitions`] is the interface for request handlers and coordinators, which never use the log store directly. The
+//! shard drives replication through [`replica_manager::Replicas`], and calls to other partitions through
+//! [`rpc::PartitionRpc`].
 #![no_std]
 #![forbid(unsafe_code)]
 
 extern crate alloc;
 
+pub mod context;
 mod fetcher;
 mod follower_sessions;
 pub mod high_watermarks;
+mod interface;
 mod leader;
 mod low_disk;
+mod offsets;
 mod protocol;
-pub mod replica;
+mod replica;
 pub mod replica_manager;
 pub mod rpc;
 pub mod share_state;
 mod throttle;
+pub mod transaction_writes;
 pub mod transactions;
+
+// The plain values that the interface takes and returns.
+pub use corelog_storage::log::producer_state::Producer;
+pub use corelog_storage::log::segment::OFFSET_MAX;
+pub use corelog_storage::{
+    AbortedTransaction, AckPoint, AppendError, Appended, Fetched, FollowerAppendError, FoundOffset, LogEvents, Lookup,
+    MARKER_BYTES, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest, RefusedTopic, Slices, TimestampTarget,
+    Volume,
+};
+pub use interface::leader_handle::{AdmissionError, Admitted, LeaderHandle, WriteKind};
+pub use interface::replica_handle::ReplicaHandle;
+pub use interface::{Completion, Partitions};
+pub use offsets::{Commit, CommitPoint, EpochEnd, Offsets, high_watermark, last_stable_offset};

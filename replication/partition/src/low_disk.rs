@@ -15,7 +15,8 @@ use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{LeaderTransfer, MetadataImage, MetadataRecord};
 use corelog_storage::PartitionId;
 
-use crate::replica::{ReplicaContext, ReplicaTable};
+use crate::context::ReplicaContext;
+use crate::replica::ReplicaTable;
 
 /// Interval between two checks of all partitions while any disk is nearly full.
 const CHECK_INTERVAL: Micros = Micros::from_millis(100);
@@ -42,7 +43,11 @@ impl LowDiskMonitor {
     pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) -> Option<MetadataRecord> {
         let now = cx.now.monotonic;
         let is_any_low = cx.logs.is_disk_low() || !table.low_disk_brokers.is_empty();
-        if !self.check_at.map_or(is_any_low, |at| at <= now) {
+        let is_due = match self.check_at {
+            Some(at) => at <= now,
+            None => is_any_low,
+        };
+        if !is_due {
             return None;
         }
         self.check_at = is_any_low.then_some(now + CHECK_INTERVAL);
@@ -72,6 +77,7 @@ impl LowDiskMonitor {
     }
 }
 
+/// Returns whether every node can apply a leadership transfer, which is not so during an upgrade.
 fn supports_transfers(image: &MetadataImage) -> bool {
     image.nodes().values().all(|node| node.peer_version >= TRANSFER_PEER_VERSION)
 }

@@ -20,6 +20,8 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 const VERSION: u8 = 1;
+/// The bytes between a frame's length and its header: version, kind and header length.
+const PREFIX_BYTES: usize = 6;
 /// Maximum entries of each list in a message.
 pub(crate) const ENTRIES_MAX: usize = 4_096;
 /// Credit that an update costs in addition to its records.
@@ -36,8 +38,13 @@ pub(crate) enum MessageKind {
 }
 
 impl MessageKind {
+    /// Returns the kind of a frame without its length, or `None` if it is unknown.
     pub(crate) fn of(frame: &[u8]) -> Option<Self> {
-        [Self::Replication, Self::Rpc].get(usize::from(*frame.get(1)?)).copied()
+        match frame.get(1)? {
+            0 => Some(Self::Replication),
+            1 => Some(Self::Rpc),
+            _ => None,
+        }
     }
 }
 
@@ -93,11 +100,18 @@ pub(crate) struct Ack {
     pub(crate) log_start: Offset,
 }
 
-/// From a leader to a follower: one partition's news. A response is a list of these, followed by their records.
+/// From a leader to a follower: the changes of one partition. A response is a list of these, followed by their records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Update {
     pub(crate) stream: StreamId,
     pub(crate) kind: UpdateKind,
+}
+
+impl Update {
+    /// Returns the size of the batches that belong to this update.
+    fn record_bytes(&self) -> u32 {
+        if let UpdateKind::Records { bytes, .. } = self.kind { bytes } else { 0 }
+    }
 }
 
 /// Every kind other than `Records` and `Oversized` ends the subscription.
@@ -180,12 +194,11 @@ impl Response {
     /// Returns the updates of a frame, each with its records.
     pub(crate) fn decode(frame: &Bytes) -> Result<Vec<(Update, Bytes)>, ProtocolError> {
         let (updates, mut rest): (Vec<Update>, _) = split_header(frame)?;
-        let len = |update: &Update| if let UpdateKind::Records { bytes, .. } = update.kind { bytes } else { 0 };
-        if updates.len() > ENTRIES_MAX || updates.iter().map(|it| u64::from(len(it))).sum::<u64>() != rest.len() as u64
-        {
+        let record_bytes: u64 = updates.iter().map(|update| u64::from(update.record_bytes())).sum();
+        if updates.len() > ENTRIES_MAX || record_bytes != rest.len() as u64 {
             return Err(ProtocolError::Malformed);
         }
-        Ok(updates.into_iter().map(|update| (update, rest.split_to(len(&update) as usize))).collect())
+        Ok(updates.into_iter().map(|update| (update, rest.split_to(update.record_bytes() as usize))).collect())
     }
 }
 
@@ -195,41 +208,62 @@ where
     T: for<'a> Serialize<HighSerializer<AlignedVec, ArenaHandle<'a>, rancor::Error>>,
 {
     let body = rkyv::to_bytes::<rancor::Error>(value).expect("a message serializes into memory");
-    let len = u32::try_from(6 + body.len() + record_bytes).expect("a message holds at most one oversized batch");
+    let len =
+        u32::try_from(PREFIX_BYTES + body.len() + record_bytes).expect("a message holds at most one oversized batch");
     let parts: [&[u8]; 4] = [&len.to_be_bytes(), &[VERSION, kind as u8], &(body.len() as u32).to_le_bytes(), &body];
     Piece::Memory(parts.concat().into())
 }
 
+/// Decodes and validates the header of a frame without its length. Returns it with the records that follow.
 pub(crate) fn split_header<T>(frame: &Bytes) -> Result<(T, Bytes), ProtocolError>
 where
     T: Archive,
     T::Archived: for<'a> CheckBytes<HighValidator<'a, rancor::Error>> + Deserialize<T, HighDeserializer<rancor::Error>>,
 {
-    let (&[version, _, len @ ..], rest) = frame.split_first_chunk::<6>().ok_or(ProtocolError::Malformed)?;
+    let (&[version, _, len @ ..], rest) = frame.split_first_chunk::<PREFIX_BYTES>().ok_or(ProtocolError::Malformed)?;
     if version != VERSION {
         return Err(ProtocolError::Version(version));
     }
     let body = rest.get(..u32::from_le_bytes(len) as usize).ok_or(ProtocolError::Malformed)?;
+
+    // rkyv needs an alignment that a frame does not have.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
     let value = rkyv::from_bytes::<T, rancor::Error>(&aligned).map_err(|_| ProtocolError::Malformed)?;
-    Ok((value, frame.slice(6 + body.len()..)))
+    Ok((value, frame.slice(PREFIX_BYTES + body.len()..)))
 }
 
 /// Returns the offset after the last of the whole batches in `slices`, which may be cut anywhere.
 pub(crate) fn next_offset(slices: &[Bytes]) -> Option<Offset> {
     // Base offset (8 bytes), length (4), leader epoch (4), magic (1), CRC (4), attributes (2), last offset delta (4).
-    let (mut header, mut filled, mut skip, mut next) = ([0; 27], 0, 0, None);
+    const HEADER_BYTES: usize = 27;
+    const LENGTH_AT: usize = 8;
+    const LENGTH_END: usize = 12;
+    const LAST_OFFSET_DELTA_AT: usize = 23;
+
+    // Alternately collect the header of a batch, and skip the rest of it.
+    let mut header = [0; HEADER_BYTES];
+    let mut filled = 0;
+    let mut to_skip = 0;
+    let mut next = None;
     for mut slice in slices.iter().map(|slice| &slice[..]) {
         while !slice.is_empty() {
-            let skipped = slice.len().min(skip);
-            let copied = (slice.len() - skipped).min(header.len() - filled);
+            let skipped = slice.len().min(to_skip);
+            to_skip -= skipped;
+
+            let copied = (slice.len() - skipped).min(HEADER_BYTES - filled);
             header[filled..filled + copied].copy_from_slice(&slice[skipped..skipped + copied]);
-            (slice, skip, filled) = (&slice[skipped + copied..], skip - skipped, filled + copied);
-            if filled == header.len() {
+            filled += copied;
+            slice = &slice[skipped + copied..];
+
+            if filled == HEADER_BYTES {
                 let int = |at: usize| i32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-                next = Some(Offset(i64::from_be_bytes(*header.first_chunk()?) + i64::from(int(23)) + 1));
-                (filled, skip) = (0, usize::try_from(int(8)).ok()?.checked_sub(header.len() - 12)?);
+                let base_offset = i64::from_be_bytes(*header.first_chunk()?);
+                next = Some(Offset(base_offset + i64::from(int(LAST_OFFSET_DELTA_AT)) + 1));
+
+                // The length counts the bytes after its own field.
+                to_skip = usize::try_from(int(LENGTH_AT)).ok()?.checked_sub(HEADER_BYTES - LENGTH_END)?;
+                filled = 0;
             }
         }
     }
@@ -256,7 +290,8 @@ mod tests {
     fn sample_response() -> (Bytes, Update) {
         let kind =
             UpdateKind::Records { bytes: 3, high_watermark: Offset(7), log_start: Offset(1), is_throttled: true };
-        let (mut response, update) = (Response::default(), Update { stream: STREAM, kind });
+        let mut response = Response::default();
+        let update = Update { stream: STREAM, kind };
         response.push(update, Fetched::Memory([b"a".as_slice(), b"bc"].into_iter().map(Bytes::from_static).collect()));
         (frame(response.take()), update)
     }
@@ -284,7 +319,8 @@ mod tests {
     #[test]
     fn released_encodings_are_unchanged() {
         let request = |is_ping: bool| {
-            let (is_disk_low, cancellations) = (!is_ping, vec![STREAM]);
+            let is_disk_low = !is_ping;
+            let cancellations = vec![STREAM];
             let request = Request {
                 broker_epoch: 11,
                 throttle: Some(12),
@@ -304,7 +340,8 @@ mod tests {
             | UpdateKind::Reset(_)
             | UpdateKind::Retry
             | UpdateKind::Oversized(_)) = kind;
-            let (mut response, update) = (Response::default(), Update { stream: STREAM, kind });
+            let mut response = Response::default();
+            let update = Update { stream: STREAM, kind };
             response.push(update, Fetched::Memory(core::iter::empty::<Bytes>().collect()));
             let frame = frame(response.take());
             assert_eq!(Response::decode(&frame), Ok(vec![(update, Bytes::new())]));

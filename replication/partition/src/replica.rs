@@ -1,84 +1,21 @@
-//! Local replicas: their roles, the high watermark, and the consumer's view of a log below it.
-//!
-//! Storage only reports how far a log is durable. This layer decides which records are committed.
+//! The roles of a shard's replicas, and the table that holds them.
 
 use alloc::collections::BTreeSet;
-use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::config::{BrokerConfig, Endpoint};
-use corelog_base::io::{Action, LogLevel, PeerAddress, PeerTarget};
-use corelog_base::types::{ConnectionId, LeaderEpoch, Now, Offset, ShardId, ShardTopology};
-use corelog_control::metadata::Metadata;
-use corelog_metadata::ids::{BrokerEpoch, BrokerId};
-use corelog_metadata::{BrokerList, MetadataImage, PartitionAssignment};
+use corelog_base::types::{ConnectionId, Offset};
+use corelog_metadata::BrokerList;
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::{LogStore, Lookup, PartitionId, TimestampTarget};
+use corelog_storage::{LogStore, PartitionId};
 use corelog_wire::ids::TopicId;
 
+use crate::context::{LeaderShard, ReplicaContext};
 use crate::leader::Leader;
+use crate::offsets::high_watermark;
 use crate::protocol::StreamId;
 use crate::transactions::OngoingTransactions;
 
-/// The shard state that replication borrows for the duration of one event.
-pub struct ReplicaContext<'a> {
-    pub(crate) now: Now,
-    pub(crate) topology: ShardTopology,
-    pub(crate) logs: &'a mut LogStore,
-    pub(crate) image: &'a MetadataImage,
-    /// The epoch of this process's registration. Until it has one, no replica leads or follows.
-    pub(crate) broker_epoch: Option<BrokerEpoch>,
-    pub(crate) config: &'a BrokerConfig,
-    pub actions: &'a mut Vec<Action>,
-}
-
-impl<'a> ReplicaContext<'a> {
-    pub fn new(
-        now: Now,
-        topology: ShardTopology,
-        logs: &'a mut LogStore,
-        metadata: &'a Metadata,
-        config: &'a BrokerConfig,
-        actions: &'a mut Vec<Action>,
-    ) -> Self {
-        Self { now, topology, logs, image: metadata.image(), broker_epoch: metadata.broker_epoch(), config, actions }
-    }
-
-    pub(crate) fn log(&mut self, level: LogLevel, message: String) {
-        self.actions.push(Action::Log { level, message });
-    }
-
-    /// Returns this shard's share of a node-wide rate.
-    pub(crate) fn per_shard(&self, rate: u64) -> u64 {
-        rate / u64::from(self.topology.shard_count)
-    }
-}
-
-/// The position that the high watermark must reach for a write to be committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommitPoint {
-    pub partition: PartitionId,
-    pub(crate) epoch: LeaderEpoch,
-    pub(crate) end: Offset,
-}
-
-impl CommitPoint {
-    /// Returns the point at which everything now in the log is committed.
-    pub fn log_end(logs: &LogStore, partition: PartitionId) -> Self {
-        let log = logs.partition(partition);
-        Self { partition, epoch: log.leader_epoch, end: log.log_end }
-    }
-}
-
-/// The state of a [`CommitPoint`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commit {
-    Pending,
-    Committed,
-    /// Leadership was lost, so the write may or may not survive.
-    Lost,
-}
-
+/// The part that a replica plays in its partition, with the state that belongs to it.
 #[derive(Debug)]
 pub(crate) enum Role {
     /// The broker is not registered, or the log is being truncated, emptied or dropped.
@@ -109,39 +46,6 @@ impl Role {
     }
 }
 
-/// The shard that serves a partition in one registration of its leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LeaderShard {
-    pub(crate) broker: BrokerId,
-    pub(crate) broker_epoch: BrokerEpoch,
-    pub(crate) shard: ShardId,
-}
-
-impl LeaderShard {
-    /// Returns `None` if the partition has no leader.
-    pub(crate) fn of(image: &MetadataImage, topic_id: TopicId, partition: &PartitionAssignment) -> Option<Self> {
-        Self::on(image, partition.leader?, topic_id, partition)
-    }
-
-    /// Returns the shard of `broker` that owns the partition, whether or not it leads.
-    pub(crate) fn on(
-        image: &MetadataImage,
-        broker: BrokerId,
-        topic_id: TopicId,
-        partition: &PartitionAssignment,
-    ) -> Option<Self> {
-        let broker = image.brokers().get(&broker)?;
-        let topology = ShardTopology { shard_count: broker.shard_count, ..ShardTopology::SINGLE };
-        Some(Self { broker: broker.id, broker_epoch: broker.epoch, shard: topology.owner(topic_id, partition.index.0) })
-    }
-
-    pub(crate) fn address(self, image: &MetadataImage) -> Option<PeerAddress> {
-        let node = image.nodes().get(&self.broker)?;
-        let endpoint = Endpoint { host: node.peer_host.clone(), port: node.peer_port };
-        Some(PeerAddress { node: Some(node.id), endpoint, target: PeerTarget::Shard(self.shard) })
-    }
-}
-
 /// The state of a follower within one leader epoch.
 #[derive(Debug)]
 pub(crate) struct Following {
@@ -151,13 +55,33 @@ pub(crate) struct Following {
     /// The durable end and log start offsets last reported.
     pub(crate) acknowledged: (Offset, Offset),
     pub(crate) leader_log_start: Offset,
-    /// Consecutive failed subscriptions, or `u32::MAX` after a failed append.
+    /// Consecutive failed subscriptions, or [`Self::APPEND_FAILED`].
     pub(crate) failures: u32,
     /// Whether a reassignment is adding this replica.
     pub(crate) is_adding: bool,
+    /// Empty unless this is a partition of `__transaction_state`.
     pub(crate) transactions: OngoingTransactions,
 }
 
+impl Following {
+    /// The value of `failures` after a failed append. It gives the longest back-off.
+    pub(crate) const APPEND_FAILED: u32 = u32::MAX;
+
+    /// Returns the state of a follower that has yet to subscribe.
+    pub(crate) fn new(leader: LeaderShard) -> Self {
+        Self {
+            leader,
+            stream: None,
+            acknowledged: (Offset::NONE, Offset::NONE),
+            leader_log_start: Offset::NONE,
+            failures: 0,
+            is_adding: false,
+            transactions: OngoingTransactions::default(),
+        }
+    }
+}
+
+/// One local replica. It repeats its partition's key, which is needed after the log has been dropped.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) topic_id: TopicId,
@@ -198,9 +122,12 @@ impl ReplicaTable {
 
     /// Adds an offline replica for a log, unless it has one.
     pub(crate) fn insert(&mut self, log: &PartitionLog) {
-        let (at, topic_id, index) = (log.id.0 as usize, log.topic_id, log.index);
-        self.replicas.resize_with(self.replicas.len().max(at + 1), || None);
-        self.replicas[at].get_or_insert(Replica { topic_id, index, role: Role::Offline, resume_at: None });
+        let at = log.id.0 as usize;
+        if at >= self.replicas.len() {
+            self.replicas.resize_with(at + 1, || None);
+        }
+        let replica = Replica { topic_id: log.topic_id, index: log.index, role: Role::Offline, resume_at: None };
+        self.replicas[at].get_or_insert(replica);
     }
 
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Replica> {
@@ -243,6 +170,7 @@ impl ReplicaTable {
             self.role_changes.push((id, is_leadership_change));
         }
 
+        // The limits that a leader derived from its followers end with the role.
         let log = logs.partition(id);
         logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
         logs.set_retained_from(id, None);
@@ -302,26 +230,4 @@ impl ReplicaTable {
             self.update_producer_admission(cx.logs, id);
         }
     }
-}
-
-/// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
-#[inline]
-pub fn high_watermark(log: &PartitionLog) -> Offset {
-    log.durable_end.min(log.replicated_end)
-}
-
-/// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
-#[inline]
-pub fn last_stable_offset(log: &PartitionLog) -> Offset {
-    log.last_stable_offset(high_watermark(log))
-}
-
-/// Finds a record by timestamp below the high watermark.
-pub fn lookup_timestamp(
-    logs: &mut LogStore,
-    id: PartitionId,
-    target: TimestampTarget,
-    actions: &mut Vec<Action>,
-) -> Lookup {
-    logs.lookup_timestamp(id, target, high_watermark(logs.partition(id)), actions)
 }

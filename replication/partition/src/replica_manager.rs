@@ -9,25 +9,28 @@
 //! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 
 use bytes::Bytes;
 use corelog_base::io::{Action, ConnectError, ConnectId, LogLevel, Mark};
 use corelog_base::metrics::ReplicationStats;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_metadata::{MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_metadata::{IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, TopicImage};
+use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::scrub::Integrity;
-use corelog_storage::{LogEvents, LogStore, PartitionId, TruncateError};
+use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, TruncateError};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use crate::context::{LeaderShard, ReplicaContext};
 use crate::fetcher::Fetchers;
 use crate::follower_sessions::FollowerSessions;
 use crate::leader::{Follower, Leader};
 use crate::low_disk::LowDiskMonitor;
-use crate::replica::{Commit, CommitPoint, Following, LeaderShard, ReplicaContext, ReplicaTable, Role, high_watermark};
+use crate::offsets::{Commit, CommitPoint, high_watermark};
+use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{Call, CallOwner, PartitionRpc};
 
 /// Minimum time between submissions of ISR changes, which batches them.
@@ -58,6 +61,7 @@ pub struct Replicas {
     low_disk: LowDiskMonitor,
     /// Whether this node is cut off from the cluster, which may have elected other leaders.
     is_isolated: bool,
+    /// The replicas that wait for their repair.
     corrupt: BTreeMap<PartitionId, Repair>,
     /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
     unsent_checks: Vec<(PartitionId, BrokerId)>,
@@ -80,6 +84,8 @@ impl Replicas {
             replicas.insert(cx.logs, id);
         }
         replicas.reconcile_all(cx);
+
+        // No coordinator or request depends on a role yet.
         replicas.table.role_changes.clear();
         replicas
     }
@@ -90,6 +96,7 @@ impl Replicas {
         self.check_at.is_some()
     }
 
+    /// Returns whether a replica leads its partition.
     #[inline]
     pub fn is_leader(&self, id: PartitionId) -> bool {
         self.table.leader(id).is_some()
@@ -97,21 +104,23 @@ impl Replicas {
 
     /// Returns whether this replica leads and its ISR satisfies `min.insync.replicas`.
     #[inline]
-    pub fn has_min_isr(&self, id: PartitionId) -> bool {
+    pub(crate) fn has_min_isr(&self, id: PartitionId) -> bool {
         self.table.leader(id).is_some_and(|leader| leader.has_min_isr)
     }
 
     /// Returns whether `min.insync.replicas` depends on a follower whose disk is nearly full. The leader then refuses
     /// new records, because that follower would stop at them and never store the markers that end open transactions.
     #[inline]
-    pub fn lacks_follower_space(&self, id: PartitionId) -> bool {
+    pub(crate) fn lacks_follower_space(&self, id: PartitionId) -> bool {
         let low = &self.table.low_disk_brokers;
-        !low.is_empty()
-            && self.table.leader(id).is_some_and(|leader| {
-                leader.in_sync().filter(|follower| low.contains(&follower.broker)).count() > leader.spare_followers
-            })
+        if low.is_empty() {
+            return false;
+        }
+        let Some(leader) = self.table.leader(id) else { return false };
+        leader.in_sync().filter(|follower| low.contains(&follower.broker)).count() > leader.spare_followers
     }
 
+    /// Records whether this node is cut off from the cluster.
     pub fn set_isolated(&mut self, is_isolated: bool) {
         self.is_isolated = is_isolated;
     }
@@ -119,43 +128,43 @@ impl Replicas {
     /// Returns whether this node is isolated and does not reach an in-sync follower, which may be the leader by now.
     /// Records that this replica accepted would then be lost.
     #[inline]
-    pub fn may_be_deposed(&self, now: Instant, id: PartitionId) -> bool {
+    pub(crate) fn may_be_deposed(&self, now: Instant, id: PartitionId) -> bool {
         let is_silent =
             |follower: &Follower| follower.stream.as_ref().is_none_or(|it| self.sessions.is_silent(now, it.session));
         self.is_isolated && self.table.leader(id).is_some_and(|leader| leader.in_sync().any(is_silent))
     }
 
     /// Returns whether consumers may read this replica's committed records.
-    pub fn is_online(&self, id: PartitionId) -> bool {
+    #[inline]
+    pub(crate) fn is_online(&self, id: PartitionId) -> bool {
         self.table.get(id).is_some_and(|replica| !matches!(replica.role, Role::Offline))
     }
 
     /// Returns whether a new leader's high watermark may still be below that of its predecessor (KIP-207).
-    pub fn is_high_watermark_stale(&self, logs: &LogStore, id: PartitionId) -> bool {
-        self.table.leader(id).is_none_or(|leader| high_watermark(logs.partition(id)) < leader.start_offset)
+    pub(crate) fn is_high_watermark_stale(&self, log: &PartitionLog) -> bool {
+        self.table.leader(log.id).is_none_or(|leader| high_watermark(log) < leader.start_offset)
     }
 
     /// Returns whether a write of this leader is committed.
-    pub fn commit_status(&self, logs: &LogStore, point: CommitPoint) -> Commit {
-        match self.table.leader(point.partition) {
-            Some(leader) if leader.since <= point.epoch => match high_watermark(logs.partition(point.partition)) {
-                committed if committed >= point.end => Commit::Committed,
-                _ => Commit::Pending,
-            },
-            _ => Commit::Lost,
+    pub(crate) fn commit_status(&self, logs: &LogStore, point: CommitPoint) -> Commit {
+        // If another replica has led since the write, other records may have taken its offsets.
+        let has_kept_leading = self.table.leader(point.partition).is_some_and(|leader| leader.since <= point.epoch);
+        if !has_kept_leading {
+            return Commit::Lost;
         }
+        if high_watermark(logs.partition(point.partition)) >= point.end { Commit::Committed } else { Commit::Pending }
     }
 
     /// Returns the lowest log start offset of the replicas that may be elected, or `None` unless this replica leads.
-    pub fn low_watermark(&self, logs: &LogStore, id: PartitionId) -> Option<Offset> {
-        let leader = self.table.leader(id)?;
+    pub(crate) fn low_watermark(&self, log: &PartitionLog) -> Option<Offset> {
+        let leader = self.table.leader(log.id)?;
         let eligible = leader.followers.iter().filter(|follower| follower.is_eligible);
         let followers = leader.awaited().chain(eligible).map(|follower| follower.log_start);
-        followers.chain([logs.log_start_offset(id)]).min()
+        followers.chain([log.log_start]).min()
     }
 
     /// Returns the most up-to-date in-sync follower in `rack` that has `offset`, unless the leader is there (KIP-392).
-    pub fn preferred_read_replica(
+    pub(crate) fn preferred_read_replica(
         &self,
         image: &MetadataImage,
         node: BrokerId,
@@ -164,7 +173,11 @@ impl Replicas {
         offset: Offset,
     ) -> Option<BrokerId> {
         let is_in_rack = |id| image.brokers().get(&id).is_some_and(|broker| broker.rack.as_deref() == Some(rack));
-        let candidates = self.table.leader(id).filter(|_| !is_in_rack(node))?.in_sync().filter(|follower| {
+        if is_in_rack(node) {
+            return None;
+        }
+
+        let candidates = self.table.leader(id)?.in_sync().filter(|follower| {
             is_in_rack(follower.broker) && (follower.log_start..=follower.durable_end).contains(&offset)
         });
         candidates.max_by_key(|follower| follower.durable_end).map(|follower| follower.broker)
@@ -183,19 +196,24 @@ impl Replicas {
         self.table.ids().filter_map(|id| self.table.following(id)).map(|it| it.transactions.weight()).sum()
     }
 
+    /// Returns the number of corrupt replicas that wait for their repair.
     pub fn corrupt_replicas(&self) -> usize {
         self.corrupt.len()
     }
 
     /// Sends the calls that [`Self::poll`] has prepared.
-    pub fn send_checks(&mut self, logs: &LogStore, calls: &mut PartitionRpc) {
+    pub(crate) fn send_checks(&mut self, logs: &LogStore, calls: &mut PartitionRpc) {
         while let Some((id, broker)) = self.unsent_checks.pop() {
-            let (log, call) = (logs.partition(id), Call::CheckReplica { broker: broker.0 });
+            let log = logs.partition(id);
+            let call = Call::CheckReplica { broker: broker.0 };
             calls.send(CallOwner::Repair(id, broker), log.topic_id, log.index, call);
         }
     }
 
     /// Runs [`Call::CheckReplica`].
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` if this replica cannot be the source of a repair, or the codes that the call describes.
     pub fn check_replica(&self, cx: &mut ReplicaContext<'_>, id: PartitionId) -> Result<(), ErrorCode> {
         let log = cx.logs.partition(id);
         let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
@@ -204,6 +222,7 @@ impl Replicas {
         if !is_in_sync || may_be_emptied || !self.is_online(id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         match cx.logs.check_integrity(cx.now.monotonic, id) {
             Integrity::Unknown => Err(ErrorCode::OFFSET_NOT_AVAILABLE),
             Integrity::Corrupt => Err(ErrorCode::CORRUPT_MESSAGE),
@@ -219,38 +238,44 @@ impl Replicas {
         broker: BrokerId,
         code: ErrorCode,
     ) {
-        let Some(repair) = self.corrupt.get_mut(&id).filter(|it| it.source.is_none() && cx.logs.exists(id)) else {
+        let Some(repair) = self.corrupt.get_mut(&id) else { return };
+        if repair.source.is_some() || !cx.logs.exists(id) {
             return;
-        };
-        let name = format!("{}-{}", cx.logs.partition(id).topic, cx.logs.partition(id).index);
+        }
+
+        let log = cx.logs.partition(id);
+        let name = format!("{}-{}", log.topic, log.index);
         if code.is_none() {
+            repair.source = Some(broker);
+            self.resubmit_at = Some(Instant::ZERO);
             cx.actions.push(Action::Mark(Mark::CorruptReplicaRepaired));
-            (repair.source, self.resubmit_at) = (Some(broker), Some(Instant::ZERO));
-            cx.log(
-                LogLevel::Warn,
-                format!("{name} is corrupt: repairing it, since broker {broker} has an intact copy"),
-            );
-        } else if code == ErrorCode::CORRUPT_MESSAGE && !core::mem::replace(&mut repair.has_warned, true) {
+            let message = format!("{name} is corrupt: repairing it, since broker {broker} has an intact copy");
+            cx.log(LogLevel::Warn, message);
+        } else if code == ErrorCode::CORRUPT_MESSAGE && !repair.has_warned {
+            repair.has_warned = true;
             let message = format!("{name} is also corrupt on broker {broker}: keeping it until a replica is intact");
             cx.log(LogLevel::Error, message);
         }
     }
 
+    /// Returns the replication metrics. Takes time linear in the number of replicas.
     pub fn stats(&self, logs: &LogStore) -> ReplicationStats {
-        let failures = self.table.ids().filter_map(|id| Some(self.table.following(id)?.failures));
+        let followers = self.table.ids().filter_map(|id| self.table.following(id));
         let mut stats = ReplicationStats {
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
             corrupt_replicas: self.corrupt.len() as u64,
             bytes_in: self.fetchers.bytes_in(),
-            bytes_out: self.sessions.bytes_out,
+            bytes_out: self.sessions.sent.total,
             reassignment_bytes_in: self.fetchers.reassignment_bytes_in(),
-            reassignment_bytes_out: self.sessions.reassignment_bytes_out,
+            reassignment_bytes_out: self.sessions.sent.reassignment,
             failed_isr_updates: self.failed_isr_updates,
-            failed_partitions: failures.filter(|failures| *failures == u32::MAX).count() as u64,
+            failed_partitions: followers.filter(|it| it.failures == Following::APPEND_FAILED).count() as u64,
             ..ReplicationStats::default()
         };
-        for (id, leader) in self.table.ids().filter_map(|id| Some((id, self.table.leader(id)?))) {
+
+        for id in self.table.ids() {
+            let Some(leader) = self.table.leader(id) else { continue };
             stats.leaders += 1;
             stats.under_replicated += u64::from(leader.in_sync().count() < leader.replication_factor - 1);
             stats.at_min_isr += u64::from(leader.has_min_isr && leader.spare_followers == 0);
@@ -264,7 +289,8 @@ impl Replicas {
     }
 
     /// Returns the partitions whose role changed since the last call, each with whether it gained or lost leadership.
-    pub fn take_role_changes(&mut self) -> Vec<(PartitionId, bool)> {
+    #[inline]
+    pub(crate) fn take_role_changes(&mut self) -> Vec<(PartitionId, bool)> {
         core::mem::take(&mut self.table.role_changes)
     }
 
@@ -285,49 +311,79 @@ impl Replicas {
 
     /// Creates, empties or drops a partition's log as its assignment requires, and gives it its role.
     pub fn reconcile(&mut self, cx: &mut ReplicaContext<'_>, topic: &TopicImage, partition: &PartitionAssignment) {
-        let (node, index) = (BrokerId(cx.config.node_id), partition.index.0);
-        if !cx.topology.owns(topic.id(), index) {
+        if !cx.topology.owns(topic.id(), partition.index.0) {
             return;
         }
-        let is_assigned = partition.replicas.contains(&node);
-        let id = match cx.logs.find(topic.id(), index) {
-            Some(id) => id,
-            None if is_assigned => {
-                let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
-                let id = cx.logs.create(topic.id(), topic.name(), index, partition.leader_epoch, config);
-                self.insert(cx.logs, id);
-                id
-            }
-            None => return,
-        };
-        let log = cx.logs.partition(id);
-        let (previous_epoch, assigned_at) = (log.leader_epoch, partition.assigned_at(node));
-        let is_obsolete = !is_assigned || assigned_at > log.assigned_at;
-        if is_obsolete && !log.is_truncating && !cx.logs.is_stopping() {
-            self.table.set_resume_offset(id, None);
-            let started = match is_assigned {
-                true => cx.logs.assign_replica(id, assigned_at, cx.actions),
-                false => cx.logs.drop_replica(id, cx.actions),
-            };
-            started.expect("no other change is in progress, and the assignment is newer");
-        }
+        let Some(id) = self.find_or_create(cx, topic, partition) else { return };
+        let node = BrokerId(cx.config.node_id);
+
+        let previous_epoch = cx.logs.leader_epoch(id);
+        let is_obsolete = self.discard_if_obsolete(cx, id, partition);
         cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
         if is_obsolete || cx.logs.partition(id).is_truncating || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
         }
-        match LeaderShard::of(cx.image, topic.id(), partition) {
-            _ if partition.leader == Some(node) => self.lead(cx, id, topic, partition),
-            None => self.table.set_role(cx.logs, id, Role::Leaderless),
-            Some(leader) => {
-                let is_following = self.table.following_mut(id).is_some_and(|following| following.leader == leader);
-                if !is_following || previous_epoch != partition.leader_epoch {
-                    self.follow(cx, id, leader);
-                }
-                if let Some(following) = self.table.following_mut(id) {
-                    following.is_adding = partition.adding.contains(&node);
-                }
-            }
+
+        if partition.leader == Some(node) {
+            return self.lead(cx, id, topic, partition);
         }
+        let Some(leader) = LeaderShard::of(cx.image, topic.id(), partition) else {
+            return self.table.set_role(cx.logs, id, Role::Leaderless);
+        };
+
+        // A subscription belongs to one leader epoch, even if the leader stays the same.
+        let is_following = self.table.following(id).is_some_and(|following| following.leader == leader);
+        if !is_following || previous_epoch != partition.leader_epoch {
+            self.follow(cx, id, leader);
+        }
+        if let Some(following) = self.table.following_mut(id) {
+            following.is_adding = partition.adding.contains(&node);
+        }
+    }
+
+    /// Returns the local replica of a partition, creating it if the partition is assigned to this broker.
+    fn find_or_create(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        topic: &TopicImage,
+        partition: &PartitionAssignment,
+    ) -> Option<PartitionId> {
+        let index = partition.index.0;
+        let existing = cx.logs.find(topic.id(), index);
+        if existing.is_some() || !partition.replicas.contains(&BrokerId(cx.config.node_id)) {
+            return existing;
+        }
+
+        let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+        let id = cx.logs.create(topic.id(), topic.name(), index, partition.leader_epoch, config);
+        self.insert(cx.logs, id);
+        Some(id)
+    }
+
+    /// Returns whether a log belongs to an earlier assignment. If so, starts emptying or dropping it, unless another
+    /// change is in progress. The end of that change reconciles the partition again.
+    fn discard_if_obsolete(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        partition: &PartitionAssignment,
+    ) -> bool {
+        let node = BrokerId(cx.config.node_id);
+        let log = cx.logs.partition(id);
+        let is_assigned = partition.replicas.contains(&node);
+        let assigned_at = partition.assigned_at(node);
+        let is_obsolete = !is_assigned || assigned_at > log.assigned_at;
+
+        if is_obsolete && !log.is_truncating && !cx.logs.is_stopping() {
+            self.table.set_resume_offset(id, None);
+            let started = if is_assigned {
+                cx.logs.assign_replica(id, assigned_at, cx.actions)
+            } else {
+                cx.logs.drop_replica(id, cx.actions)
+            };
+            started.expect("no other change is in progress, and the assignment is newer");
+        }
+        is_obsolete
     }
 
     /// Handles a peer connection: from a follower, or to a leader if `attempt` is set.
@@ -344,15 +400,20 @@ impl Replicas {
         }
     }
 
+    /// Handles a failed attempt to connect to a leader.
     pub fn handle_connect_failed(&mut self, cx: &mut ReplicaContext<'_>, attempt: ConnectId, error: &ConnectError) {
         self.fetchers.handle_connect(cx, attempt, Err(error));
     }
 
+    /// Handles a replication frame: a follower's request or a leader's response.
     pub fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
-        match self.sessions.contains(connection) {
-            _ if cx.logs.is_stopping() => {}
-            true => self.sessions.handle_frame(cx, &mut self.table, connection, frame),
-            false => self.fetchers.handle_frame(cx, connection, frame),
+        if cx.logs.is_stopping() {
+            return;
+        }
+        if self.sessions.contains(connection) {
+            self.sessions.handle_frame(cx, &mut self.table, connection, frame);
+        } else {
+            self.fetchers.handle_frame(cx, connection, frame);
         }
     }
 
@@ -361,6 +422,7 @@ impl Replicas {
         self.sessions.keep_alive(now, connection);
     }
 
+    /// Handles the end of a peer connection of any kind.
     pub fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {
         self.sessions.handle_closed(cx, &mut self.table, connection);
         self.fetchers.handle_closed(cx, connection);
@@ -377,7 +439,10 @@ impl Replicas {
         if cx.logs.is_stopping() {
             return;
         }
-        events.corrupt.iter().for_each(|id| self.report_corruption(*id));
+
+        for id in &events.corrupt {
+            self.report_corruption(*id);
+        }
         for (id, result) in &events.truncated {
             self.handle_truncated(cx, *id, *result);
         }
@@ -387,7 +452,7 @@ impl Replicas {
         for id in &events.advanced {
             self.fetchers.handle_change(cx, &mut self.table, *id);
         }
-        for (read, result) in &events.reads {
+        for (read, result) in events.reads_of(ReadOwner::Follower) {
             self.sessions.handle_read(cx, &mut self.table, *read, result);
         }
     }
@@ -407,10 +472,12 @@ impl Replicas {
         if self.check_at.is_some_and(|at| at <= cx.now.monotonic) {
             self.check_lag(cx);
         }
+
         self.sessions.poll(cx, &mut self.table);
         if let Some(epoch) = cx.broker_epoch {
             self.fetchers.poll_requests(cx, &mut self.table, epoch);
         }
+
         let transfers = self.low_disk.poll(cx, &mut self.table);
         let mut records = self.poll_proposals(cx);
         records.extend(transfers);
@@ -420,7 +487,11 @@ impl Replicas {
     /// Returns the time by which [`Self::poll`] must be called.
     #[inline]
     pub fn next_deadline(&self, logs: &LogStore) -> Option<Instant> {
-        let check_at = self.check_at.filter(|_| !logs.is_stopping())?;
+        let check_at = self.check_at?;
+        if logs.is_stopping() {
+            return None;
+        }
+
         let submit_at = (!self.table.unsent_proposals.is_empty()).then_some(self.submit_at);
         let deadlines = [
             self.sessions.next_deadline(),
@@ -432,6 +503,7 @@ impl Replicas {
         deadlines.into_iter().flatten().chain([check_at]).min()
     }
 
+    /// Adds an offline replica for a log. In a standalone broker, its high watermark is always its durable end.
     fn insert(&mut self, logs: &mut LogStore, id: PartitionId) {
         self.table.insert(logs.partition(id));
         if self.is_clustered() {
@@ -447,6 +519,7 @@ impl Replicas {
         }
     }
 
+    /// Starts or continues leading a partition, and adopts its ISR.
     fn lead(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -459,7 +532,9 @@ impl Replicas {
             let leader = Leader::new(cx.logs.partition(id));
             self.table.set_role(cx.logs, id, Role::Leader(leader));
         }
-        let (leader, log) = (self.table.leader_mut(id).expect("set above"), cx.logs.partition(id));
+
+        let leader = self.table.leader_mut(id).expect("set above");
+        let log = cx.logs.partition(id);
         self.failed_isr_updates += u64::from(leader.is_proposal_rejected(partition));
         let change = leader.update(cx.now.monotonic, log, partition, cx.image.min_isr(topic, partition));
         self.isr_expands += u64::from(change > 0);
@@ -475,28 +550,23 @@ impl Replicas {
         assert!(cx.broker_epoch.is_some(), "only a registered broker follows");
         assert_ne!(leader.broker, BrokerId(cx.config.node_id), "a replica does not follow itself");
 
-        let acknowledged = (Offset::NONE, Offset::NONE);
-        let following = Following {
-            leader,
-            stream: None,
-            acknowledged,
-            leader_log_start: Offset::NONE,
-            failures: 0,
-            is_adding: false,
-            transactions: Default::default(),
-        };
-        self.table.set_role(cx.logs, id, Role::Follower(following));
+        self.table.set_role(cx.logs, id, Role::Follower(Following::new(leader)));
         self.fetchers.add(cx.now.monotonic, leader, id);
     }
 
+    /// Gives a replica its role again after a truncation, a reset or a new assignment.
     fn handle_truncated(
         &mut self,
         cx: &mut ReplicaContext<'_>,
         id: PartitionId,
         result: Result<Offset, TruncateError>,
     ) {
-        let Some(replica) = self.table.get(id).filter(|_| cx.logs.exists(id)) else { return };
-        let (topic_id, index, log) = (replica.topic_id, replica.index, cx.logs.partition(id));
+        let Some(&Replica { topic_id, index, .. }) = self.table.get(id) else { return };
+        if !cx.logs.exists(id) {
+            return;
+        }
+
+        let log = cx.logs.partition(id);
         match result {
             Ok(_) => {
                 cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
@@ -514,8 +584,11 @@ impl Replicas {
 
     /// Removes lagging followers from ISRs, and retries work that had to be postponed.
     fn check_lag(&mut self, cx: &mut ReplicaContext<'_>) {
-        let (now, lag_max) = (cx.now.monotonic, Micros::from_millis(cx.config.replication.replica_lag_time_max_ms));
-        self.check_at = Some(now.saturating_add(Micros(lag_max.0 / CHECKS_PER_LAG_TIME).max(PROPOSAL_INTERVAL)));
+        let now = cx.now.monotonic;
+        let lag_max = Micros::from_millis(cx.config.replication.replica_lag_time_max_ms);
+        let interval = Micros(lag_max.0 / CHECKS_PER_LAG_TIME).max(PROPOSAL_INTERVAL);
+        self.check_at = Some(now.saturating_add(interval));
+
         for id in self.table.ids() {
             if !cx.logs.exists(id) {
                 continue;
@@ -524,56 +597,81 @@ impl Replicas {
             if let Some(leader) = self.table.leader_mut(id) {
                 leader.expire_holds(now, lag_max);
                 if leader.propose_shrink(now, log, lag_max) {
-                    let lagging = leader.proposal.iter().flat_map(|change| &change.remove).map(|broker| broker.0);
-                    let (lagging, topic) = (lagging.collect::<Vec<_>>(), &log.topic);
+                    let removed = leader.proposal.iter().flat_map(|change| &change.remove);
+                    let lagging: Vec<_> = removed.map(|broker| broker.0).collect();
+                    let topic = &log.topic;
                     cx.actions.push(Action::Mark(Mark::LaggingFollowerRemoved));
                     cx.log(LogLevel::Info, format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index));
                     self.table.unsent_proposals.insert(id);
                 }
                 self.table.advance(cx, id);
             } else if !self.is_online(id) {
+                // A truncation may have failed.
                 self.reconcile_key(cx, log.topic_id, log.index);
-            } else if self.table.following_mut(id).is_some_and(|it| it.leader_log_start > log.log_start) {
+            } else if self.table.following(id).is_some_and(|it| it.leader_log_start > log.log_start) {
+                // A full journal may have kept the log start offset from following the leader's.
                 self.fetchers.handle_change(cx, &mut self.table, id);
             }
         }
     }
 
+    /// Returns the ISR changes and replica resets that are due for submission.
     fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<MetadataRecord> {
-        let (now, node, mut records) = (cx.now.monotonic, BrokerId(cx.config.node_id), vec![]);
+        let now = cx.now.monotonic;
+        let mut records = Vec::new();
+
+        // A submission has no response and may be lost, so it is repeated until the metadata shows a result.
         if self.resubmit_at.take_if(|at| *at <= now).is_some() {
             let is_pending = |id: &PartitionId| self.table.leader(*id).is_some_and(|leader| leader.proposal.is_some());
             let pending: Vec<_> = self.table.ids().filter(is_pending).collect();
             self.table.unsent_proposals.extend(pending);
             self.request_resets(cx, &mut records);
         }
+
         if self.submit_at <= now && !self.table.unsent_proposals.is_empty() {
             self.submit_at = now + PROPOSAL_INTERVAL;
-            let mut changes = Vec::new();
-            while changes.len() < ISR_CHANGES_PER_RECORD_MAX
-                && let Some(id) = self.table.unsent_proposals.pop_first()
-            {
-                changes.extend(self.table.leader(id).and_then(|leader| leader.proposal.clone()));
+            let changes = self.take_isr_changes();
+            if !changes.is_empty() {
+                records.push(MetadataRecord::AlterIsr { leader: BrokerId(cx.config.node_id), changes });
             }
-            records.extend((!changes.is_empty()).then_some(MetadataRecord::AlterIsr { leader: node, changes }));
         }
+
         if !records.is_empty() || !self.corrupt.is_empty() {
             self.resubmit_at.get_or_insert(now + PROPOSAL_RETRY);
         }
         records
     }
 
+    /// Takes as many unsent proposals as fit into a record. Those that have been resolved meanwhile are dropped.
+    fn take_isr_changes(&mut self) -> Vec<IsrChange> {
+        let mut changes = Vec::new();
+        while changes.len() < ISR_CHANGES_PER_RECORD_MAX
+            && let Some(id) = self.table.unsent_proposals.pop_first()
+        {
+            changes.extend(self.table.leader(id).and_then(|leader| leader.proposal.clone()));
+        }
+        changes
+    }
+
     /// Requests the reset of each corrupt replica that has an intact in-sync copy, and looks for one for the others.
     fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
         let broker_id = BrokerId(cx.config.node_id);
         self.corrupt.retain(|id, repair| {
-            let Some(log) = cx.logs.exists(*id).then(|| cx.logs.partition(*id)) else { return false };
-            let (topic_id, partition) = (log.topic_id, PartitionIndex(log.index));
+            if !cx.logs.exists(*id) {
+                return false;
+            }
+            let log = cx.logs.partition(*id);
+            let topic_id = log.topic_id;
+            let partition = PartitionIndex(log.index);
+
+            // The repair ends once the replica has been replaced, or if there is no other replica.
             let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at);
             let Some(state) = cx.image.partition(topic_id, partition) else { return false };
             if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
                 return false;
             }
+
+            // Only an in-sync replica is known to have every committed record.
             repair.source.take_if(|source| !state.isr.contains(source));
             if repair.source.is_none() {
                 let others = state.isr.iter().filter(|other| **other != broker_id);

@@ -3,7 +3,7 @@
 //! a repair may go to a follower.
 //!
 //! Invariants:
-//! - Every call gets exactly one result, within [`CALL_TIMEOUT`]. Nothing is retried here.
+//! - Every call gets exactly one result, within `CALL_TIMEOUT`. Nothing is retried here.
 //! - A call runs only in the leader epoch for which it was sent, and never after a later call from the same shard. A delayed
 //!   marker therefore cannot overtake its retry and end the next transaction.
 
@@ -20,8 +20,8 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::context::{LeaderShard, ReplicaContext};
 use crate::protocol::{self, ENTRIES_MAX, MessageKind};
-use crate::replica::{LeaderShard, ReplicaContext};
 use crate::share_state::{ShareState, StateKey, StateOperation};
 
 const CALL_TIMEOUT: Micros = Micros::from_secs(5);
@@ -42,18 +42,35 @@ pub enum Call {
     /// To the transaction coordinator.
     AddPartitions(AddPartitions),
     /// Appends a marker. Succeeds once it is below the high watermark.
-    WriteMarker { marker: Marker },
+    WriteMarker {
+        /// The outcome of the transaction.
+        marker: Marker,
+    },
     /// To the share coordinator.
-    ShareState { key: StateKey, operation: StateOperation },
+    ShareState {
+        /// The share partition.
+        key: StateKey,
+        /// The operation on its state.
+        operation: StateOperation,
+    },
     /// Makes the leader reload a group's share partition, whose state was replaced or deleted.
-    UnloadShare { group: String },
+    UnloadShare {
+        /// The share group's id.
+        group: String,
+    },
     /// Returns [`CallOutput::LogBounds`].
     LogBounds,
     /// Appends a batch to a dead-letter topic. Succeeds once it is below the high watermark.
-    AppendDeadLetters { batch: Vec<u8> },
+    AppendDeadLetters {
+        /// One uncompressed record batch.
+        batch: Vec<u8>,
+    },
     /// To the replica on `broker`. Succeeds if that is in sync and has just verified all its segments. Fails with
     /// `OFFSET_NOT_AVAILABLE` while it is doing so, and with `CORRUPT_MESSAGE` if one is unreadable.
-    CheckReplica { broker: i32 },
+    CheckReplica {
+        /// The broker's id.
+        broker: i32,
+    },
 }
 
 impl Call {
@@ -70,18 +87,29 @@ impl Call {
 /// The data that a successful call returns.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub enum CallOutput {
+    /// The result of [`StateOperation::Read`].
     ShareState(ShareState),
-    LogBounds { start: i64, high_watermark: i64 },
+    /// The result of [`Call::LogBounds`].
+    LogBounds {
+        /// The leader's log start offset.
+        start: i64,
+        /// The leader's high watermark.
+        high_watermark: i64,
+    },
 }
 
 /// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct AddPartitions {
+    /// Identifies the transaction at its coordinator.
     pub transactional_id: String,
+    /// The producer that writes to the partitions.
     pub producer_id: i64,
+    /// The producer's epoch.
     pub producer_epoch: ProducerEpoch,
     /// Topic names and partition indexes.
     pub partitions: Vec<(String, i32)>,
+    /// Whether the partitions must already belong to the transaction, as in transaction version 1.
     pub verify_only: bool,
 }
 
@@ -92,7 +120,9 @@ pub struct CallId(pub u64);
 /// The component that receives a call's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallOwner {
+    /// The transaction coordinator.
     Transactions,
+    /// The group coordinator's verification of a transactional offset commit.
     Groups,
     /// The first and the end index of the verdicts that a connection's Produce request waits for.
     Verification(ConnectionId, usize, usize),
@@ -100,6 +130,7 @@ pub enum CallOwner {
     Request(RequestId, usize),
     /// Like [`Self::Request`], with the output.
     ShareRequest(RequestId, usize),
+    /// The share partitions that this shard leads.
     SharePartitions,
     /// The group coordinator's changes to share state.
     ShareGroups,
@@ -116,6 +147,7 @@ pub struct CallTicket {
     id: CallId,
 }
 
+/// The sender of a received call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Local,
@@ -127,17 +159,24 @@ enum Origin {
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub struct Envelope {
     id: CallId,
+    /// The destination's topic.
     pub topic_id: [u8; 16],
+    /// The destination's partition index.
     pub partition: i32,
+    /// The leader epoch that the sender knew. The call runs in no other.
     pub leader_epoch: i32,
+    /// The request.
     pub call: Call,
 }
 
 /// A message between the shards of a node.
 #[derive(Debug)]
 pub enum ShardCall {
+    /// A call to a partition of the receiving shard.
     Request(Envelope),
+    /// The result of a call without output.
     Response(CallId, ErrorCode),
+    /// The result of a successful call with output.
     Output(CallId, CallOutput),
 }
 
@@ -149,10 +188,12 @@ enum PeerCalls {
     Output(CallId, CallOutput),
 }
 
+/// A call that was sent and has no result yet.
 #[derive(Debug)]
 struct Pending {
     owner: CallOwner,
     deadline: Instant,
+    /// The destination, if it is on another broker.
     link: Option<LeaderShard>,
 }
 
@@ -160,15 +201,34 @@ struct Pending {
 #[derive(Debug)]
 struct Link {
     attempt: ConnectId,
+    /// `None` while the attempt is in progress.
     connection: Option<ConnectionId>,
     unsent: Vec<Envelope>,
+    /// The time at which it is closed, unless another call uses it.
     idle_at: Instant,
+}
+
+impl Link {
+    /// Takes as many unsent calls as fit into a message, but at least one. There must be one.
+    fn take_calls(&mut self) -> Vec<Envelope> {
+        let mut count = 0;
+        let mut bytes = 0;
+        for envelope in self.unsent.iter().take(CALLS_PER_MESSAGE_MAX) {
+            bytes += envelope.call.payload_bytes();
+            if bytes > PAYLOAD_BYTES_MAX {
+                break;
+            }
+            count += 1;
+        }
+        self.unsent.drain(..count.max(1)).collect()
+    }
 }
 
 /// The calls that a shard has sent or received.
 #[derive(Debug, Default)]
 pub struct PartitionRpc {
     last_id: u64,
+    /// New calls. The next [`Self::poll`] looks up their destinations in the metadata.
     unrouted: Vec<(CallOwner, Envelope)>,
     /// Ordered by id, and so by deadline.
     pending: BTreeMap<CallId, Pending>,
@@ -217,6 +277,7 @@ impl PartitionRpc {
         }
     }
 
+    /// Handles a message from another shard of this node.
     pub fn handle_shard_call(&mut self, from: ShardId, message: ShardCall) {
         match message {
             ShardCall::Request(envelope) => self.receive(Origin::Shard(from), envelope),
@@ -237,13 +298,18 @@ impl PartitionRpc {
 
     /// Handles the result of a connection attempt.
     pub fn handle_connect(&mut self, attempt: ConnectId, result: Option<ConnectionId>, actions: &mut Vec<Action>) {
-        match (self.links.iter_mut().find(|(_, link)| link.attempt == attempt), result) {
-            (Some((_, link)), Some(_)) => link.connection = result,
-            (Some((&leader, _)), None) => self.disconnect(leader, actions),
-            (None, _) => actions.extend(result.map(Action::Close)),
+        let Some((&leader, link)) = self.links.iter_mut().find(|(_, link)| link.attempt == attempt) else {
+            // The link was given up while it was connecting.
+            actions.extend(result.map(Action::Close));
+            return;
+        };
+        match result {
+            Some(connection) => link.connection = Some(connection),
+            None => self.disconnect(leader, actions),
         }
     }
 
+    /// Handles the end of a peer connection of any kind. Calls that were sent on it fail.
     pub fn handle_closed(&mut self, connection: ConnectionId, actions: &mut Vec<Action>) {
         self.callers.remove(&connection);
         if let Some((&leader, link)) = self.links.iter_mut().find(|(_, link)| link.connection == Some(connection)) {
@@ -259,9 +325,13 @@ impl PartitionRpc {
 
     /// Handles a peer frame. A malformed one closes the connection.
     pub fn handle_frame(&mut self, connection: ConnectionId, frame: &Bytes, actions: &mut Vec<Action>) {
-        match (protocol::split_header(frame).map(|(message, _)| message), self.callers.get(&connection)) {
-            (Ok(PeerCalls::Requests { broker_epoch, shard, calls }), Some(&broker)) => {
+        // Requests arrive only on inbound connections, and results only on outbound ones.
+        let message = protocol::split_header(frame).map(|(message, _)| message);
+        let caller = self.callers.get(&connection).copied();
+        match (message, caller) {
+            (Ok(PeerCalls::Requests { broker_epoch, shard, calls }), Some(broker)) => {
                 for envelope in calls {
+                    // A call that was delayed on a replaced connection must not run after a later one.
                     let last = self.last_received.entry((broker, shard)).or_insert((0, CallId(0)));
                     if *last < (broker_epoch, envelope.id) {
                         *last = (broker_epoch, envelope.id);
@@ -270,7 +340,9 @@ impl PartitionRpc {
                 }
             }
             (Ok(PeerCalls::Responses(results)), None) => {
-                results.into_iter().for_each(|(id, code)| self.complete(id, ErrorCode(code)));
+                for (id, code) in results {
+                    self.complete(id, ErrorCode(code));
+                }
             }
             (Ok(PeerCalls::Output(id, output)), None) => self.complete_with(id, output),
             _ => actions.push(Action::Close(connection)),
@@ -279,41 +351,59 @@ impl PartitionRpc {
 
     /// Routes new calls, expires old ones, and sends to other brokers.
     pub fn poll(&mut self, cx: &mut ReplicaContext<'_>) {
-        let now = cx.now.monotonic;
         for (owner, envelope) in core::mem::take(&mut self.unrouted) {
             self.route(cx, owner, envelope);
         }
-        while let Some((&id, &Pending { link, .. })) =
-            self.pending.first_key_value().filter(|(_, it)| it.deadline <= now)
+        self.expire(cx.now.monotonic, cx.actions);
+        self.send_requests(cx);
+        self.send_responses(cx.actions);
+    }
+
+    /// Fails the calls whose deadline has passed.
+    fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        while let Some((&id, &Pending { deadline, link, .. })) = self.pending.first_key_value()
+            && deadline <= now
         {
             self.complete(id, ErrorCode::REQUEST_TIMED_OUT);
+
             // The connection may be dead.
             if let Some(leader) = link {
-                self.disconnect(leader, cx.actions);
+                self.disconnect(leader, actions);
             }
         }
-        let (broker_epoch, shard) = (cx.broker_epoch.unwrap_or_default().0, cx.topology.shard_id.0);
+    }
+
+    /// Sends the calls of the connected links, and removes the idle links.
+    fn send_requests(&mut self, cx: &mut ReplicaContext<'_>) {
+        let broker_epoch = cx.broker_epoch.unwrap_or_default().0;
+        let shard = cx.topology.shard_id.0;
         self.links.retain(|_, link| {
-            while let Some(connection) = link.connection.filter(|_| !link.unsent.is_empty()) {
-                let mut bytes = 0;
-                let fits = |it: &&Envelope| {
-                    bytes += it.call.payload_bytes();
-                    bytes <= PAYLOAD_BYTES_MAX
-                };
-                let count = link.unsent.iter().take(CALLS_PER_MESSAGE_MAX).take_while(fits).count().max(1);
-                let calls = link.unsent.drain(..count).collect();
-                cx.actions.push(message(connection, &PeerCalls::Requests { broker_epoch, shard, calls }));
+            let is_idle = link.idle_at <= cx.now.monotonic;
+            if let Some(connection) = link.connection {
+                while !link.unsent.is_empty() {
+                    let calls = link.take_calls();
+                    cx.actions.push(message(connection, &PeerCalls::Requests { broker_epoch, shard, calls }));
+                }
+                if is_idle {
+                    cx.actions.push(Action::Close(connection));
+                }
             }
-            cx.actions.extend(link.connection.filter(|_| link.idle_at <= now).map(Action::Close));
-            link.idle_at > now
+            !is_idle
         });
-        for (connection, id, output) in self.outputs_to_peers.drain(..).filter(|it| self.callers.contains_key(&it.0)) {
-            cx.actions.push(message(connection, &PeerCalls::Output(id, output)));
+    }
+
+    /// Sends the results of other brokers' calls, unless their connection has closed.
+    fn send_responses(&mut self, actions: &mut Vec<Action>) {
+        for (connection, id, output) in self.outputs_to_peers.drain(..) {
+            if self.callers.contains_key(&connection) {
+                actions.push(message(connection, &PeerCalls::Output(id, output)));
+            }
         }
         while let Some((connection, results)) = self.to_peers.pop_first() {
             if self.callers.contains_key(&connection) {
-                let responses = results.chunks(ENTRIES_MAX).map(|some| PeerCalls::Responses(some.to_vec()));
-                cx.actions.extend(responses.map(|responses| message(connection, &responses)));
+                for some in results.chunks(ENTRIES_MAX) {
+                    actions.push(message(connection, &PeerCalls::Responses(some.to_vec())));
+                }
             }
         }
     }
@@ -349,6 +439,7 @@ impl PartitionRpc {
         !self.has_output() && self.pending.is_empty() && self.links.is_empty() && self.incoming.is_empty()
     }
 
+    /// Returns the time by which [`Self::poll`] must be called.
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_output() {
@@ -358,8 +449,10 @@ impl PartitionRpc {
         self.links.values().map(|link| link.idle_at).chain(expiry).min()
     }
 
+    /// Passes a call towards its destination, or fails it if there is none.
     fn route(&mut self, cx: &mut ReplicaContext<'_>, owner: CallOwner, mut envelope: Envelope) {
-        let (id, topic_id, now) = (envelope.id, TopicId(envelope.topic_id), cx.now.monotonic);
+        let id = envelope.id;
+        let topic_id = TopicId(envelope.topic_id);
         let Some(partition) = cx.image.partition(topic_id, PartitionIndex(envelope.partition)) else {
             return self.results.push_back((owner, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
@@ -370,15 +463,27 @@ impl PartitionRpc {
         let Some(leader) = destination else {
             return self.results.push_back((owner, id, ErrorCode::NOT_LEADER_OR_FOLLOWER));
         };
+
         envelope.leader_epoch = partition.leader_epoch.0;
         let is_remote = leader.broker.0 != cx.config.node_id;
-        self.pending.insert(id, Pending { owner, deadline: now + CALL_TIMEOUT, link: is_remote.then_some(leader) });
-        if !is_remote {
-            return match cx.topology.owner(topic_id, envelope.partition) {
-                shard if shard == cx.topology.shard_id => self.receive(Origin::Local, envelope),
-                shard => self.to_shards.push_back((shard, ShardCall::Request(envelope))),
-            };
+        let deadline = cx.now.monotonic + CALL_TIMEOUT;
+        self.pending.insert(id, Pending { owner, deadline, link: is_remote.then_some(leader) });
+        if is_remote {
+            return self.send_to_peer(cx, leader, envelope);
         }
+
+        let shard = cx.topology.owner(topic_id, envelope.partition);
+        if shard == cx.topology.shard_id {
+            self.receive(Origin::Local, envelope);
+        } else {
+            self.to_shards.push_back((shard, ShardCall::Request(envelope)));
+        }
+    }
+
+    /// Queues a call on the link to another broker's shard, and opens that link if needed.
+    fn send_to_peer(&mut self, cx: &mut ReplicaContext<'_>, leader: LeaderShard, envelope: Envelope) {
+        let id = envelope.id;
+        let now = cx.now.monotonic;
         if !self.links.contains_key(&leader) {
             let attempt = ConnectId(id.0 | ATTEMPT_FLAG);
             let Some(address) = leader.address(cx.image) else {
@@ -387,6 +492,7 @@ impl PartitionRpc {
             cx.actions.push(Action::Connect { attempt, address: address.into() });
             self.links.insert(leader, Link { attempt, connection: None, unsent: Vec::new(), idle_at: now });
         }
+
         let link = self.links.get_mut(&leader).expect("inserted above");
         link.unsent.push(envelope);
         link.idle_at = now + IDLE_TIMEOUT;
@@ -396,18 +502,28 @@ impl PartitionRpc {
         self.incoming.push_back((CallTicket { origin, id: envelope.id }, envelope));
     }
 
+    /// Reports the result of a call, unless it already has one, such as a timeout.
     fn complete(&mut self, id: CallId, code: ErrorCode) {
-        self.results.extend(self.pending.remove(&id).map(|pending| (pending.owner, id, code)));
+        if let Some(pending) = self.pending.remove(&id) {
+            self.results.push_back((pending.owner, id, code));
+        }
     }
 
     fn complete_with(&mut self, id: CallId, output: CallOutput) {
-        self.outputs.extend(self.pending.contains_key(&id).then_some((id, output)));
+        if self.pending.contains_key(&id) {
+            self.outputs.insert(id, output);
+        }
         self.complete(id, ErrorCode::NONE);
     }
 
     /// Closes a link and fails its calls.
     fn disconnect(&mut self, leader: LeaderShard, actions: &mut Vec<Action>) {
-        actions.extend(self.links.remove(&leader).and_then(|link| link.connection).map(Action::Close));
+        if let Some(link) = self.links.remove(&leader)
+            && let Some(connection) = link.connection
+        {
+            actions.push(Action::Close(connection));
+        }
+
         let failed = self.pending.extract_if(.., |_, pending| pending.link == Some(leader));
         self.results.extend(failed.map(|(id, pending)| (pending.owner, id, ErrorCode::NETWORK_EXCEPTION)));
     }
@@ -428,7 +544,9 @@ mod tests {
 
     #[test]
     fn released_encodings_are_unchanged() {
-        let (topic_id, producer_epoch, id) = (*b"0123456789abcdef", ProducerEpoch(1), CallId(2));
+        let topic_id = *b"0123456789abcdef";
+        let producer_epoch = ProducerEpoch(1);
+        let id = CallId(2);
         let request = |call| {
             // A new variant needs a sample.
             let (Call::AddPartitions(_)
@@ -455,7 +573,8 @@ mod tests {
             [DeliveryState::Available, DeliveryState::Acknowledged, DeliveryState::Archiving, DeliveryState::Archived];
         let batches = states.map(|state| StateBatch { first: 8, last: 9, state, deliveries: 10 }).into();
         let state = ShareState { state_epoch: 11, leader_epoch: 12, start_offset: 13, batches };
-        let (transactional_id, partitions) = ("a long transactional id".into(), vec![("topic".into(), 7)]);
+        let transactional_id = "a long transactional id".into();
+        let partitions = vec![("topic".into(), 7)];
         let add = AddPartitions { transactional_id, producer_id: 8, producer_epoch, partitions, verify_only: true };
         let marker =
             Marker { producer_id: 7, producer_epoch, coordinator_epoch: 8, is_commit: true, transaction_version: 2 };

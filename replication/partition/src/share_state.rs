@@ -19,12 +19,16 @@ pub const UNSET: i32 = -1;
 /// Identifies a share partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct StateKey {
+    /// The id of the consumed topic.
     pub topic_id: [u8; 16],
+    /// The index of the consumed partition.
     pub partition: i32,
+    /// The share group's id.
     pub group: String,
 }
 
 impl StateKey {
+    /// Returns the key of a group's state for one partition.
     pub fn new(group: &str, topic_id: TopicId, partition: i32) -> Self {
         Self { topic_id: topic_id.0, partition, group: group.into() }
     }
@@ -45,19 +49,26 @@ impl StateKey {
 /// The stored state of a record, with Kafka's codes. Acquisitions are not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum DeliveryState {
+    /// May be delivered.
     Available = 0,
+    /// A consumer has processed it.
     Acknowledged = 2,
     /// Waits to be written to the dead-letter topic.
     Archiving = 3,
+    /// Will not be delivered again, although no consumer has accepted it.
     Archived = 4,
 }
 
 /// The offsets `first..=last`, all in the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct StateBatch {
+    /// The first offset.
     pub first: i64,
+    /// The last offset, inclusive.
     pub last: i64,
+    /// The state of each record.
     pub state: DeliveryState,
+    /// The delivery count of each record.
     pub deliveries: i16,
 }
 
@@ -71,15 +82,12 @@ impl StateBatch {
             4 => DeliveryState::Archived,
             _ => return None,
         };
-        let (first, last, deliveries) = (batch.first_offset, batch.last_offset, batch.delivery_count);
-        (0 <= first && first <= last && last < i64::MAX && deliveries >= 0).then_some(Self {
-            first,
-            last,
-            state,
-            deliveries,
-        })
+        let wire::StateBatch { first_offset: first, last_offset: last, delivery_count: deliveries, .. } = batch;
+        let is_valid = 0 <= first && first <= last && last < i64::MAX && deliveries >= 0;
+        is_valid.then_some(Self { first, last, state, deliveries })
     }
 
+    /// Returns the batch in Kafka's form.
     pub fn to_wire(self) -> wire::StateBatch {
         wire::StateBatch {
             first_offset: self.first,
@@ -103,50 +111,78 @@ pub struct ShareState {
     pub batches: Vec<StateBatch>,
 }
 
+/// The precedence of a batch where several overlap. The fields are compared in order, and the greatest wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    deliveries: i16,
+    state: DeliveryState,
+    /// Distinguishes batches that are otherwise equal.
+    index: usize,
+}
+
 impl ShareState {
     /// Applies a change. The start offset never decreases. Where batches overlap, the higher delivery count wins, and
     /// then the later state, so a repeated change has no effect.
     pub fn merge(&mut self, leader_epoch: i32, start_offset: i64, changed: &[StateBatch]) {
         self.leader_epoch = self.leader_epoch.max(leader_epoch);
         self.start_offset = self.start_offset.max(start_offset);
+
+        // Each batch has one edge at its first offset, and one after its last.
         let mut edges = Vec::new();
         for (index, batch) in self.batches.iter().chain(changed).enumerate() {
             if batch.last >= self.start_offset {
-                let rank = (batch.deliveries, batch.state, index);
-                edges.extend([(batch.first.max(self.start_offset), rank), (batch.last + 1, rank)]);
+                let rank = Rank { deliveries: batch.deliveries, state: batch.state, index };
+                edges.push((batch.first.max(self.start_offset), rank));
+                edges.push((batch.last + 1, rank));
             }
         }
         edges.sort_unstable();
+
+        // Between two consecutive edges the same batches overlap, and the one with the greatest rank gives the state.
         self.batches.clear();
-        let (mut covering, mut first) = (BTreeSet::new(), 0);
+        let mut covering: BTreeSet<Rank> = BTreeSet::new();
+        let mut first = 0;
         for (offset, rank) in edges {
-            if let Some(&(deliveries, state, _)) = covering.last().filter(|_| first < offset) {
-                match self.batches.last_mut() {
-                    Some(it) if (it.last + 1, it.deliveries, it.state) == (first, deliveries, state) => {
-                        it.last = offset - 1;
-                    }
-                    _ => self.batches.push(StateBatch { first, last: offset - 1, state, deliveries }),
-                }
+            if first < offset
+                && let Some(winner) = covering.last()
+            {
+                self.push(StateBatch { first, last: offset - 1, state: winner.state, deliveries: winner.deliveries });
             }
-            if !covering.remove(&rank) {
+
+            let is_end_edge = covering.remove(&rank);
+            if !is_end_edge {
                 covering.insert(rank);
             }
             first = offset;
         }
     }
 
+    /// Appends a batch, or extends the last one if that is adjacent and in the same state.
+    fn push(&mut self, batch: StateBatch) {
+        if let Some(last) = self.batches.last_mut()
+            && last.last + 1 == batch.first
+            && last.deliveries == batch.deliveries
+            && last.state == batch.state
+        {
+            last.last = batch.last;
+        } else {
+            self.batches.push(batch);
+        }
+    }
+
     /// Returns the number of finished offsets in `from..end`.
     pub fn finished(&self, from: i64, end: i64) -> i64 {
         let is_finished = |it: &&StateBatch| matches!(it.state, DeliveryState::Acknowledged | DeliveryState::Archived);
-        self.batches.iter().filter(is_finished).map(|it| (end.min(it.last + 1) - from.max(it.first)).max(0)).sum()
+        let overlap = |batch: &StateBatch| (end.min(batch.last + 1) - from.max(batch.first)).max(0);
+        self.batches.iter().filter(is_finished).map(overlap).sum()
     }
 
     /// Returns Kafka's `DeliveryCompleteCount`.
     pub fn delivery_complete_count(&self) -> i32 {
-        match self.start_offset < 0 {
-            true => UNSET,
-            false => i32::try_from(self.finished(0, i64::MAX)).unwrap_or(i32::MAX),
+        if self.start_offset < 0 {
+            return UNSET;
         }
+        i32::try_from(self.finished(0, i64::MAX)).unwrap_or(i32::MAX)
     }
 }
 
@@ -155,18 +191,24 @@ impl ShareState {
 pub enum StateOperation {
     /// Creates the state, unless it exists.
     Create {
+        /// The first offset to deliver, or [`UNSET`].
         start_offset: i64,
     },
     /// Replaces the state. An [`UNSET`] epoch selects the next one.
     Initialize {
+        /// The epoch of the new state.
         state_epoch: i32,
+        /// The first offset to deliver, or [`UNSET`].
         start_offset: i64,
     },
     /// Returns the state, after fencing the leaders before `leader_epoch` unless that is [`UNSET`].
     Read {
+        /// The leader epoch of the consumed partition.
         leader_epoch: i32,
     },
+    /// [Merges](ShareState::merge) a change into the state.
     Write(ShareState),
+    /// Removes the state.
     Delete,
 }
 

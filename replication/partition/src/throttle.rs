@@ -5,6 +5,9 @@ use corelog_base::types::{Instant, Micros};
 /// Unused allowance is kept for this long.
 const BURST: Micros = Micros::from_millis(200);
 
+/// One byte in the unit of [`Throttle::balance`]. A rate in bytes per second, times microseconds, is in that unit.
+const BYTE: i128 = 1_000_000;
+
 /// A byte allowance that may be overdrawn by one transfer.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
@@ -16,15 +19,19 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Returns the bytes that may be sent now at `rate` bytes per second.
     pub(crate) fn available(&mut self, now: Instant, rate: u64) -> usize {
-        let elapsed = now.saturating_duration_since(core::mem::replace(&mut self.refilled_at, now));
+        let elapsed = now.saturating_duration_since(self.refilled_at);
+        self.refilled_at = now;
+
+        // Even the lowest rate must be able to save up one byte.
         let earned = |time: Micros| i128::from(rate.max(1)).saturating_mul(i128::from(time.0));
-        self.balance = self.balance.saturating_add(earned(elapsed)).min(earned(BURST).max(1_000_000));
-        usize::try_from(self.balance.max(0) / 1_000_000).unwrap_or(usize::MAX)
+        let balance_max = earned(BURST).max(BYTE);
+        self.balance = self.balance.saturating_add(earned(elapsed)).min(balance_max);
+        usize::try_from(self.balance.max(0) / BYTE).unwrap_or(usize::MAX)
     }
 
     /// Charges a transfer, or refunds it if `bytes` is negative.
     pub(crate) fn charge(&mut self, bytes: i64) {
-        self.balance -= i128::from(bytes) * 1_000_000;
+        self.balance -= i128::from(bytes) * BYTE;
     }
 }
 
@@ -34,7 +41,8 @@ mod tests {
 
     #[test]
     fn oversized_transfers_average_out_to_the_rate() {
-        let (mut throttle, mut sent) = (Throttle::default(), 0);
+        let mut throttle = Throttle::default();
+        let mut sent = 0;
         for millis in 0..100_000 {
             if throttle.available(Instant(millis * 1_000), 500) > 0 {
                 throttle.charge(2_000);

@@ -3,8 +3,8 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use corelog_partition::Marker;
 use corelog_partition::rpc::CallTicket;
-use corelog_storage::Marker;
 use corelog_wire::encoder::EncodeError;
 
 use super::offsets::OffsetAndMetadata;

@@ -11,10 +11,9 @@ use corelog_base::config::BrokerConfig;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset};
-use corelog_partition::replica;
-use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
+use corelog_partition::{Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::{self, ControlRecord, ControlType};
+use corelog_wire::record_batch::{self, ControlRecord, ControlType, Record, RecordBatch};
 
 use super::Event;
 use crate::context::Context;
@@ -36,30 +35,39 @@ pub(crate) struct Records {
 /// A record of a loading partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Replayed<'a> {
-    /// `producer_id` is set if the record belongs to a transaction.
-    Record {
-        key: &'a [u8],
-        value: Option<&'a [u8]>,
-        producer_id: Option<i64>,
-    },
-    Marker {
-        producer_id: i64,
-        is_commit: bool,
-    },
+    /// A missing value is a tombstone. `producer_id` is set if the record belongs to a transaction.
+    Record { key: &'a [u8], value: Option<&'a [u8]>, producer_id: Option<i64> },
+    /// The end of a transaction.
+    Marker { producer_id: i64, is_commit: bool },
+}
+
+impl<'a> Replayed<'a> {
+    /// Returns `None` for a record without a key, and for a control record that is not a transaction marker.
+    fn parse(batch: &RecordBatch<'_>, record: &Record<'a>) -> Option<Self> {
+        let producer_id = batch.producer_id();
+        if batch.attributes().is_control() {
+            let marker = ControlRecord::parse(record).filter(|control| control.coordinator_epoch.is_some())?;
+            return Some(Self::Marker { producer_id, is_commit: marker.control_type == ControlType::Commit });
+        }
+
+        let producer_id = batch.attributes().is_transactional().then_some(producer_id);
+        Some(Self::Record { key: record.key?, value: record.value, producer_id })
+    }
 }
 
 impl Records {
     /// Passes each record to `apply`, which returns whether it is valid. Returns the number of malformed records and
     /// batches.
     pub(crate) fn replay(&self, mut apply: impl FnMut(Replayed<'_>) -> bool) -> usize {
-        let (from, mut malformed) = (self.from, 0);
+        let from = self.from;
+        let mut malformed = 0;
         for batch in record_batch::batches(&self.bytes) {
             let Ok(batch) = batch else { return malformed + 1 };
-            let producer_id = batch.attributes().is_transactional().then_some(batch.producer_id());
             let Ok(payload) = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) else {
                 malformed += 1;
                 continue;
             };
+
             for record in batch.records(&payload) {
                 let Ok(record) = record else {
                     malformed += 1;
@@ -68,16 +76,9 @@ impl Records {
                 if Offset(record.offset) < from {
                     continue;
                 }
-                let replayed = match batch.attributes().is_control() {
-                    false => record.key.map(|key| Replayed::Record { key, value: record.value, producer_id }),
-                    true => ControlRecord::parse(&record).filter(|it| it.coordinator_epoch.is_some()).map(|it| {
-                        Replayed::Marker {
-                            producer_id: batch.producer_id(),
-                            is_commit: it.control_type == ControlType::Commit,
-                        }
-                    }),
-                };
-                malformed += usize::from(!replayed.is_some_and(&mut apply));
+                if !Replayed::parse(&batch, &record).is_some_and(&mut apply) {
+                    malformed += 1;
+                }
             }
         }
         malformed
@@ -85,19 +86,15 @@ impl Records {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum LoadStage {
+    /// The next read may start.
     Ready,
     /// A disk read up to offset `end` is in flight.
-    Reading {
-        read: ReadId,
-        end: Offset,
-    },
+    Reading { read: ReadId, end: Offset },
     /// The rest of the log is above the high watermark.
     AwaitingCommit,
     /// A read failed.
-    BackingOff {
-        until: Instant,
-    },
+    BackingOff { until: Instant },
 }
 
 /// A loading partition.
@@ -105,25 +102,39 @@ enum Stage {
 struct Load {
     index: i32,
     log: PartitionId,
+    /// The records below this offset have been replayed.
     next_offset: Offset,
-    stage: Stage,
+    stage: LoadStage,
+}
+
+/// The settings that all loads of one coordinator share.
+#[derive(Clone, Copy, Debug)]
+struct LoadSettings {
+    topic: &'static str,
+    owner: ReadOwner,
+    read_bytes: fn(&BrokerConfig) -> usize,
+}
+
+/// The work that one [`Loader::poll`] may still start.
+struct LoadBudget {
+    bytes_left: usize,
+    reads_in_flight: usize,
 }
 
 /// Progress of the partitions being loaded.
 #[derive(Debug)]
 pub(super) struct Loader {
-    topic: &'static str,
-    read_bytes: fn(&BrokerConfig) -> usize,
+    settings: LoadSettings,
     loads: BTreeMap<i32, Load>,
 }
 
 impl Loader {
-    pub(super) fn new(topic: &'static str, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
-        Self { topic, read_bytes, loads: BTreeMap::new() }
+    pub(super) fn new(topic: &'static str, owner: ReadOwner, read_bytes: fn(&BrokerConfig) -> usize) -> Self {
+        Self { settings: LoadSettings { topic, owner, read_bytes }, loads: BTreeMap::new() }
     }
 
     pub(super) fn begin(&mut self, index: i32, log: PartitionId) {
-        self.loads.insert(index, Load { index, log, next_offset: Offset(0), stage: Stage::Ready });
+        self.loads.insert(index, Load { index, log, next_offset: Offset(0), stage: LoadStage::Ready });
     }
 
     pub(super) fn cancel(&mut self, index: i32) {
@@ -131,7 +142,7 @@ impl Loader {
     }
 
     fn reads_in_flight(&self) -> usize {
-        self.loads.values().filter(|load| matches!(load.stage, Stage::Reading { .. })).count()
+        self.loads.values().filter(|load| matches!(load.stage, LoadStage::Reading { .. })).count()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -139,45 +150,28 @@ impl Loader {
             return None;
         }
         let deadline = |load: &Load| match load.stage {
-            Stage::Ready => Some(Instant::ZERO),
-            Stage::BackingOff { until } => Some(until),
-            Stage::Reading { .. } | Stage::AwaitingCommit => None,
+            LoadStage::Ready => Some(Instant::ZERO),
+            LoadStage::BackingOff { until } => Some(until),
+            LoadStage::Reading { .. } | LoadStage::AwaitingCommit => None,
         };
         self.loads.values().filter_map(deadline).min()
     }
 
+    /// Advances every load as far as the budget of this call allows.
     pub(super) fn poll<C>(&mut self, cx: &mut Context<'_>, events: &mut VecDeque<Event<C>>) {
         if self.loads.is_empty() {
             return;
         }
-        let mut bytes_left = limits::GROUP_LOAD_BYTES_PER_ITERATION;
-        let mut reads = self.reads_in_flight();
+
+        let mut budget =
+            LoadBudget { bytes_left: limits::GROUP_LOAD_BYTES_PER_ITERATION, reads_in_flight: self.reads_in_flight() };
         let mut finished = Vec::new();
         for load in self.loads.values_mut() {
-            match load.stage {
-                Stage::Reading { .. } => continue,
-                Stage::BackingOff { until } if until > cx.now.monotonic => continue,
-                Stage::Ready | Stage::AwaitingCommit | Stage::BackingOff { .. } => load.stage = Stage::Ready,
-            }
-            // The next refresh unassigns a removed log.
-            while load.stage == Stage::Ready && cx.logs.exists(load.log) {
-                let log = cx.logs.partition(load.log);
-                load.next_offset = load.next_offset.max(log.log_start);
-                let end = replica::high_watermark(log);
-                if load.next_offset >= log.log_end {
-                    finished.push(load.index);
-                    break;
-                } else if load.next_offset >= end {
-                    load.stage = Stage::AwaitingCommit;
-                } else if bytes_left == 0 || reads >= limits::GROUP_LOADS_MAX {
-                    break;
-                } else {
-                    let max_bytes = bytes_left.min((self.read_bytes)(cx.config).max(1));
-                    bytes_left = bytes_left.saturating_sub(load.read(self.topic, cx, end, max_bytes, events));
-                    reads += usize::from(matches!(load.stage, Stage::Reading { .. }));
-                }
+            if load.advance(self.settings, cx, &mut budget, events) {
+                finished.push(load.index);
             }
         }
+
         for index in finished {
             self.loads.remove(&index);
             events.push_back(Event::Replayed(index));
@@ -192,48 +186,86 @@ impl Loader {
         events: &mut VecDeque<Event<C>>,
     ) {
         let found = self.loads.values_mut().find_map(|load| match load.stage {
-            Stage::Reading { read, end } if read == completed => Some((load, end)),
+            LoadStage::Reading { read, end } if read == completed => Some((load, end)),
             _ => None,
         });
         let Some((load, end)) = found else { return };
+
         match result {
             Ok(Fetched::Memory(segments)) => load.handle_batches(segments, end, events),
             Ok(Fetched::FileRange(_) | Fetched::WithAborted(..)) => unreachable!("only batches were requested"),
-            Err(error) => load.back_off(self.topic, cx, *error),
+            Err(error) => load.back_off(self.settings.topic, cx, *error),
         }
     }
 }
 
 impl Load {
+    /// Reads until the load has to wait or `budget` is used up. Returns whether the whole log has been read.
+    fn advance<C>(
+        &mut self,
+        settings: LoadSettings,
+        cx: &mut Context<'_>,
+        budget: &mut LoadBudget,
+        events: &mut VecDeque<Event<C>>,
+    ) -> bool {
+        match self.stage {
+            LoadStage::Reading { .. } => return false,
+            LoadStage::BackingOff { until } if until > cx.now.monotonic => return false,
+            LoadStage::Ready | LoadStage::AwaitingCommit | LoadStage::BackingOff { .. } => {
+                self.stage = LoadStage::Ready
+            }
+        }
+
+        // The next refresh unassigns a removed log.
+        while self.stage == LoadStage::Ready && cx.partitions.exists(self.log) {
+            let Offsets { log_start, high_watermark, log_end } = cx.partitions.replica(self.log).offsets();
+            self.next_offset = self.next_offset.max(log_start);
+            if self.next_offset >= log_end {
+                return true;
+            }
+            if self.next_offset >= high_watermark {
+                // The previous leader may have acknowledged these records, so the state is incomplete without them.
+                self.stage = LoadStage::AwaitingCommit;
+                break;
+            }
+            if budget.bytes_left == 0 || budget.reads_in_flight >= limits::GROUP_LOADS_MAX {
+                break;
+            }
+
+            let max_bytes = budget.bytes_left.min((settings.read_bytes)(cx.config).max(1));
+            let bytes = self.read(settings, cx, high_watermark, max_bytes, events);
+            budget.bytes_left = budget.bytes_left.saturating_sub(bytes);
+            if matches!(self.stage, LoadStage::Reading { .. }) {
+                budget.reads_in_flight += 1;
+            }
+        }
+        false
+    }
+
     /// Reads the next batches below `end`. Returns the bytes read synchronously.
     fn read<C>(
         &mut self,
-        topic: &str,
+        LoadSettings { topic, owner, .. }: LoadSettings,
         cx: &mut Context<'_>,
         end: Offset,
         max_bytes: usize,
         events: &mut VecDeque<Event<C>>,
     ) -> usize {
-        let request = ReadRequest {
-            from: self.next_offset,
-            end,
-            max_bytes,
-            min_one_batch: true,
-            zero_copy: false,
-            is_follower: false,
-        };
-        match cx.logs.read(self.log, request, cx.actions) {
+        let request =
+            ReadRequest { from: self.next_offset, end, max_bytes, min_one_batch: true, zero_copy: false, owner };
+        match cx.partitions.read(self.log, request, cx.actions) {
             Read::Records { segments, bytes } => {
                 self.handle_batches(&segments, end, events);
                 return bytes;
             }
-            Read::Pending(read) => self.stage = Stage::Reading { read, end },
+            Read::Pending(read) => self.stage = LoadStage::Reading { read, end },
             Read::OutOfRange => self.back_off(topic, cx, ErrorCode::OFFSET_OUT_OF_RANGE),
             Read::Failed(error) => self.back_off(topic, cx, error),
         }
         0
     }
 
+    /// Passes on the result of a read that was bounded by `end`.
     fn handle_batches<C>(&mut self, segments: &[Bytes], end: Offset, events: &mut VecDeque<Event<C>>) {
         let bytes = match segments {
             [one] => one.clone(),
@@ -241,14 +273,15 @@ impl Load {
         };
         let last = record_batch::batches(&bytes).map_while(Result::ok).last();
         let from = self.next_offset;
+
         // An empty result means that compaction left no batch below `end`.
         self.next_offset = last.map_or(end, |batch| Offset(batch.next_offset()));
-        self.stage = Stage::Ready;
+        self.stage = LoadStage::Ready;
         events.push_back(Event::Replay(self.index, Records { bytes, from }));
     }
 
     fn back_off(&mut self, topic: &str, cx: &mut Context<'_>, error: ErrorCode) {
         cx.log(LogLevel::Error, format!("failed to load {topic}-{}, retrying: {error}", self.index));
-        self.stage = Stage::BackingOff { until: cx.now.monotonic.saturating_add(RETRY_DELAY) };
+        self.stage = LoadStage::BackingOff { until: cx.now.monotonic.saturating_add(RETRY_DELAY) };
     }
 }

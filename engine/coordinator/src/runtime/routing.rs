@@ -1,7 +1,7 @@
 //! Maps a coordinator key, such as a group id, to its partition of an internal topic and the owning shard.
 
 use corelog_base::types::ShardId;
-use corelog_metadata::ids::PartitionIndex;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_partition::transactions::partition_of;
 use corelog_wire::error_code::ErrorCode;
 
@@ -18,19 +18,20 @@ pub(crate) enum Route {
     Unavailable(ErrorCode),
 }
 
+/// Locates the coordinator of `key`, which is the leader of the key's partition of `topic`.
 pub(crate) fn route(cx: &Context<'_>, topic: &str, key: &str) -> Route {
     let unavailable = Route::Unavailable(ErrorCode::NOT_COORDINATOR);
     let Some(topic) = cx.metadata.image().topic_by_name(topic) else { return unavailable };
     let Ok(count) = i32::try_from(topic.partitions().len()) else { return unavailable };
     let index = partition_of(key, count);
-    match topic.partition(PartitionIndex(index)) {
-        Some(assignment) if assignment.leader.is_some_and(|id| id.0 == cx.config.node_id) => {}
-        _ => return unavailable,
+
+    let leader = topic.partition(PartitionIndex(index)).and_then(|assignment| assignment.leader);
+    if leader != Some(BrokerId(cx.config.node_id)) {
+        return unavailable;
     }
-    match cx.topology.owner(topic.id(), index) {
-        owner if owner == cx.topology.shard_id => Route::Local(index),
-        owner => Route::OtherShard(owner),
-    }
+
+    let owner = cx.topology.owner(topic.id(), index);
+    if owner == cx.topology.shard_id { Route::Local(index) } else { Route::OtherShard(owner) }
 }
 
 #[cfg(test)]

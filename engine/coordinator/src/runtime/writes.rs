@@ -1,15 +1,14 @@
 //! Coordinator write path: batches changes, appends them and tracks them until they are committed.
 //!
 //! Changes from one iteration are batched per partition; a change set is never split. Batches wait in a bounded queue
-//! while the log store has no capacity, and then per partition for the high watermark.
+//! while there is no log capacity, and then per partition for the high watermark.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::types::{Instant, ProducerEpoch, RequestId};
-use corelog_partition::replica::{Commit, CommitPoint};
-use corelog_storage::{MARKER_BYTES, Marker, PartitionId};
+use corelog_partition::{Commit, CommitPoint, MARKER_BYTES, Marker, PartitionId, WriteKind};
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{self, BatchBuilder, NO_SEQUENCE, RecordBatch, Validated};
@@ -39,6 +38,7 @@ impl NewRecord {
 /// The way in which a change set is appended. Only sets of the same kind share a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchKind {
+    /// An ordinary write, which fails on a full disk.
     Plain,
     /// Ends an open transaction, so it is accepted even if the disk is full.
     Reserved,
@@ -70,6 +70,7 @@ impl<C> ChangeSet<C> {
         Self { kind, records: Vec::new(), changes: Vec::new(), bytes: 0 }
     }
 
+    /// Returns a set that writes only a transaction marker.
     pub(crate) fn marker(marker: Marker, change: C) -> Self {
         Self { changes: [change].into(), ..Self::new(BatchKind::Marker(marker)) }
     }
@@ -87,20 +88,56 @@ impl<C> ChangeSet<C> {
         &self.changes
     }
 
+    /// Adds a change that consists of one record.
     pub(crate) fn push(&mut self, record: NewRecord, change: C) {
         self.push_all([record], change);
     }
 
     /// Adds a change that consists of several records.
     pub(crate) fn push_all(&mut self, records: impl IntoIterator<Item = NewRecord>, change: C) {
-        self.records.extend(records.into_iter().inspect(|record| self.bytes += record.size_max()));
+        let first_new = self.records.len();
+        self.records.extend(records);
+        self.bytes += self.records[first_new..].iter().map(NewRecord::size_max).sum::<usize>();
         self.changes.push(change);
     }
+
+    /// Returns whether the set, or any of its records, is too large to be written.
+    fn exceeds(&self, limits: SizeLimits, now_ms: i64) -> bool {
+        if self.bytes + record_batch::HEADER_LEN <= limits.batch_bytes {
+            return false;
+        }
+        batch_exceeds(&self.records, limits.set_bytes, now_ms)
+            || self.records.chunks(1).any(|record| batch_exceeds(record, limits.batch_bytes, now_ms))
+    }
+}
+
+/// Returns whether a batch of `records` is larger than `bytes_max`. Encodes it only if the upper bound is.
+fn batch_exceeds(records: &[NewRecord], bytes_max: usize, now_ms: i64) -> bool {
+    let upper_bound = records.iter().map(NewRecord::size_max).sum::<usize>() + record_batch::HEADER_LEN;
+    if upper_bound <= bytes_max {
+        return false;
+    }
+
+    let mut builder = BatchBuilder::new();
+    for record in records {
+        builder.append(&record.timestamped(now_ms));
+    }
+    builder.uncompressed_size() > bytes_max
+}
+
+/// The size limits of a partition, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SizeLimits {
+    /// For a batch of one record, and for a batch of several change sets.
+    pub(super) batch_bytes: usize,
+    /// For a batch of one change set.
+    pub(super) set_bytes: usize,
 }
 
 /// A request waiting for the result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
+    /// The delayed request.
     pub request: RequestId,
     /// Index of the item within the request.
     pub entry: usize,
@@ -124,6 +161,16 @@ struct Unwritten<C> {
 }
 
 impl<C> Unwritten<C> {
+    fn new(partition: i32, log: PartitionId, kind: BatchKind) -> Self {
+        let builder = match kind {
+            BatchKind::Transactional(id, epoch) => {
+                BatchBuilder::new().producer(id, epoch.0, NO_SEQUENCE).transactional(true)
+            }
+            BatchKind::Plain | BatchKind::Reserved | BatchKind::Preferred | BatchKind::Marker(_) => BatchBuilder::new(),
+        };
+        Self { log, kind, builder, write: Write { partition, changes: Vec::new(), waiters: Vec::new() } }
+    }
+
     fn bytes(&self) -> usize {
         if matches!(self.kind, BatchKind::Marker(_)) { MARKER_BYTES } else { self.builder.uncompressed_size() }
     }
@@ -162,8 +209,7 @@ impl<C> Default for WriteQueue<C> {
 }
 
 impl<C> WriteQueue<C> {
-    /// Queues a change set. Fails if too much is pending, or if it exceeds its size limit: `size_max` for each record as
-    /// a batch of its own, and `set_max` for all together.
+    /// Queues a change set. Fails if it exceeds `size_limits`, or if too much is pending.
     pub(super) fn add(
         &mut self,
         partition: i32,
@@ -171,53 +217,43 @@ impl<C> WriteQueue<C> {
         set: ChangeSet<C>,
         waiter: Option<Waiter>,
         now_ms: i64,
-        (size_max, set_max): (usize, usize),
+        size_limits: SizeLimits,
     ) -> Result<(), ErrorCode> {
-        let exceeds = |records: &[NewRecord], max: usize| {
-            records.iter().map(NewRecord::size_max).sum::<usize>() + record_batch::HEADER_LEN > max && {
-                let mut alone = BatchBuilder::new();
-                records.iter().for_each(|record| alone.append(&record.timestamped(now_ms)));
-                alone.uncompressed_size() > max
-            }
-        };
-        let is_too_large = || exceeds(&set.records, set_max) || set.records.chunks(1).any(|one| exceeds(one, size_max));
-        if set.bytes + record_batch::HEADER_LEN > size_max && is_too_large() {
+        if set.exceeds(size_limits, now_ms) {
             // Kafka's error for an oversized coordinator batch.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
+
+        // An empty queue takes a set of any size, which could otherwise never be written.
+        let is_queue_full =
+            self.unwritten_bytes > 0 && self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX;
         let is_lagging =
             self.uncommitted.get(&partition).is_some_and(|it| it.bytes >= limits::UNCOMMITTED_GROUP_BYTES_MAX);
-        if is_lagging
-            || self.unwritten_bytes > 0 && self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX
-        {
+        if is_lagging || is_queue_full {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
+
         let batches = self.unwritten.entry(partition).or_default();
-        let size_max = size_max.min(limits::GROUP_BATCH_BYTES);
-        let has_room = |batch: &Unwritten<C>| batch.kind == set.kind && batch.bytes() + set.bytes <= size_max;
+        let bytes_max = size_limits.batch_bytes.min(limits::GROUP_BATCH_BYTES);
+        let has_room = |batch: &Unwritten<C>| batch.kind == set.kind && batch.bytes() + set.bytes <= bytes_max;
         if matches!(set.kind, BatchKind::Marker(_)) || !batches.back().is_some_and(has_room) {
-            let builder = match set.kind {
-                BatchKind::Transactional(id, epoch) => {
-                    BatchBuilder::new().producer(id, epoch.0, NO_SEQUENCE).transactional(true)
-                }
-                BatchKind::Plain | BatchKind::Reserved | BatchKind::Preferred | BatchKind::Marker(_) => {
-                    BatchBuilder::new()
-                }
-            };
-            let write = Write { partition, changes: Vec::new(), waiters: Vec::new() };
-            let batch = Unwritten { log, kind: set.kind, builder, write };
+            let batch = Unwritten::new(partition, log, set.kind);
             self.unwritten_bytes += batch.bytes();
             batches.push_back(batch);
         }
+
         let batch = batches.back_mut().expect("pushed above");
         let before = batch.bytes();
-        set.records.iter().for_each(|record| batch.builder.append(&record.timestamped(now_ms)));
+        for record in &set.records {
+            batch.builder.append(&record.timestamped(now_ms));
+        }
         self.unwritten_bytes += batch.bytes() - before;
         batch.write.changes.extend(set.changes);
         batch.write.waiters.extend(waiter);
         Ok(())
     }
 
+    /// Appends the queued batches, by partition, until the log capacity is used up.
     pub(super) fn flush(&mut self, cx: &mut Context<'_>, deadline: Instant, events: &mut VecDeque<Event<C>>) {
         while let Some(mut entry) = self.unwritten.first_entry() {
             let Some(batch) = entry.get().front() else {
@@ -225,9 +261,10 @@ impl<C> WriteQueue<C> {
                 continue;
             };
             let bytes = batch.bytes();
-            if !cx.logs.has_capacity(bytes) {
+            if !cx.partitions.has_capacity(bytes) {
                 break;
             }
+
             let Unwritten { log, kind, builder, write } = entry.get_mut().pop_front().expect("checked above");
             self.unwritten_bytes -= bytes;
             match append(cx, log, kind, builder) {
@@ -245,8 +282,7 @@ impl<C> WriteQueue<C> {
     /// Reports the committed writes. Those of a lost partition remain until [`Self::cancel`].
     pub(super) fn poll_committed(&mut self, cx: &Context<'_>, events: &mut VecDeque<Event<C>>) {
         self.uncommitted.retain(|_, uncommitted| {
-            let is_committed =
-                |it: &mut Appended<C>| matches!(cx.replicas.commit_status(cx.logs, it.point), Commit::Committed);
+            let is_committed = |it: &mut Appended<C>| cx.partitions.commit_status(it.point) == Commit::Committed;
             while let Some(batch) = uncommitted.batches.pop_front_if(is_committed) {
                 uncommitted.bytes -= batch.bytes;
                 uncommitted.overdue = uncommitted.overdue.saturating_sub(1);
@@ -256,12 +292,17 @@ impl<C> WriteQueue<C> {
         });
     }
 
+    /// Returns the next write that is uncommitted at its deadline and has not been returned before.
     pub(super) fn poll_overdue(&mut self, now: Instant) -> Option<&Write<C>> {
-        self.uncommitted.values_mut().find_map(|Uncommitted { batches, overdue, .. }| {
-            let batch = batches.get(*overdue).filter(|batch| batch.deadline <= now)?;
-            *overdue += 1;
-            Some(&batch.write)
-        })
+        for uncommitted in self.uncommitted.values_mut() {
+            if let Some(batch) = uncommitted.batches.get(uncommitted.overdue)
+                && batch.deadline <= now
+            {
+                uncommitted.overdue += 1;
+                return Some(&batch.write);
+            }
+        }
+        None
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -270,8 +311,10 @@ impl<C> WriteQueue<C> {
 
     /// Discards all writes of a partition and returns their waiters.
     pub(super) fn cancel(&mut self, partition: i32) -> Vec<Waiter> {
-        let appended = self.uncommitted.remove(&partition).into_iter().flat_map(|it| it.batches);
-        let mut waiters: Vec<_> = appended.flat_map(|batch| batch.write.waiters).collect();
+        let mut waiters = Vec::new();
+        if let Some(uncommitted) = self.uncommitted.remove(&partition) {
+            waiters.extend(uncommitted.batches.into_iter().flat_map(|batch| batch.write.waiters));
+        }
         for batch in self.unwritten.remove(&partition).unwrap_or_default() {
             self.unwritten_bytes -= batch.bytes();
             waiters.extend(batch.write.waiters);
@@ -286,9 +329,15 @@ impl<C> WriteQueue<C> {
     }
 
     pub(super) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
-        let unwritten = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut).map(|it| &mut it.write);
-        let appended = self.uncommitted.get_mut(&partition).and_then(|it| it.batches.back_mut());
-        unwritten.or(appended.map(|it| &mut it.write)).map(|write| write.waiters.push(waiter)).is_some()
+        // Batches commit in order, so it is enough to wait for the newest.
+        if let Some(batch) = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut) {
+            batch.write.waiters.push(waiter);
+        } else if let Some(batch) = self.uncommitted.get_mut(&partition).and_then(|it| it.batches.back_mut()) {
+            batch.write.waiters.push(waiter);
+        } else {
+            return false;
+        }
+        true
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -296,38 +345,35 @@ impl<C> WriteQueue<C> {
     }
 }
 
+/// Appends a batch or a marker. The error is the code for the client.
 fn append(
     cx: &mut Context<'_>,
     log: PartitionId,
     kind: BatchKind,
     builder: BatchBuilder,
 ) -> Result<CommitPoint, ErrorCode> {
-    if !cx.logs.exists(log) || !cx.replicas.is_leader(log) {
+    if !cx.partitions.exists(log) {
         return Err(ErrorCode::NOT_COORDINATOR);
     }
-    if !cx.replicas.has_min_isr(log) {
-        return Err(client_error(ErrorCode::NOT_ENOUGH_REPLICAS));
-    }
-    if let BatchKind::Marker(marker) = kind {
-        cx.logs.append_marker(cx.now, log, marker).map_err(|rejected| rejected.code())?;
-        return Ok(CommitPoint::log_end(cx.logs, log));
-    }
-    let bytes = builder.build();
-    let (batch, _) = RecordBatch::split_from(&bytes).expect("builder produces a valid batch");
-    let validated = validated(&batch);
-    let is_reserved =
-        kind == BatchKind::Reserved || kind == BatchKind::Preferred && cx.logs.has_buffer_space(batch.size());
-    if !is_reserved && cx.replicas.lacks_follower_space(log) {
-        return Err(client_error(ErrorCode::KAFKA_STORAGE_ERROR));
-    }
-    let appended = match is_reserved {
-        true => cx.logs.append_reserved(cx.now, log, &batch, &validated),
-        false => cx.logs.append(cx.now, log, &batch, &validated),
+    let mut leader = cx.partitions.leader(log).ok_or(ErrorCode::NOT_COORDINATOR)?;
+
+    let write_kind = match kind {
+        BatchKind::Plain | BatchKind::Transactional(..) => WriteKind::Coordinator,
+        BatchKind::Reserved => WriteKind::Reserved,
+        BatchKind::Preferred => WriteKind::Preferred { bytes: builder.uncompressed_size() },
+        BatchKind::Marker(_) => WriteKind::Marker,
     };
-    match appended {
-        Ok(_) => Ok(CommitPoint::log_end(cx.logs, log)),
-        Err(rejected) => Err(client_error(rejected.code())),
+    let admitted = leader.admit(cx.now.monotonic, write_kind).map_err(|error| client_error(error.code()))?;
+
+    if let BatchKind::Marker(marker) = kind {
+        // The sender is a transaction coordinator, which needs the log's own code.
+        leader.append_marker(cx.now, admitted, marker).map_err(|error| error.code())?;
+    } else {
+        let bytes = builder.build();
+        let (batch, _) = RecordBatch::split_from(&bytes).expect("builder produces a valid batch");
+        leader.append(cx.now, admitted, &batch, &validated(&batch)).map_err(|error| client_error(error.code()))?;
     }
+    Ok(leader.commit_point())
 }
 
 /// Describes an uncompressed batch that a broker built.

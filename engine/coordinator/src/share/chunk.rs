@@ -6,7 +6,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::types::Offset;
-use corelog_storage::{AbortedTransaction, Slices};
+use corelog_partition::{AbortedTransaction, Slices};
 use corelog_wire::record_batch::{BatchSpan, HEADER_LEN};
 
 /// A batch of a chunk, with the offsets `first..end`.

@@ -23,7 +23,7 @@ use corelog_base::types::{Instant, Micros, Offset};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::rpc::{CallOutput, CallTicket};
 use corelog_partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
-use corelog_storage::{Fetched, PartitionId, ReadId};
+use corelog_partition::{Fetched, PartitionId, ReadId, ReadOwner};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
@@ -88,7 +88,9 @@ pub struct ShareCoordinator {
 impl ShareCoordinator {
     pub fn new() -> Self {
         Self {
-            runtime: Runtime::new(SHARE_STATE_TOPIC, |config| config.share.load_buffer_bytes),
+            runtime: Runtime::new(SHARE_STATE_TOPIC, ReadOwner::ShareCoordinator, |config| {
+                config.share.load_buffer_bytes
+            }),
             partitions: BTreeMap::new(),
             memory: 0,
             next_pruning: None,
@@ -197,7 +199,8 @@ impl ShareCoordinator {
     fn sweep(&mut self, cx: &mut Context<'_>, index: i32, is_pruning: bool) {
         let partition = self.partitions.get_mut(&index).expect("listed by the caller");
         let Some(log) = self.runtime.log(cx, index).filter(|_| partition.is_loaded) else { return };
-        let (start, end) = (cx.logs.log_start_offset(log), cx.logs.log_end_offset(log));
+        let (start, end) =
+            (cx.partitions.replica(log).offsets().log_start, cx.partitions.replica(log).offsets().log_end);
         let prune_to = (is_pruning && end - start > 2 * partition.entries.len() as i64).then_some(end);
         if partition.sweep.is_none() && (core::mem::take(&mut partition.needs_sweep) || prune_to.is_some()) {
             partition.sweep = Some(Sweep { cursor: Some(Bound::Unbounded), unwritten: 0, prune_to });
@@ -205,7 +208,7 @@ impl ShareCoordinator {
         let Some(sweep) = partition.sweep.as_mut().filter(|sweep| sweep.unwritten == 0) else { return };
         let Some(cursor) = sweep.cursor.take() else {
             // If the journal is full, the next sweep deletes the records.
-            let _ = sweep.prune_to.and_then(|offset| cx.logs.try_begin_log_start(log, offset));
+            let _ = sweep.prune_to.and_then(|offset| Some(cx.partitions.leader(log)?.delete_before(offset)));
             partition.sweep = None;
             self.is_sweeping |= partition.needs_sweep;
             return;

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::types::Offset;
-use corelog_storage::PartitionId;
+use corelog_partition::PartitionId;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
@@ -70,8 +70,8 @@ pub(super) fn build(
     let records = batch.iter().zip(&payload).flat_map(|(batch, payload)| batch.records(payload));
     let mut records = records.map_while(Result::ok).skip_while(|record| record.offset < letters.first.0).peekable();
 
-    let log = cx.logs.partition(log);
-    let (partition, deliveries) = (log.index.to_string(), letters.deliveries.to_string());
+    let log = cx.partitions.replica(log);
+    let (partition, deliveries) = (log.index().to_string(), letters.deliveries.to_string());
     let message = match letters.is_rejected {
         true => "Offset rejected by client.",
         false => "Offset delivery count exceeded the threshold.",
@@ -80,14 +80,14 @@ pub(super) fn build(
     for offset in letters.first.0..letters.end.0 {
         let (key, value) = records.next_if(|it| it.offset == offset).map_or((None, None), |it| (it.key, it.value));
         let contents = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-        let size = builder.uncompressed_size() + RECORD_OVERHEAD + log.topic.len() + group.len() + contents;
+        let size = builder.uncompressed_size() + RECORD_OVERHEAD + log.topic().len() + group.len() + contents;
         if builder.record_count() > 0 && size > destination.batch_bytes_max.min(BATCH_BYTES) {
             return (builder.build(), Offset(offset));
         }
         let (key, value) = if size <= destination.batch_bytes_max { (key, value) } else { (None, None) };
         let offset = offset.to_string();
         let headers = [
-            ("__dlq.errors.topic", &*log.topic),
+            ("__dlq.errors.topic", log.topic()),
             ("__dlq.errors.partition", &partition),
             ("__dlq.errors.offset", &offset),
             ("__dlq.errors.group", group),

@@ -18,10 +18,9 @@ use corelog_base::config::ShareOffsetReset;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset, RequestId};
-use corelog_partition::replica;
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner};
 use corelog_partition::share_state::{ShareState, StateKey, StateOperation};
-use corelog_storage::{FoundOffset, Lookup, ReadId, TimestampTarget};
+use corelog_partition::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::api::share_fetch::AcquiredRecords;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -100,12 +99,12 @@ pub(super) struct SharePartition {
 
 impl SharePartition {
     pub(super) fn new(cx: &Context<'_>, key: Key) -> Self {
-        let (log, settings) = (cx.logs.partition(key.0), Settings::of(cx, &key.1));
+        let (log, settings) = (cx.partitions.replica(key.0), Settings::of(cx, &key.1));
         Self {
-            state_key: StateKey::new(&key.1, log.topic_id, log.index),
+            state_key: StateKey::new(&key.1, log.topic_id(), log.index()),
             key,
             coordinator: None,
-            leader_epoch: log.leader_epoch.0,
+            leader_epoch: log.leader_epoch().0,
             state_epoch: 0,
             window: Window::new(Offset(0), &[], cx.now.monotonic, &settings),
             settings,
@@ -147,13 +146,12 @@ impl SharePartition {
             self.coordinator = None;
         }
         if matches!(self.stage, Stage::Active(_)) {
-            self.window.handle_log_start(cx.logs.log_start_offset(self.key.0));
+            self.window.handle_log_start(cx.partitions.replica(self.key.0).offsets().log_start);
         }
     }
 
     fn readable_end(&self, cx: &Context<'_>) -> Offset {
-        let log = cx.logs.partition(self.key.0);
-        if self.settings.is_read_committed { replica::last_stable_offset(log) } else { replica::high_watermark(log) }
+        cx.partitions.replica(self.key.0).readable_end(self.settings.is_read_committed)
     }
 
     /// Returns the offsets that can be acquired now, if they amount to `min_bytes`.
@@ -165,8 +163,9 @@ impl SharePartition {
             return None;
         }
         let end = self.readable_end(cx);
-        let has_enough =
-            |run: &Run| min_bytes <= 1 || cx.logs.partition(self.key.0).available_bytes(run.first, end) >= min_bytes;
+        let has_enough = |run: &Run| {
+            min_bytes <= 1 || cx.partitions.replica(self.key.0).available_bytes(run.first, end) >= min_bytes
+        };
         self.window.next_run(end, &self.settings).filter(has_enough)
     }
 
@@ -228,7 +227,7 @@ impl SharePartition {
             }
             last_chunk = Some(chunk);
         }
-        acquisition.needs_confirmation = !acquisition.ranges.is_empty() && cx.replicas.is_clustered();
+        acquisition.needs_confirmation = !acquisition.ranges.is_empty() && cx.partitions.is_clustered();
         if acquisition.needs_confirmation {
             self.window.raise_version();
             self.confirm(cx, request, entry, Write::Acquisition);
@@ -418,12 +417,12 @@ impl SharePartition {
     fn reset(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
         let log = self.key.0;
         let found = match self.settings.offset_reset {
-            ShareOffsetReset::Earliest => Some(Some(cx.logs.log_start_offset(log))),
-            _ if cx.replicas.is_high_watermark_stale(cx.logs, log) => None,
+            ShareOffsetReset::Earliest => Some(Some(cx.partitions.replica(log).offsets().log_start)),
+            _ if cx.partitions.replica(log).is_high_watermark_stale() => None,
             ShareOffsetReset::Latest => Some(None),
             ShareOffsetReset::ByDuration(ms) => {
                 let target = TimestampTarget::At(cx.now.wall_ms.saturating_sub(ms).max(0));
-                match replica::lookup_timestamp(cx.logs, log, target, cx.actions) {
+                match cx.partitions.lookup_timestamp(log, ReadOwner::SharePartition, target, cx.actions) {
                     Lookup::Done(found) => Some(found.map(|found| found.offset)),
                     Lookup::Failed(_) => None,
                     Lookup::Pending(read) => {
@@ -470,7 +469,7 @@ impl SharePartition {
                 return self.window.finish_dead_letters(letters.first, letters.end);
             }
         };
-        let (log_start, mut source) = (cx.logs.log_start_offset(self.key.0), None);
+        let (log_start, mut source) = (cx.partitions.replica(self.key.0).offsets().log_start, None);
         if letters.first < log_start {
             letters.end = letters.end.min(log_start);
         } else if self.settings.copies_dead_letters {

@@ -7,7 +7,7 @@ use alloc::sync::Arc;
 use core::ops::Range;
 
 use corelog_base::types::Offset;
-use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
+use corelog_partition::{Fetched, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_wire::error_code::ErrorCode;
 
 use super::chunk::Chunk;
@@ -52,15 +52,22 @@ impl Reader {
             return Ok(None);
         }
         self.read_ahead = None;
-        let (end, max_bytes) = match cx.logs.partition(log).cached_batch_end(wanted.first, wanted.soft_end - 1) {
+        let (end, max_bytes) = match cx.partitions.replica(log).cached_batch_end(wanted.first, wanted.soft_end - 1) {
             Some(end) => (end.min(wanted.readable_end), wanted.max_bytes),
             None => (wanted.readable_end, wanted.read_ahead_bytes),
         };
         let from = wanted.first;
-        let request = ReadRequest { from, end, max_bytes, min_one_batch: true, zero_copy: false, is_follower: false };
+        let request = ReadRequest {
+            from,
+            end,
+            max_bytes,
+            min_one_batch: true,
+            zero_copy: false,
+            owner: ReadOwner::SharePartition,
+        };
         let (read, aborted) = match wanted.is_read_committed {
-            true => cx.logs.read_committed(log, request, cx.actions),
-            false => (cx.logs.read(log, request, cx.actions), [].into()),
+            true => cx.partitions.read_committed(log, request, cx.actions),
+            false => (cx.partitions.read(log, request, cx.actions), [].into()),
         };
         match read {
             Read::Records { segments, .. } => {

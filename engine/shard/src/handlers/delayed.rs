@@ -18,7 +18,7 @@ use corelog_coordinator::transaction::Outcome;
 use corelog_metadata::controller::Rejection;
 use corelog_metadata::quorum::ProposalId;
 use corelog_partition::rpc::CallOutput;
-use corelog_storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
+use corelog_partition::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
 use corelog_wire::error_code::ErrorCode;
 
 use super::response::Frame;

@@ -18,7 +18,7 @@ use corelog_coordinator::share;
 use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
-use super::records::fetch::sub_fetch::SubFetch;
+use super::records::fetch::sub_request::SubFetch;
 use super::services::ClientInfo;
 use super::topics::streams_topics::StreamsTopics;
 use super::{Request, RequestError, SubResponse};

@@ -145,7 +145,7 @@ impl Services {
         self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
         if !cx.topology.is_metadata_shard() {
             self.outbox.send(METADATA_SHARD, ShardMessage::CreateShareStateTopic, cx.actions);
-        } else if !cx.logs.is_stopping() {
+        } else if !cx.partitions.is_stopping() {
             // After a failure, the next heartbeat asks again.
             let _ = self.topic_creator.create_internal_topic(cx, SHARE_STATE_TOPIC);
         }

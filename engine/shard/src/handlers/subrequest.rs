@@ -10,7 +10,7 @@ use core::ops::Range;
 use corelog_base::types::ShardId;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{PartitionAssignment, TopicImage};
-use corelog_storage::PartitionId;
+use corelog_partition::PartitionId;
 
 use crate::context::Context;
 
@@ -29,7 +29,7 @@ pub(crate) enum Location {
 #[inline]
 pub(crate) fn locate_partition(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
     let is_leader = assignment.leader == Some(BrokerId(cx.config.node_id));
-    locate(cx, topic, assignment, is_leader, |id| cx.replicas.is_leader(id))
+    locate(cx, topic, assignment, is_leader, |id| cx.partitions.is_leader(id))
 }
 
 /// Locates a replica that has every committed record: the leader, or a member of the ISR or ELR (KIP-392).
@@ -37,7 +37,7 @@ pub(crate) fn locate_partition(cx: &Context<'_>, topic: &TopicImage, assignment:
 pub(crate) fn locate_replica(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> Location {
     let node = BrokerId(cx.config.node_id);
     let is_complete = assignment.isr.contains(&node) || assignment.elr.contains(&node);
-    locate(cx, topic, assignment, is_complete, |id| cx.replicas.is_online(id))
+    locate(cx, topic, assignment, is_complete, |id| cx.partitions.is_online(id))
 }
 
 /// Locates this node's replica, whatever its role and progress.
@@ -54,7 +54,7 @@ fn locate(
     is_usable: impl Fn(PartitionId) -> bool,
 ) -> Location {
     let index = assignment.index.0;
-    match cx.logs.find(topic.id(), index) {
+    match cx.partitions.find(topic.id(), index) {
         _ if !is_on_this_node => Location::NotLeader,
         Some(id) if is_usable(id) => Location::Local(id),
         _ if cx.topology.owns(topic.id(), index) => Location::NotLeader,

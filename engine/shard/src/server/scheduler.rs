@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, RequestId};
-use corelog_partition::transactions::Verdict;
+use corelog_partition::transaction_writes::Verdict;
 
 use super::connection::Connection;
 use super::connections::Connections;
@@ -95,7 +95,7 @@ impl Scheduler {
             self.blocked_on_forwarding.extend(connection.enqueue().then_some(id));
             return false;
         }
-        let is_admitted = (was_first || self.blocked_producers.is_empty()) && cx.logs.can_accept(0);
+        let is_admitted = (was_first || self.blocked_producers.is_empty()) && cx.partitions.can_accept(0);
         if !is_admitted && connection.enqueue() {
             match was_first {
                 true => self.blocked_producers.push_front(Source::Connection(id)),
@@ -123,7 +123,7 @@ impl Scheduler {
     /// Returns a request from another shard if it may be dispatched, and queues it otherwise.
     pub(super) fn admit_subrequest(&mut self, cx: &mut Context<'_>, request: Request) -> Option<Request> {
         let appends_records = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.appends_records);
-        if !appends_records || self.blocked_producers.is_empty() && cx.logs.can_accept(0) {
+        if !appends_records || self.blocked_producers.is_empty() && cx.partitions.can_accept(0) {
             return Some(request);
         }
         let source = Source::SubRequest(request.id);
@@ -221,13 +221,13 @@ impl Scheduler {
             let source = *self.blocked_producers.front()?;
             if let Some((_, produce)) = self.suspended.get(&source) {
                 let next_bytes = produce.as_ref().map_or(0, |produce| produce.next_bytes);
-                return cx.logs.can_accept(next_bytes).then_some(Task::Resume(source));
+                return cx.partitions.can_accept(next_bytes).then_some(Task::Resume(source));
             }
             if let Source::Connection(id) = source
                 && let Some(connection) = connections.get(id)
             {
                 if connection.next_frame().is_some() {
-                    return cx.logs.can_accept(0).then_some(Task::Dispatch(id));
+                    return cx.partitions.can_accept(0).then_some(Task::Dispatch(id));
                 }
                 connection.dequeue();
             }

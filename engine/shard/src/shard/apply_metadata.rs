@@ -15,16 +15,17 @@ use corelog_metadata::{
     ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, PartitionAssignment, QuotaName,
     TopicImage,
 };
-use corelog_partition::replica::ReplicaContext;
+use corelog_partition::context::ReplicaContext;
 use corelog_partition::replica_manager::Replicas;
+use corelog_storage::LogStore;
 
 use super::Shard;
-use crate::security::Authorizer;
 
 /// Stored as set, even if it exceeds the limit that the broker enforces.
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
 impl Shard {
+    /// Applies the result of a metadata entry to this shard. Returns the outcome for the entry's proposer.
     pub(super) fn apply_metadata(
         &mut self,
         now: Now,
@@ -39,16 +40,19 @@ impl Shard {
             Err(error) => Err(Rejection::from(error)),
         };
         self.logs.set_metadata_offset(self.metadata.image().offset().0);
+
         let (server, _, mut env) = self.split(now, actions);
         super::announce_role_changes(server, &mut env);
         outcome
     }
 
+    /// Borrows the replicas together with the state that they operate on.
     fn replication<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Replicas, ReplicaContext<'a>) {
         let Self { topology, logs, replicas, metadata, config, .. } = self;
         (replicas, ReplicaContext::new(now, *topology, logs, metadata, config, actions))
     }
 
+    /// Makes the logs and roles of some partitions match their assignments.
     fn reconcile<'p>(
         &mut self,
         now: Now,
@@ -57,29 +61,25 @@ impl Shard {
         actions: &mut Vec<Action>,
     ) {
         let (replicas, mut cx) = self.replication(now, actions);
-        partitions.into_iter().for_each(|partition| replicas.reconcile(&mut cx, topic, partition));
+        for partition in partitions {
+            replicas.reconcile(&mut cx, topic, partition);
+        }
     }
 
     fn apply_delta(&mut self, now: Now, delta: &MetadataDelta, actions: &mut Vec<Action>) {
-        let (mut broker_changed, mut affects_all_replicas) = (false, false);
+        // Every shard applies each change, so only one of them warns about it.
+        let should_warn = self.topology.is_metadata_shard();
+        let mut broker_changed = false;
+        let mut affects_all_replicas = false;
         for change in &delta.changes {
             match change {
-                MetadataChange::TopicDeleted(topic) => {
-                    for partition in topic.partitions() {
-                        if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
-                            self.services.shares.unload_log(id);
-                            let (replicas, mut cx) = self.replication(now, actions);
-                            replicas.remove(&mut cx, id);
-                        }
-                    }
-                    self.services.coordinator.topic_deleted(topic);
-                    self.services.share_coordinator.handle_topic_deleted();
-                    self.services.share_topics.remove(&topic.id());
-                }
+                MetadataChange::TopicDeleted(topic) => self.remove_topic(now, topic, actions),
                 MetadataChange::TopicCreated(topic) => {
                     self.services.coordinator.topic_created();
                     let config = topic_config(&self.config, topic, actions);
-                    warn_if_message_bytes_capped(topic, &config, self.topology.is_metadata_shard(), actions);
+                    if should_warn {
+                        warn_if_message_bytes_capped(topic, &config, actions);
+                    }
                     self.reconcile(now, topic, topic.partitions(), actions);
                 }
                 MetadataChange::PartitionsAdded { topic, first } => {
@@ -87,18 +87,12 @@ impl Shard {
                 }
                 MetadataChange::TopicConfigChanged { topic, keys } => {
                     let config = topic_config(&self.config, topic, actions);
-                    let is_touched = keys.iter().any(|key| key == MAX_MESSAGE_BYTES);
-                    warn_if_message_bytes_capped(
-                        topic,
-                        &config,
-                        is_touched && self.topology.is_metadata_shard(),
-                        actions,
-                    );
-                    for partition in topic.partitions() {
-                        if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
-                            self.logs.reconfigure(id, config.clone());
-                        }
+                    if should_warn && keys.iter().any(|key| key == MAX_MESSAGE_BYTES) {
+                        warn_if_message_bytes_capped(topic, &config, actions);
                     }
+                    reconfigure_topic(&mut self.logs, topic, &config);
+
+                    // `min.insync.replicas` may have changed.
                     self.reconcile(now, topic, topic.partitions(), actions);
                 }
                 MetadataChange::PartitionsChanged { topic, partitions, .. } => {
@@ -106,26 +100,33 @@ impl Shard {
                 }
                 MetadataChange::BrokerConfigChanged { key, value } => {
                     broker_changed = true;
-                    warn_if_ignored(key, value.is_some() && self.topology.is_metadata_shard(), actions);
+                    if should_warn && value.is_some() {
+                        warn_if_ignored(key, actions);
+                    }
                 }
                 MetadataChange::PerBrokerConfigChanged { broker_id, key, value } => {
                     let is_local = *broker_id == self.node;
                     broker_changed |= is_local;
-                    warn_if_ignored(key, value.is_some() && is_local && self.topology.is_metadata_shard(), actions);
+                    if should_warn && is_local && value.is_some() {
+                        warn_if_ignored(key, actions);
+                    }
                 }
                 MetadataChange::BrokerRegistered(_) | MetadataChange::BrokerUnregistered(_) => {
                     affects_all_replicas = true
                 }
-                MetadataChange::AclsChanged => self.authorizer.iter_mut().for_each(Authorizer::invalidate),
+                MetadataChange::AclsChanged => {
+                    if let Some(authorizer) = &mut self.authorizer {
+                        authorizer.invalidate();
+                    }
+                }
                 // Nothing in a shard depends on these.
                 MetadataChange::NodesChanged
                 | MetadataChange::NextProducerIdRaised(_)
                 | MetadataChange::FeatureLevelChanged { .. } => {}
                 MetadataChange::ResourceConfigChanged { resource, configs } => match resource {
                     ConfigResource::ClientMetrics(name) => self.services.telemetry.set(name, configs),
-                    ConfigResource::Group(name) => {
-                        warn_if_ignored_for_group(name, configs, self.topology.is_metadata_shard(), actions)
-                    }
+                    ConfigResource::Group(name) if should_warn => warn_if_ignored_for_group(name, configs, actions),
+                    ConfigResource::Group(_) => {}
                 },
                 MetadataChange::ClientQuotaChanged { entity, limits } => {
                     self.quotas.set(entity, limits);
@@ -133,6 +134,7 @@ impl Shard {
                 }
             }
         }
+
         if broker_changed {
             self.reconfigure(actions);
         }
@@ -142,25 +144,49 @@ impl Shard {
         }
     }
 
+    /// Removes the logs of a deleted topic, and the coordinators' state for it.
+    fn remove_topic(&mut self, now: Now, topic: &TopicImage, actions: &mut Vec<Action>) {
+        for partition in topic.partitions() {
+            if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                self.services.shares.unload_log(id);
+                let (replicas, mut cx) = self.replication(now, actions);
+                replicas.remove(&mut cx, id);
+            }
+        }
+
+        self.services.coordinator.topic_deleted(topic);
+        self.services.share_coordinator.handle_topic_deleted();
+        self.services.share_topics.remove(&topic.id());
+    }
+
     /// Applies the current dynamic broker configuration.
     fn reconfigure(&mut self, actions: &mut Vec<Action>) {
         self.connection_limits_changed = true;
+
         // Only the metadata shard logs the warnings.
         let mut ignored = Vec::new();
         let actions = if self.topology.is_metadata_shard() { actions } else { &mut ignored };
         for message in set_dynamic(&mut self.config, self.metadata.image(), self.node) {
             actions.push(Action::Log { level: LogLevel::Warn, message });
         }
+
         self.logs.log_dirs.usable = self.config.usable_log_dirs();
         self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
         self.logs.set_cleaner(self.config.cleaner);
+
+        // Topics inherit their defaults from the broker.
         for topic in self.metadata.image().topics() {
             let config = topic_config(&self.config, topic, actions);
-            for partition in topic.partitions() {
-                if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
-                    self.logs.reconfigure(id, config.clone());
-                }
-            }
+            reconfigure_topic(&mut self.logs, topic, &config);
+        }
+    }
+}
+
+/// Gives the local replicas of a topic their new configuration.
+fn reconfigure_topic(logs: &mut LogStore, topic: &TopicImage, config: &TopicConfig) {
+    for partition in topic.partitions() {
+        if let Some(id) = logs.find(topic.id(), partition.index.0) {
+            logs.reconfigure(id, config.clone());
         }
     }
 }
@@ -170,47 +196,44 @@ pub(crate) fn set_dynamic(config: &mut BrokerConfig, image: &MetadataImage, node
     let rejected = config.set_dynamic(image.broker_configs(), &image.configs_of_broker(node));
     let mut warnings: Vec<String> =
         rejected.iter().map(|error| format!("ignoring dynamic broker config: {error}")).collect();
+
     // An excessive limit is still stored and described as set.
-    warnings.extend(config.check_message_bytes().err().map(|error| format!("{error}; larger batches are rejected")));
+    if let Err(error) = config.check_message_bytes() {
+        warnings.push(format!("{error}; larger batches are rejected"));
+    }
     warnings
 }
 
 /// Returns the connection creation rate quotas per second. `None` is the default for all addresses.
 pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
-    let ip_quotas = image.quotas().iter().filter_map(|(entity, limits)| Some((entity.ip.as_ref()?, limits)));
-    let rates = ip_quotas.filter_map(|(ip, limits)| {
-        let rate = limits.get(CONNECTION_CREATION_RATE)?.value() as u32;
-        match ip {
-            QuotaName::Default => Some((None, rate)),
-            QuotaName::Named(ip) => Some((Some(ip.parse().ok()?), rate)),
-        }
-    });
-    rates.collect()
+    let mut rates = Vec::new();
+    for (entity, limits) in image.quotas() {
+        let Some(ip) = &entity.ip else { continue };
+        let Some(rate) = limits.get(CONNECTION_CREATION_RATE) else { continue };
+        let address = match ip {
+            QuotaName::Default => None,
+            QuotaName::Named(ip) => {
+                let Ok(address) = ip.parse() else { continue };
+                Some(address)
+            }
+        };
+        rates.push((address, rate.value() as u32));
+    }
+    rates
 }
 
 /// Warns about group configs that are accepted but ignored.
-fn warn_if_ignored_for_group(
-    name: &str,
-    configs: &BTreeMap<String, String>,
-    should_warn: bool,
-    actions: &mut Vec<Action>,
-) {
+fn warn_if_ignored_for_group(name: &str, configs: &BTreeMap<String, String>, actions: &mut Vec<Action>) {
     let ignored: Vec<&str> = configs.keys().map(String::as_str).filter(|key| is_ignored_for_groups(key)).collect();
-    if should_warn && !ignored.is_empty() {
+    if !ignored.is_empty() {
         let message = format!("group {name}: these configs have no effect in this version: {}", ignored.join(", "));
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 }
 
 /// Warns if a topic's `max.message.bytes` override exceeds the limit that the broker enforces.
-fn warn_if_message_bytes_capped(
-    topic: &TopicImage,
-    config: &TopicConfig,
-    should_warn: bool,
-    actions: &mut Vec<Action>,
-) {
+fn warn_if_message_bytes_capped(topic: &TopicImage, config: &TopicConfig, actions: &mut Vec<Action>) {
     if let Err(error) = config.check_message_bytes()
-        && should_warn
         && topic.configs().contains_key(MAX_MESSAGE_BYTES)
     {
         let message = format!("topic {}: {error}; larger batches are rejected", topic.name());
@@ -219,8 +242,8 @@ fn warn_if_message_bytes_capped(
 }
 
 /// Warns about a dynamic broker config that is accepted but ignored.
-fn warn_if_ignored(key: &str, is_set: bool, actions: &mut Vec<Action>) {
-    if is_set && is_ignored(key) {
+fn warn_if_ignored(key: &str, actions: &mut Vec<Action>) {
+    if is_ignored(key) {
         let message = format!("broker config {key} has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }

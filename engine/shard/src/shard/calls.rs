@@ -2,14 +2,14 @@
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_coordinator::runtime::validated;
-use corelog_partition::replica::high_watermark;
-use corelog_partition::rpc::{Call, CallOutput, CallOwner, CallTicket, Envelope};
-use corelog_storage::MARKER_BYTES;
+use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, Envelope};
+use corelog_partition::{MARKER_BYTES, Marker, PartitionId, WriteKind};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 use corelog_wire::record_batch::import::IMPORTED_PRODUCER_BIT;
 
+use crate::context::Context;
 use crate::handlers::Env;
 use crate::handlers::delayed::{CallReturned, Trigger};
 use crate::handlers::messages::ShardMessage;
@@ -26,48 +26,56 @@ pub(super) fn poll(server: &mut KafkaServer, env: &mut Env<'_>) {
 fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
     env.services.high_watermarks.poll(env.cx.now.monotonic, env.cx.calls);
     send(env);
+
+    // Calls run in order, so those after a waiting marker wait too.
     while let Some((ticket, envelope)) = env.cx.calls.incoming.pop_front_if(|(_, envelope)| {
-        !matches!(envelope.call, Call::WriteMarker { .. })
-            || env.cx.logs.is_stopping()
-            || env.cx.logs.has_capacity(MARKER_BYTES)
+        let is_marker = matches!(envelope.call, Call::WriteMarker { .. });
+        !is_marker || env.cx.partitions.is_stopping() || env.cx.partitions.has_capacity(MARKER_BYTES)
     }) {
         if let Err(code) = run(env, ticket, envelope) {
             env.cx.calls.respond(ticket, code);
         }
     }
-    env.cx.transaction_writes.poll_markers(env.cx.logs, env.cx.replicas, env.cx.calls);
+    env.cx.transaction_writes.poll_markers(&env.cx.partitions, env.cx.calls);
+
     while let Some((owner, id, code)) = env.cx.calls.poll_result() {
-        let output = env.cx.calls.take_output(id);
-        match owner {
-            CallOwner::Transactions => {
-                env.services.transactions.handle_call_result(&mut env.cx.for_coordinator(), id, code)
-            }
-            CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx.for_coordinator(), id, code),
-            CallOwner::Verification(connection, first, end) => {
-                if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, first..end, code) {
-                    server.handle_verified(connection, verdicts);
-                }
-            }
-            CallOwner::SharePartitions => {
-                env.services.shares.handle_call_result(&env.cx.for_coordinator(), id, code, output)
-            }
-            CallOwner::ShareGroups => {
-                env.services.coordinator.handle_share_state_result(&mut env.cx.for_coordinator(), id, code)
-            }
-            CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
-            CallOwner::ShareRequest(request, entry) => {
-                server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
-            }
-            CallOwner::Repair(log, broker) => {
-                let (replicas, mut cx) = env.cx.replication();
-                replicas.handle_replica_checked(&mut cx, log, broker, code);
-            }
-            CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
-        }
+        deliver_result(server, env, owner, id, code);
     }
     send(env);
 }
 
+/// Passes the result of a call to the component that sent it.
+fn deliver_result(server: &mut KafkaServer, env: &mut Env<'_>, owner: CallOwner, id: CallId, code: ErrorCode) {
+    let output = env.cx.calls.take_output(id);
+    match owner {
+        CallOwner::Transactions => {
+            env.services.transactions.handle_call_result(&mut env.cx.for_coordinator(), id, code)
+        }
+        CallOwner::Groups => env.services.coordinator.handle_call_result(&mut env.cx.for_coordinator(), id, code),
+        CallOwner::Verification(connection, first, end) => {
+            if let Some(verdicts) = env.cx.transaction_writes.handle_verdict(connection, first..end, code) {
+                server.handle_verified(connection, verdicts);
+            }
+        }
+        CallOwner::SharePartitions => {
+            env.services.shares.handle_call_result(&env.cx.for_coordinator(), id, code, output)
+        }
+        CallOwner::ShareGroups => {
+            env.services.coordinator.handle_share_state_result(&mut env.cx.for_coordinator(), id, code)
+        }
+        CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
+        CallOwner::ShareRequest(request, entry) => {
+            server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
+        }
+        CallOwner::Repair(log, broker) => {
+            let (replicas, mut cx) = env.cx.replication();
+            replicas.handle_replica_checked(&mut cx, log, broker, code);
+        }
+        CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
+    }
+}
+
+/// Sends the calls and responses that are ready, to other brokers and other shards.
 fn send(env: &mut Env<'_>) {
     let (calls, mut cx) = env.cx.call_routing();
     calls.poll(&mut cx);
@@ -76,14 +84,18 @@ fn send(env: &mut Env<'_>) {
     }
 }
 
-fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), ErrorCode> {
-    let needs_leader = !matches!(envelope.call, Call::CheckReplica { .. });
-    let log = (cx.logs.find(TopicId(envelope.topic_id), envelope.partition))
-        .filter(|log| cx.replicas.is_leader(*log) || !needs_leader)
-        .filter(|log| cx.logs.leader_epoch(*log).0 == envelope.leader_epoch)
-        .filter(|_| !cx.logs.is_stopping())
-        .ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-    let is_migrating = cx.logs.partition(log).config.is_migrating;
+/// Returns the replica that a call is for, if it is in the role and the leader epoch that the sender expected.
+fn find_callee(cx: &Context<'_>, envelope: &Envelope) -> Option<PartitionId> {
+    let id = cx.partitions.find(TopicId(envelope.topic_id), envelope.partition)?;
+    let has_role = cx.partitions.is_leader(id) || matches!(envelope.call, Call::CheckReplica { .. });
+    let has_epoch = cx.partitions.replica(id).leader_epoch().0 == envelope.leader_epoch;
+    (has_role && has_epoch && !cx.partitions.is_stopping()).then_some(id)
+}
+
+/// Runs a call. After an error the caller responds; otherwise the callee has responded or will do so.
+fn run(env: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), ErrorCode> {
+    let Env { services, cx } = env;
+    let log = find_callee(cx, &envelope).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     match envelope.call {
         Call::AddPartitions(call) => {
             services.transactions.handle_add_partitions(&mut cx.for_coordinator(), ticket, &call)
@@ -100,39 +112,63 @@ fn run(Env { services, cx }: &mut Env<'_>, ticket: CallTicket, envelope: Envelop
             replicas.check_replica(&mut replica_cx, log)?;
             cx.calls.respond(ticket, ErrorCode::NONE);
         }
-        Call::LogBounds if cx.replicas.is_high_watermark_stale(cx.logs, log) => {
-            return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
-        }
         Call::LogBounds => {
-            let log = cx.logs.partition(log);
-            let bounds = CallOutput::LogBounds { start: log.log_start.0, high_watermark: high_watermark(log).0 };
+            let replica = cx.partitions.replica(log);
+            if replica.is_high_watermark_stale() {
+                return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
+            }
+            let offsets = replica.offsets();
+            let bounds = CallOutput::LogBounds { start: offsets.log_start.0, high_watermark: offsets.high_watermark.0 };
             cx.calls.respond_with(ticket, bounds);
         }
+        Call::WriteMarker { marker } => write_marker(env, log, marker, ticket)?,
+        Call::AppendDeadLetters { batch } => append_dead_letters(cx, log, &batch, ticket)?,
+    }
+    Ok(())
+}
+
+/// Runs [`Call::WriteMarker`].
+fn write_marker(env: &mut Env<'_>, log: PartitionId, marker: Marker, ticket: CallTicket) -> Result<(), ErrorCode> {
+    let Env { services, cx } = env;
+    let mut leader = cx.partitions.leader(log).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    if leader.replica().config().is_migrating {
         // A producer whose batches were refused as read-only still aborts. Its marker would take an offset of the source.
-        Call::WriteMarker { marker }
-            if is_migrating && cx.logs.partition(log).open_transaction(marker.producer_id).is_none() =>
-        {
+        if leader.replica().open_transaction(marker.producer_id).is_none() {
             cx.calls.respond(ticket, ErrorCode::NONE);
+            return Ok(());
         }
-        Call::WriteMarker { marker } if is_migrating && marker.producer_id >= IMPORTED_PRODUCER_BIT => {
+        if marker.producer_id >= IMPORTED_PRODUCER_BIT {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
-        Call::AppendDeadLetters { .. } if is_migrating => return Err(ErrorCode::POLICY_VIOLATION),
-        Call::WriteMarker { .. } | Call::AppendDeadLetters { .. } if !cx.replicas.has_min_isr(log) => {
-            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
-        }
-        Call::AppendDeadLetters { batch } if !cx.logs.has_capacity(batch.len()) => {
-            return Err(ErrorCode::REQUEST_TIMED_OUT);
-        }
-        Call::AppendDeadLetters { batch } => {
-            let (batch, _) = RecordBatch::split_from(&batch).map_err(|_| ErrorCode::CORRUPT_MESSAGE)?;
-            cx.logs.append(cx.now, log, &batch, &validated(&batch)).map_err(|error| error.code())?;
-            cx.transaction_writes.respond_when_committed(cx.logs, log, ticket);
-        }
-        Call::WriteMarker { marker } if cx.logs.partition(log).topic == OFFSETS_TOPIC => {
-            services.coordinator.write_marker(&mut cx.for_coordinator(), log, marker, ticket);
-        }
-        Call::WriteMarker { marker } => cx.transaction_writes.write_marker(cx.now, cx.logs, log, marker, ticket)?,
     }
+
+    let admitted = leader.admit(cx.now.monotonic, WriteKind::Marker).map_err(|error| error.code())?;
+    if leader.replica().topic() == OFFSETS_TOPIC {
+        // The marker must follow the coordinator's queued offset commits, and be applied to its state.
+        services.coordinator.write_marker(&mut cx.for_coordinator(), log, marker, ticket);
+        return Ok(());
+    }
+    cx.transaction_writes.write_marker(cx.now, &mut leader, admitted, marker, ticket)
+}
+
+/// Runs [`Call::AppendDeadLetters`].
+fn append_dead_letters(
+    cx: &mut Context<'_>,
+    log: PartitionId,
+    batch: &[u8],
+    ticket: CallTicket,
+) -> Result<(), ErrorCode> {
+    let mut leader = cx.partitions.leader(log).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    if leader.replica().config().is_migrating {
+        return Err(ErrorCode::POLICY_VIOLATION);
+    }
+    let admitted = leader.admit(cx.now.monotonic, WriteKind::DeadLetters).map_err(|error| error.code())?;
+    if !leader.has_capacity(batch.len()) {
+        return Err(ErrorCode::REQUEST_TIMED_OUT);
+    }
+
+    let (batch, _) = RecordBatch::split_from(batch).map_err(|_| ErrorCode::CORRUPT_MESSAGE)?;
+    leader.append(cx.now, admitted, &batch, &validated(&batch)).map_err(|error| error.code())?;
+    cx.transaction_writes.respond_when_committed(leader.commit_point(), ticket);
     Ok(())
 }

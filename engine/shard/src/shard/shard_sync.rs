@@ -15,13 +15,21 @@ use corelog_metadata::quorum::ProposalId;
 
 use crate::handlers::messages::ShardRequest;
 
+/// A committed proposal that some shard has yet to apply.
+struct UnappliedProposal {
+    offset: u64,
+    id: ProposalId,
+    result: Result<(), Rejection>,
+}
+
+/// The requests and proposals that wait for a shard to apply metadata.
 pub(super) struct ShardSync {
     /// Per origin shard: requests with the metadata offset that they require.
     deferred: Vec<VecDeque<(u64, ShardRequest)>>,
     /// On the metadata shard: the offset that each shard has applied.
     applied: Vec<u64>,
-    /// On the metadata shard: committed proposals, by offset, that some shard has yet to apply.
-    proposals: VecDeque<(u64, ProposalId, Result<(), Rejection>)>,
+    /// On the metadata shard: ordered by offset.
+    proposals: VecDeque<UnappliedProposal>,
 }
 
 impl ShardSync {
@@ -31,6 +39,7 @@ impl ShardSync {
         Self { deferred, applied: vec![metadata_offset; shards], proposals: VecDeque::new() }
     }
 
+    /// Queues a sub-request that needs the metadata up to `metadata_offset`.
     pub(super) fn defer(&mut self, origin: ShardId, metadata_offset: u64, request: ShardRequest) {
         self.deferred[usize::from(origin.0)].push_back((metadata_offset, request));
     }
@@ -41,8 +50,9 @@ impl ShardSync {
         Some(request)
     }
 
-    pub(super) fn track_proposal(&mut self, offset: u64, proposal: ProposalId, result: Result<(), Rejection>) {
-        self.proposals.push_back((offset, proposal, result));
+    /// Holds back the result of the proposal at `offset` until all shards have applied it.
+    pub(super) fn track_proposal(&mut self, offset: u64, id: ProposalId, result: Result<(), Rejection>) {
+        self.proposals.push_back(UnappliedProposal { offset, id, result });
     }
 
     pub(super) fn set_applied(&mut self, shard: ShardId, offset: u64) {
@@ -52,7 +62,7 @@ impl ShardSync {
     /// Returns the next proposal that all shards have applied.
     pub(super) fn poll_proposal(&mut self) -> Option<(ProposalId, Result<(), Rejection>)> {
         let everywhere = *self.applied.iter().min().expect("a node has at least one shard");
-        let (_, proposal, result) = self.proposals.pop_front_if(|(offset, ..)| *offset <= everywhere)?;
-        Some((proposal, result))
+        let proposal = self.proposals.pop_front_if(|proposal| proposal.offset <= everywhere)?;
+        Some((proposal.id, proposal.result))
     }
 }

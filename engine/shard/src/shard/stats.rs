@@ -10,7 +10,8 @@ use corelog_base::metrics::{
 };
 use corelog_base::types::Now;
 use corelog_metadata::ids::PartitionIndex;
-use corelog_partition::replica;
+use corelog_partition::{ReplicaHandle, high_watermark, last_stable_offset};
+use corelog_storage::log::partition_log::PartitionLog;
 
 use super::{GroupStats, Shard};
 
@@ -31,9 +32,13 @@ impl Shard {
         if self.config.cluster.is_none() || self.shutdown.has_begun() {
             return;
         }
-        let (image, mut remote) = (self.metadata.image(), BTreeSet::new());
+
+        // The lag of a group needs the high watermark, which only an in-sync replica knows.
+        let image = self.metadata.image();
+        let mut remote = BTreeSet::new();
         let mut topic = image.topics().next();
         for committed in self.listed_groups().flat_map(|group| group.offsets()) {
+            // Consecutive offsets mostly belong to the same topic.
             topic = topic.filter(|it| it.name() == committed.topic).or_else(|| image.topic_by_name(committed.topic));
             if let Some(topic) = topic
                 && topic.partition(PartitionIndex(committed.partition)).is_some_and(|it| !it.isr.contains(&self.node))
@@ -62,27 +67,42 @@ impl Shard {
             ..MetricsSnapshot::default()
         };
         self.collect_group_stats(&mut metrics);
-        metrics.share = self.services.shares.counts();
-        metrics.share_requests = self.services.share_requests;
-        for (id, counts) in &self.services.share_topics {
-            metrics.share_topics.extend(self.metadata.image().topic_by_id(*id).map(|it| (it.name().into(), *counts)));
-        }
-        metrics.share_sessions = self.services.share_sessions.len() as u64;
-        let shares = self.services.shares.stats(&self.logs).filter(|it| it.group.len() <= GROUP_NAME_BYTES_MAX);
-        metrics.share_partitions = shares.take(SHARE_PARTITIONS_MAX).collect();
-        if self.topology().is_metadata_shard() {
-            let image = self.metadata().image();
-            metrics.cluster = self.config.cluster.is_none().then(|| ClusterStats::of(image, |_| None));
-            metrics.node = Some(NodeStats {
-                node_id: self.node.0,
-                is_standalone: self.config.cluster.is_none(),
-                topics: image.topics().count() as u64,
-                partitions: image.topics().map(|topic| topic.partitions().len() as u64).sum(),
-                brokers: image.brokers().len() as u64,
-                metadata_offset: image.offset().0,
-            });
+        self.collect_share_stats(&mut metrics);
+        if self.topology.is_metadata_shard() {
+            self.collect_node_stats(&mut metrics);
         }
         metrics
+    }
+
+    fn collect_share_stats(&self, metrics: &mut MetricsSnapshot) {
+        metrics.share = self.services.shares.counts();
+        metrics.share_requests = self.services.share_requests;
+        metrics.share_sessions = self.services.share_sessions.len() as u64;
+        for (id, counts) in &self.services.share_topics {
+            if let Some(topic) = self.metadata.image().topic_by_id(*id) {
+                metrics.share_topics.push((topic.name().into(), *counts));
+            }
+        }
+
+        let shares = self.services.shares.stats(|id| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
+        let listed = shares.filter(|share| share.group.len() <= GROUP_NAME_BYTES_MAX);
+        metrics.share_partitions = listed.take(SHARE_PARTITIONS_MAX).collect();
+    }
+
+    fn collect_node_stats(&self, metrics: &mut MetricsSnapshot) {
+        let image = self.metadata.image();
+        let is_standalone = self.config.cluster.is_none();
+        if is_standalone {
+            metrics.cluster = Some(ClusterStats::of(image, |_| None));
+        }
+        metrics.node = Some(NodeStats {
+            node_id: self.node.0,
+            is_standalone,
+            topics: image.topics().count() as u64,
+            partitions: image.topics().map(|topic| topic.partitions().len() as u64).sum(),
+            brokers: image.brokers().len() as u64,
+            metadata_offset: image.offset().0,
+        });
     }
 
     /// Returns the bytes of unsent responses that count against the read memory. Each counts in full until its
@@ -105,9 +125,12 @@ impl Shard {
     fn listed_groups(&self) -> impl Iterator<Item = GroupStats<'_>> {
         let mut remaining = COMMITTED_MAX;
         let fits = move |group: &GroupStats<'_>| {
-            let left = remaining.checked_sub(group.offsets().take(remaining + 1).count());
-            remaining = left.unwrap_or(remaining);
-            left.is_some()
+            let offsets = group.offsets().take(remaining + 1).count();
+            if offsets > remaining {
+                return false;
+            }
+            remaining -= offsets;
+            true
         };
         self.groups().filter(|group| group.group().len() <= GROUP_NAME_BYTES_MAX).take(GROUPS_MAX).filter(fits)
     }
@@ -122,9 +145,11 @@ impl Shard {
             members: stats.members() as u64,
             committed: stats.offsets().map(|it| (String::from(it.topic), it.partition, it.offset)).collect(),
         }));
+
         for (&(topic, index), &offset) in &self.services.high_watermarks.results {
-            let topic = self.metadata.image().topic_by_id(topic);
-            metrics.remote_high_watermarks.extend(topic.map(|topic| (topic.name().into(), index, offset)));
+            if let Some(topic) = self.metadata.image().topic_by_id(topic) {
+                metrics.remote_high_watermarks.push((topic.name().into(), index, offset));
+            }
         }
     }
 
@@ -139,51 +164,71 @@ impl Shard {
         metrics: &mut MetricsSnapshot,
     ) -> Option<usize> {
         let (partitions, next) = self.logs().page(from, PARTITIONS_PER_CALL);
-        let (image, listed_max) = (self.metadata.image(), partitions_max.div_ceil(self.topology.shard_count as usize));
-        let late_ms = i64::from(self.config.transactions.timeout_ms_max) + LATE_TRANSACTION_MARGIN_MS;
-        for partition in partitions {
-            let is_new = metrics.topics.last().is_none_or(|topic| topic.id != partition.topic_id);
-            if is_new {
-                let (id, name) = (partition.topic_id, partition.topic.clone());
-                metrics.topics.push(TopicStats { id, name, partitions: 0, counts: PartitionCounts::default() });
-            }
-            let topic = metrics.topics.last_mut().expect("topic was pushed above");
-            let is_leader = self.replicas.is_leader(partition.id);
-            topic.partitions += u64::from(is_leader);
-            topic.counts.add(&partition.counts);
-            metrics.total.add(&partition.counts);
-            metrics.partition_count += 1;
-            metrics.replication.producer_ids += partition.producers.len() as u64;
-            let Some(topic) = image.topic_by_id(partition.topic_id) else { continue };
-            let Some(state) = topic.partition(PartitionIndex(partition.index)) else { continue };
-            let written_ms = partition.producers.oldest_transaction_timestamp_ms();
-            let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at_ms - late_ms);
-            metrics.replication.late_transactions += u64::from(is_leader && is_late);
-            metrics.replication.reassigning += u64::from(is_leader && state.is_reassigning());
-            let followers = metrics.partitions.len() - metrics.listed_leaders;
-            if listed_max > if is_leader { metrics.listed_leaders } else { followers } {
-                metrics.listed_leaders += usize::from(is_leader);
-                metrics.partitions.push(PartitionStats {
-                    topic: metrics.topics.len() - 1,
-                    index: partition.index,
-                    bytes: partition.size_bytes(),
-                    segments: partition.segments.len() as u64,
-                    log_start_offset: partition.log_start,
-                    log_end_offset: partition.log_end,
-                    high_watermark: replica::high_watermark(partition),
-                    last_stable_offset: replica::last_stable_offset(partition),
-                    open_transactions: u32::try_from(partition.producers.open_transactions()).unwrap_or(u32::MAX),
-                    is_leader,
-                    is_in_sync: state.isr.contains(&self.node),
-                    is_preferred: state.replicas.first() == Some(&self.node),
-                    replicas: state.replicas.len(),
-                    replication_factor: state.replication_factor(),
-                    in_sync_replicas: state.isr.len(),
-                    min_isr: image.min_isr(topic, state),
-                });
-            }
+        let listed_max = partitions_max.div_ceil(self.topology.shard_count as usize);
+        for log in partitions {
+            self.add_to_totals(log, metrics);
+            self.add_replica_stats(log, listed_max, metrics);
         }
         next
+    }
+
+    /// Adds a replica to the totals of its topic and of the shard.
+    fn add_to_totals(&self, log: &PartitionLog, metrics: &mut MetricsSnapshot) {
+        if metrics.topics.last().is_none_or(|topic| topic.id != log.topic_id) {
+            let name = log.topic.clone();
+            metrics.topics.push(TopicStats {
+                id: log.topic_id,
+                name,
+                partitions: 0,
+                counts: PartitionCounts::default(),
+            });
+        }
+        let topic = metrics.topics.last_mut().expect("topic was pushed above");
+        topic.partitions += u64::from(self.replicas.is_leader(log.id));
+        topic.counts.add(&log.counts);
+
+        metrics.total.add(&log.counts);
+        metrics.partition_count += 1;
+        metrics.replication.producer_ids += log.producers.len() as u64;
+    }
+
+    /// Adds the metrics that depend on a replica's assignment, and lists it unless `listed_max` of its role are listed.
+    fn add_replica_stats(&self, log: &PartitionLog, listed_max: usize, metrics: &mut MetricsSnapshot) {
+        let image = self.metadata.image();
+        let Some(topic) = image.topic_by_id(log.topic_id) else { return };
+        let Some(state) = topic.partition(PartitionIndex(log.index)) else { return };
+        let is_leader = self.replicas.is_leader(log.id);
+
+        let late_ms = i64::from(self.config.transactions.timeout_ms_max) + LATE_TRANSACTION_MARGIN_MS;
+        let written_ms = log.producers.oldest_transaction_timestamp_ms();
+        let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at_ms - late_ms);
+        metrics.replication.late_transactions += u64::from(is_leader && is_late);
+        metrics.replication.reassigning += u64::from(is_leader && state.is_reassigning());
+
+        let listed_followers = metrics.partitions.len() - metrics.listed_leaders;
+        let listed = if is_leader { metrics.listed_leaders } else { listed_followers };
+        if listed >= listed_max {
+            return;
+        }
+        metrics.listed_leaders += usize::from(is_leader);
+        metrics.partitions.push(PartitionStats {
+            topic: metrics.topics.len() - 1,
+            index: log.index,
+            bytes: log.size_bytes(),
+            segments: log.segments.len() as u64,
+            log_start_offset: log.log_start,
+            log_end_offset: log.log_end,
+            high_watermark: high_watermark(log),
+            last_stable_offset: last_stable_offset(log),
+            open_transactions: u32::try_from(log.producers.open_transactions()).unwrap_or(u32::MAX),
+            is_leader,
+            is_in_sync: state.isr.contains(&self.node),
+            is_preferred: state.replicas.first() == Some(&self.node),
+            replicas: state.replicas.len(),
+            replication_factor: state.replication_factor(),
+            in_sync_replicas: state.isr.len(),
+            min_isr: image.min_isr(topic, state),
+        });
     }
 }
 
@@ -195,7 +240,8 @@ mod tests {
     /// Returns a complete snapshot and the number of chunks it took.
     fn all(host: &TestBroker, partitions_max: usize) -> (MetricsSnapshot, usize) {
         let mut metrics = host.shard().metrics();
-        let (mut from, mut calls) = (Some(0), 0);
+        let mut from = Some(0);
+        let mut calls = 0;
         while let Some(cursor) = from {
             from = host.shard().collect_partition_stats(cursor, partitions_max, &mut metrics);
             calls += 1;

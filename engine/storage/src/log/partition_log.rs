@@ -213,6 +213,13 @@ impl PartitionLog {
         }
     }
 
+    /// Returns the offset below which records may be deleted, compacted and searched by timestamp: the
+    /// [`Self::replicated_end`] that the replica layer has set, as far as the log is durable.
+    #[inline]
+    pub fn committed_end(&self) -> Offset {
+        self.replicated_end.min(self.durable_end)
+    }
+
     /// Returns the producer's epoch if it has an open transaction at the log end.
     pub fn open_transaction(&self, producer_id: i64) -> Option<ProducerEpoch> {
         self.producers.get(producer_id).filter(|p| p.transaction_first_offset.is_some()).map(|p| p.epoch)

@@ -7,18 +7,19 @@ use super::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan}
 use super::{Job, LOOKUP_BYTES_PER_ITERATION, Purpose, ReadContext, Reads};
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
-use crate::{FoundOffset, Lookup, ReadId, TimestampTarget};
+use crate::{FoundOffset, Lookup, ReadId, ReadOwner, TimestampTarget};
 
 impl Reads {
     /// Finds a record by timestamp below offset `end`, or defers the lookup if the scan budget is exhausted.
     pub(crate) fn lookup(
         &mut self,
         p: &PartitionLog,
+        owner: ReadOwner,
         target: TimestampTarget,
         end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
-        let id = self.new_id();
+        let id = self.new_id(owner);
         if !self.lookups.is_empty() || self.searched_bytes >= LOOKUP_BYTES_PER_ITERATION {
             self.lookups.push_back((id, p.id, target));
             return Lookup::Pending(id);

@@ -9,7 +9,7 @@ use corelog_metadata::ids::{BrokerId, DirectoryId, Incarnation, PartitionIndex};
 use corelog_metadata::{BrokerEndpoint, MetadataRecord, PartitionAssignment, PreviousShutdown};
 use corelog_shard::recovery::{StartOptions, recover};
 use corelog_storage::{
-    AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadRequest,
+    AbortedTransaction, Fetched, FoundOffset, LogStore, Lookup, PartitionId, Read, ReadId, ReadOwner, ReadRequest,
     TimestampTarget, TruncateError,
 };
 use corelog_tests::sim::disk::{Advance, FaultDisk};
@@ -150,7 +150,8 @@ impl Store {
     /// Polls the store and completes one disk step. Returns `false` if there was none.
     pub(super) fn step(&mut self) -> bool {
         self.logs.advance_watermarks(self.now, &mut self.actions);
-        self.logs.poll(self.now, &|log| log.durable_end.min(self.committed), &mut self.actions);
+        self.apply_committed();
+        self.logs.poll(self.now, &mut self.actions);
         let events = self.logs.take_events();
         for action in self.actions.drain(..) {
             match action {
@@ -168,12 +169,20 @@ impl Store {
         match self.disk.advance() {
             Advance::Idle | Advance::PowerOff => return false,
             Advance::Stepped => {}
-            Advance::Done(op, result) => self
-                .logs
-                .handle_completion(self.now, op, result, &|log| log.durable_end.min(self.committed), &mut self.actions)
-                .unwrap(),
+            Advance::Done(op, result) => self.logs.handle_completion(self.now, op, result, &mut self.actions).unwrap(),
         }
         true
+    }
+
+    /// Keeps retention and compaction below [`Self::committed`], as the replica layer does.
+    fn apply_committed(&mut self) {
+        if self.committed == Offset::MAX {
+            return;
+        }
+        let ids: Vec<_> = self.logs.iter().map(|log| log.id).collect();
+        for id in ids {
+            self.logs.partition_mut(id).replicated_end = self.committed;
+        }
     }
 
     pub(super) fn run_until_idle(&mut self) {
@@ -184,15 +193,28 @@ impl Store {
         let end = self.logs.durable_end_offset(id);
         self.logs.read(
             id,
-            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false },
+            ReadRequest {
+                from,
+                end,
+                max_bytes: 9_000,
+                min_one_batch: true,
+                zero_copy: false,
+                owner: ReadOwner::Request,
+            },
             &mut self.actions,
         )
     }
 
     /// Returns the batches of one read, or `None` if it failed.
     pub(super) fn read(&mut self, id: PartitionId, from: Offset, end: Offset) -> Option<Vec<u8>> {
-        let request =
-            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false };
+        let request = ReadRequest {
+            from,
+            end,
+            max_bytes: 9_000,
+            min_one_batch: true,
+            zero_copy: false,
+            owner: ReadOwner::Request,
+        };
         match self.logs.read(id, request, &mut self.actions) {
             Read::Records { segments, .. } => Some(segments.concat()),
             Read::Pending(read) => {
@@ -211,8 +233,14 @@ impl Store {
         from: Offset,
         end: Offset,
     ) -> (Vec<u8>, Vec<AbortedTransaction>) {
-        let request =
-            ReadRequest { from, end, max_bytes: 9_000, min_one_batch: true, zero_copy: false, is_follower: false };
+        let request = ReadRequest {
+            from,
+            end,
+            max_bytes: 9_000,
+            min_one_batch: true,
+            zero_copy: false,
+            owner: ReadOwner::Request,
+        };
         match self.logs.read_committed(id, request, &mut self.actions) {
             (Read::Records { segments, .. }, aborted) => (segments.concat(), aborted),
             (Read::Pending(read), _) => {
@@ -227,7 +255,7 @@ impl Store {
     /// Returns the offset and timestamp that a lookup below `end` finds.
     pub(super) fn lookup(&mut self, id: PartitionId, target: TimestampTarget, end: Offset) -> Option<(i64, i64)> {
         self.logs.reset_lookup_budget();
-        let found = match self.logs.lookup_timestamp(id, target, end, &mut self.actions) {
+        let found = match self.logs.lookup_timestamp(id, ReadOwner::Request, target, end, &mut self.actions) {
             Lookup::Done(found) => found,
             Lookup::Pending(read) => {
                 self.run_until_idle();

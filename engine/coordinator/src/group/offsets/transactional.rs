@@ -13,8 +13,9 @@ use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
 use corelog_base::types::Instant;
 use corelog_partition::rpc::{AddPartitions, Call, CallId, CallOwner, CallTicket};
-use corelog_partition::transactions::{is_coordinator_deposed, transaction_partition};
-use corelog_storage::{Marker, PartitionId};
+use corelog_partition::transaction_writes::is_coordinator_deposed;
+use corelog_partition::transactions::transaction_partition;
+use corelog_partition::{Marker, PartitionId};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
@@ -83,7 +84,7 @@ impl GroupCoordinator {
             is_coordinator_deposed(
                 cx.metadata.image(),
                 (topic_id, partition),
-                cx.logs.partition(log),
+                cx.partitions.replica(log),
                 commit.producer.id,
             )
         });
@@ -152,7 +153,7 @@ impl GroupCoordinator {
     /// Appends a marker to a partition of the offsets topic. Responds to `ticket` once it is committed and applied.
     pub fn write_marker(&mut self, cx: &mut Context<'_>, log: PartitionId, marker: Marker, ticket: CallTicket) {
         self.refresh(cx);
-        let index = cx.logs.partition(log).index;
+        let index = cx.partitions.replica(log).index();
         let Some(partition) =
             self.partitions.get_mut(&index).filter(|partition| partition.is_loaded && !self.is_stopping)
         else {

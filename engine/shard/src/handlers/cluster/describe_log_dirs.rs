@@ -9,7 +9,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::types::ShardId;
-use corelog_storage::Volume;
+use corelog_partition::Volume;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -65,9 +65,9 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
         request.topics.is_none() || requested.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
     let mut found = PartitionsByTopic::new();
-    for partition in cx.logs.iter().filter(|partition| is_requested(&partition.topic, partition.index)) {
-        found.entry((partition.log_dir, partition.topic.clone())).or_default().push(DescribeLogDirsPartition {
-            partition_index: partition.index,
+    for partition in cx.partitions.iter().filter(|partition| is_requested(partition.topic(), partition.index())) {
+        found.entry((partition.log_dir(), partition.topic().into())).or_default().push(DescribeLogDirsPartition {
+            partition_index: partition.index(),
             partition_size: bytes(partition.size_bytes()),
             offset_lag: 0,
             is_future_key: false,
@@ -86,8 +86,7 @@ impl DelayedOperation for DelayedDescribeLogDirs {
             topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
         }
         let describe = |(number, log_dir): (usize, _)| {
-            let volume =
-                if topics.len() == 1 { cx.logs.volume() } else { cx.logs.log_dirs.volumes.get(number).copied() };
+            let volume = cx.partitions.volume(number, topics.len());
             DescribeLogDirsResult {
                 error_code: ErrorCode::NONE,
                 log_dir,

@@ -7,8 +7,7 @@ use alloc::vec::Vec;
 use corelog_base::limits;
 use corelog_base::types::Offset;
 use corelog_metadata::ids::PartitionIndex;
-use corelog_partition::replica;
-use corelog_storage::PartitionId;
+use corelog_partition::PartitionId;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopicResult,
@@ -52,6 +51,7 @@ pub(crate) fn handle(
     let request: DeleteRecordsRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
+
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut watched = Vec::new();
     for topic in request.topics {
@@ -82,10 +82,12 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.name);
     }
+
     let mut pending = DelayedDeleteRecords { to: request_cx.to, partitions, first_pending: 0 };
     if pending.poll(cx) == Status::Complete {
         return Ok(pending.on_complete(services, cx));
     }
+
     let wait_ms = i64::from(request.timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64);
     let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, wait_ms)))
@@ -94,6 +96,7 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
+/// Locates the leader of a partition. Clients may not delete the records of internal topics.
 fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -106,28 +109,32 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     }
 }
 
-/// Returns the offset that the log start must reach.
+/// Starts deleting the records below `offset`. Returns the offset that the log start must reach.
 fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<Offset, ErrorCode> {
-    let partition = cx.logs.partition(id);
-    let policy = partition.config.cleanup_policy;
-    if policy.compact && !policy.delete || partition.config.is_migrating {
+    let mut leader = cx.partitions.leader(id).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+    let replica = leader.replica();
+    let policy = replica.config().cleanup_policy;
+    if (policy.compact && !policy.delete) || replica.config().is_migrating {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
-    if cx.replicas.is_high_watermark_stale(cx.logs, id)
-        && !(Offset(0)..=replica::high_watermark(partition)).contains(&offset)
-    {
+
+    let high_watermark = replica.offsets().high_watermark;
+    let committed = Offset(0)..=high_watermark;
+    if replica.is_high_watermark_stale() && !committed.contains(&offset) {
         // Retriable: the offset may turn out to be committed.
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
-    let offset = if offset == Offset(HIGH_WATERMARK) { replica::high_watermark(partition) } else { offset };
-    if offset < Offset(0) || offset > replica::high_watermark(partition) {
+    let offset = if offset == Offset(HIGH_WATERMARK) { high_watermark } else { offset };
+    if !committed.contains(&offset) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
+
     // If the journal is full, return a retriable error; write-back will free space.
-    cx.logs.try_begin_log_start(id, offset).map(|_| offset).ok_or(ErrorCode::REQUEST_TIMED_OUT)
+    if leader.delete_before(offset) { Ok(offset) } else { Err(ErrorCode::REQUEST_TIMED_OUT) }
 }
 
 impl DelayedDeleteRecords {
+    /// Advances past the partitions whose result is known.
     fn poll(&mut self, cx: &Context<'_>) -> Status {
         let remaining = &self.partitions.results_mut()[self.first_pending..];
         self.first_pending += remaining.iter().take_while(|deletion| deletion.result(cx).is_some()).count();
@@ -144,6 +151,7 @@ impl DelayedOperation for DelayedDeleteRecords {
                 return HandlerResult::SubResponse(SubResponse::DeleteRecords(local));
             }
         };
+
         let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> = results
             .iter()
             .map(|(name, deletions)| (name, deletions.iter().map(|deletion| deletion.final_result(cx)).collect()))
@@ -191,22 +199,27 @@ impl Deletion {
 
     /// Returns `None` while an in-sync replica has yet to reach the offset.
     fn result(&self, cx: &Context<'_>) -> Option<DeleteRecordsPartitionResult> {
-        match *self {
-            Self::Done(result) => Some(result),
-            Self::Pending { index, id, .. } if !cx.logs.exists(id) => {
-                Some(result(index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)))
-            }
-            Self::Pending { index, id, offset } => match cx.replicas.low_watermark(cx.logs, id) {
-                Some(low_watermark) => (low_watermark >= offset).then(|| result(index, Ok(low_watermark))),
-                None => Some(result(index, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))),
-            },
+        let (index, id, offset) = match *self {
+            Self::Done(result) => return Some(result),
+            Self::Pending { index, id, offset } => (index, id, offset),
+        };
+        if !cx.partitions.exists(id) {
+            return Some(result(index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+        }
+
+        match cx.partitions.replica(id).low_watermark() {
+            Some(low_watermark) if low_watermark >= offset => Some(result(index, Ok(low_watermark))),
+            Some(_) => None,
+            None => Some(result(index, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))),
         }
     }
 
+    /// Returns the result for the response, in which a deletion that still waits has timed out.
     fn final_result(&self, cx: &Context<'_>) -> DeleteRecordsPartitionResult {
-        let (Self::Pending { index, .. } | Self::Done(DeleteRecordsPartitionResult { partition_index: index, .. })) =
-            self;
-        self.result(cx).unwrap_or(result(*index, Err(ErrorCode::REQUEST_TIMED_OUT)))
+        match *self {
+            Self::Done(result) => result,
+            Self::Pending { index, .. } => self.result(cx).unwrap_or(result(index, Err(ErrorCode::REQUEST_TIMED_OUT))),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use corelog_base::limits;
 use corelog_metadata::ids::PartitionIndex;
 use corelog_metadata::topic_name;
-use corelog_storage::PartitionId;
+use corelog_partition::ReplicaHandle;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
@@ -44,21 +44,19 @@ pub(crate) fn handle(
     let request: DescribeProducersRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
+
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
-        let access = (topic_name::validate(topic.name).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION))
-            .and_then(|_| request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)));
+        let access = match topic_name::validate(topic.name) {
+            Ok(_) => request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)),
+            Err(_) => Err(ErrorCode::INVALID_TOPIC_EXCEPTION),
+        };
         for index in topic.partition_indexes {
             let found = access.and_then(|()| locate(cx, topic.name, index));
             let outcome = match found {
-                Ok(Location::Local(id)) => match remaining.checked_sub(cx.logs.partition(id).producers.len()) {
-                    Some(rest) => {
-                        remaining = rest;
-                        Ok(producers(cx, id))
-                    }
-                    None => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
-                },
+                Ok(Location::Local(id)) => describe(cx.partitions.replica(id), &mut remaining),
+                // Placeholder, replaced by the sub-response.
                 Ok(Location::Remote(_) | Location::NotLeader) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
@@ -66,6 +64,7 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.name);
     }
+
     let pending = DelayedDescribeProducers { to: request_cx.to, partitions };
     if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
@@ -84,9 +83,11 @@ fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCo
     }
 }
 
-fn producers(cx: &Context<'_>, id: PartitionId) -> Vec<ProducerState> {
-    let producers = cx.logs.partition(id).producers.iter();
-    let states = producers.map(|(producer_id, producer)| ProducerState {
+/// Describes the producers of a replica, unless there are more than the `remaining` that the response has room for.
+fn describe(replica: ReplicaHandle<'_>, remaining: &mut usize) -> Result<Vec<ProducerState>, ErrorCode> {
+    *remaining = remaining.checked_sub(replica.producer_count()).ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
+
+    let states = replica.producers().map(|(producer_id, producer)| ProducerState {
         producer_id,
         producer_epoch: i32::from(producer.epoch.0),
         last_sequence: producer.batches.back().map_or(NONE, |batch| batch.last_sequence),
@@ -94,7 +95,7 @@ fn producers(cx: &Context<'_>, id: PartitionId) -> Vec<ProducerState> {
         coordinator_epoch: producer.coordinator_epoch,
         current_txn_start_offset: producer.transaction_first_offset.map_or(NONE.into(), |first| first.0),
     });
-    states.collect()
+    Ok(states.collect())
 }
 
 impl PartitionProducers {
@@ -114,6 +115,7 @@ impl DelayedOperation for DelayedDescribeProducers {
             Ok(results) => results,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeProducers(local)),
         };
+
         let rows: Vec<(&str, Vec<PartitionResponse<'_>>)> = results
             .iter()
             .map(|(name, partitions)| (name, partitions.iter().map(PartitionProducers::response).collect()))

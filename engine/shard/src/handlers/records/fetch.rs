@@ -10,6 +10,7 @@
 
 mod authorization;
 pub(crate) mod sub_fetch;
+pub(crate) mod sub_request;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,8 +23,7 @@ use corelog_base::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_metadata::{MetadataImage, TopicImage};
-use corelog_partition::replica;
-use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadRequest};
+use corelog_partition::{EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadRequest, ReplicaHandle};
 use corelog_wire::api::fetch::{
     AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, ForgottenTopic,
     LeaderIdAndEpoch, NodeEndpoint, PartitionData,
@@ -43,7 +43,6 @@ use crate::handlers::delayed::{
     DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
-use crate::handlers::records::list_offsets::check_leader_epoch;
 use crate::handlers::subrequest::{Location, leader_hint, locate_partition, locate_replica};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::quota::FetchDecision;
@@ -56,6 +55,11 @@ const FIRST_FROM_FOLLOWERS: i16 = 11;
 const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
 const FIRST_WITH_ERROR: i16 = 7;
+/// The first version that has the replica id in `replica_state` (KIP-903).
+const FIRST_WITH_REPLICA_STATE: i16 = 15;
+/// The first version whose clients know `KAFKA_STORAGE_ERROR`.
+const FIRST_WITH_STORAGE_ERROR: i16 = 6;
+/// The isolation level that hides open and aborted transactions.
 pub(super) const READ_COMMITTED: i8 = 1;
 /// Sent by clients to skip leader epoch validation.
 const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
@@ -78,7 +82,7 @@ pub(crate) struct DelayedFetch {
     rack: Option<Arc<str>>,
     /// Bytes counted towards `min_bytes`.
     available: u64,
-    stage: Stage,
+    stage: FetchStage,
     /// Sub-fetches sent to other shards.
     outbound: Vec<OutboundSubFetch>,
     /// Record bytes received from other shards.
@@ -88,22 +92,19 @@ pub(crate) struct DelayedFetch {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum FetchStage {
+    /// The long poll is in progress.
     Waiting,
     /// The long poll is over. Unless `is_fresh`, partitions must be resolved again before reading.
-    Ready {
-        is_fresh: bool,
-    },
+    Ready { is_fresh: bool },
     /// `outstanding` reads are in flight; completed reads hold `held_bytes` of memory.
-    Reading {
-        outstanding: usize,
-        held_bytes: usize,
-    },
+    Reading { outstanding: usize, held_bytes: usize },
 }
 
 /// Per-partition state and result of a fetch.
 #[derive(Debug)]
 pub(crate) struct PartitionState {
+    /// The local replica to read. `None` if the partition is remote, has failed or is redirected.
     id: Option<PartitionId>,
     /// The owning shard, if the partition is remote.
     remote_shard: Option<ShardId>,
@@ -114,7 +115,7 @@ pub(crate) struct PartitionState {
     last_stable_offset: Offset,
     log_start_offset: Offset,
     /// The diverging epoch and its end offset.
-    diverging: Option<(LeaderEpoch, Offset)>,
+    diverging: Option<EpochEnd>,
     /// Leader ID and epoch, if the client's metadata is stale.
     leader: Option<(i32, i32)>,
     /// The replica in the client's rack that it should fetch from instead (KIP-392).
@@ -156,6 +157,7 @@ impl PartitionState {
         self.diverging.is_some() || self.preferred_replica.is_some()
     }
 
+    /// Discards the offsets and records, and reports `error` instead.
     fn fail(&mut self, error: ErrorCode) {
         *self = Self { leader: self.leader, remote_shard: self.remote_shard, ..Self::with_error(error) };
     }
@@ -179,25 +181,18 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: FetchRequest<'_> = request_cx.decode()?;
-    let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
-    let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    request_cx.check_entries(request.topics.len() + requested + forgotten)?;
-    let names = request.topics.iter().map(|topic| topic.topic);
-    if names
-        .chain(request.forgotten_topics_data.iter().map(|topic| topic.topic))
-        .any(|name| name.len() > TOPIC_NAME_BYTES_MAX)
-    {
-        // No such topic can exist, and a fetch session would retain the name.
-        return Err(RequestError::TopicNameTooLong);
-    }
+    let requested = check_limits(request_cx, &request)?;
+
     let to = request_cx.to;
-    let replica_id = if to.version >= 15 { request.replica_state.replica_id } else { request.replica_id };
+    let replica_id =
+        if to.version >= FIRST_WITH_REPLICA_STATE { request.replica_state.replica_id } else { request.replica_id };
     if replica_id >= 0 {
-        return Ok(match to.version >= FIRST_WITH_ERROR {
-            true => error_response(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION),
-            false => HandlerResult::Close(RequestError::FollowerFetch),
-        });
+        if to.version < FIRST_WITH_ERROR {
+            return Ok(HandlerResult::Close(RequestError::FollowerFetch));
+        }
+        return Ok(error_response(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION));
     }
+
     let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
     let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
     let principal = &request_cx.session().principal;
@@ -207,9 +202,11 @@ pub(crate) fn handle(
         Ok(context) => context,
         Err(error) => return Ok(error_response(&to, error, NO_SESSION)),
     };
+
     // Cap the size at the quota's burst limit: a larger response would always be throttled.
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
+    let selects_by_rack = cx.config.replication.is_rack_aware_selector && !request.rack_id.is_empty();
     let pending = DelayedFetch {
         id: request_cx.request.id,
         to,
@@ -220,16 +217,31 @@ pub(crate) fn handle(
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(max_bytes as u64),
         max_bytes,
         is_read_committed: request.isolation_level == READ_COMMITTED,
-        rack: (cx.config.replication.is_rack_aware_selector && !request.rack_id.is_empty())
-            .then(|| request.rack_id.into()),
+        rack: if selects_by_rack { Some(request.rack_id.into()) } else { None },
         available: 0,
-        stage: Stage::Waiting,
+        stage: FetchStage::Waiting,
         outbound: Vec::new(),
         gathered_bytes: 0,
         inbound: None,
     };
     let deadline = deadline(cx.now.monotonic, request.max_wait_ms.into());
     Ok(pending.begin(cx, request.max_wait_ms <= 0, Some(deadline)))
+}
+
+/// Checks the number of entries and the length of the topic names. Returns the number of requested partitions.
+#[inline]
+fn check_limits(request_cx: &RequestContext<'_>, request: &FetchRequest<'_>) -> Result<usize, RequestError> {
+    let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
+    let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
+    request_cx.check_entries(request.topics.len() + requested + forgotten)?;
+
+    let requested_names = request.topics.iter().map(|topic| topic.topic);
+    let forgotten_names = request.forgotten_topics_data.iter().map(|topic| topic.topic);
+    if requested_names.chain(forgotten_names).any(|name| name.len() > TOPIC_NAME_BYTES_MAX) {
+        // No such topic can exist, and a fetch session would retain the name.
+        return Err(RequestError::TopicNameTooLong);
+    }
+    Ok(requested)
 }
 
 fn now_ms(cx: &Context<'_>) -> u64 {
@@ -281,11 +293,13 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
     let Some(assignment) = topic.partition(PartitionIndex(requested.partition)) else {
         return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
+
     let leader = Some(leader_hint(assignment));
     let not_leader = || PartitionState { leader, ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-    let location = match version >= FIRST_FROM_FOLLOWERS {
-        true => locate_replica(cx, topic, assignment),
-        false => locate_partition(cx, topic, assignment),
+    let location = if version >= FIRST_FROM_FOLLOWERS {
+        locate_replica(cx, topic, assignment)
+    } else {
+        locate_partition(cx, topic, assignment)
     };
     let id = match location {
         Location::Local(id) => id,
@@ -294,33 +308,40 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
         }
         Location::NotLeader => return not_leader(),
     };
+    let replica = cx.partitions.replica(id);
+
     // Any negative epoch skips validation here; in ListOffsets only -1 does.
-    if let Err(error) = check_leader_epoch(cx, id, requested.current_leader_epoch.max(UNKNOWN_EPOCH)) {
+    if let Err(error) = replica.check_leader_epoch(requested.current_leader_epoch.max(UNKNOWN_EPOCH)) {
         // Only clients with a stale epoch need the current leader.
-        let leader = leader.filter(|_| error == ErrorCode::FENCED_LEADER_EPOCH);
+        let leader = if error == ErrorCode::FENCED_LEADER_EPOCH { leader } else { None };
         return PartitionState { leader, ..PartitionState::with_error(error) };
     }
-    let (log_start, log_end) = (cx.logs.log_start_offset(id), cx.logs.log_end_offset(id));
+
+    let Offsets { log_start, high_watermark, log_end } = replica.offsets();
     let is_in_range = (log_start..=log_end).contains(&requested.fetch_offset);
-    let diverging = match diverging_epoch(cx, id, requested) {
+    let diverging = match diverging_epoch(replica, requested) {
         Ok(None) if is_in_range => None,
         // A follower may be behind, so only the leader makes a client reset its position.
-        _ if !cx.replicas.is_leader(id) => return not_leader(),
+        _ if !cx.partitions.is_leader(id) => return not_leader(),
         Ok(None) => return PartitionState::with_error(ErrorCode::OFFSET_OUT_OF_RANGE),
         Ok(diverging) => diverging,
         Err(error) => return PartitionState::with_error(error),
     };
-    let preferred_replica = rack.filter(|_| diverging.is_none()).and_then(|rack| {
-        cx.replicas.preferred_read_replica(image, BrokerId(cx.config.node_id), id, rack, requested.fetch_offset)
-    });
+
+    let preferred_replica = match rack {
+        Some(rack) if diverging.is_none() => {
+            replica.preferred_read_replica(image, BrokerId(cx.config.node_id), rack, requested.fetch_offset)
+        }
+        Some(_) | None => None,
+    };
     PartitionState {
         // Nothing is read for a client that must truncate or go elsewhere.
         id: (diverging.is_none() && preferred_replica.is_none()).then_some(id),
         remote_shard: None,
         error: ErrorCode::NONE,
         available_bytes: 0,
-        high_watermark: replica::high_watermark(cx.logs.partition(id)),
-        last_stable_offset: replica::last_stable_offset(cx.logs.partition(id)),
+        high_watermark,
+        last_stable_offset: replica.last_stable_offset(),
         log_start_offset: log_start,
         diverging,
         leader: None,
@@ -340,77 +361,74 @@ fn find_topic<'i>(image: &'i MetadataImage, key: &TopicKey) -> Result<&'i Arc<To
 ///
 /// # Errors
 /// `OFFSET_OUT_OF_RANGE` if the fetch offset precedes the log start or the last fetched epoch exceeds the leader epoch.
-fn diverging_epoch(
-    cx: &Context<'_>,
-    id: PartitionId,
-    requested: &FetchPartition,
-) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
+fn diverging_epoch(replica: ReplicaHandle<'_>, requested: &FetchPartition) -> Result<Option<EpochEnd>, ErrorCode> {
     let fetched_epoch = requested.last_fetched_epoch;
     if fetched_epoch < LeaderEpoch(0) {
         return Ok(None);
     }
-    let partition = cx.logs.partition(id);
-    if fetched_epoch > partition.leader_epoch || requested.fetch_offset < partition.log_start {
+    if fetched_epoch > replica.leader_epoch() || requested.fetch_offset < replica.offsets().log_start {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
-    let starts = partition.epochs.starts();
-    let after = starts.partition_point(|start| start.epoch <= fetched_epoch);
-    // Take the largest epoch not above the client's. If there is none, the client's epoch ends where the first one
-    // starts.
-    let epoch = after.checked_sub(1).map_or(fetched_epoch, |index| starts[index].epoch);
-    let end_offset = starts.get(after).map_or(partition.log_end, |next| next.start_offset);
-    let diverges = epoch < fetched_epoch || end_offset < requested.fetch_offset;
-    Ok(diverges.then_some((epoch, end_offset)))
+    Ok(replica.find_divergence(fetched_epoch, requested.fetch_offset))
 }
 
 impl DelayedFetch {
     /// Returns the bytes a partition contributes towards `min_bytes`.
     fn count(&self, cx: &Context<'_>, state: &PartitionState, requested: &FetchPartition) -> u64 {
-        let Some(log) = state.id.map(|id| cx.logs.partition(id)) else { return 0 };
+        let Some(id) = state.id else { return 0 };
+        let replica = cx.partitions.replica(id);
+
         // Ignore a partition limit below `min_bytes`: the first batch may exceed it.
         let limit = u64::try_from(requested.max_bytes).unwrap_or(0).max(self.min_bytes);
-        let end = if self.is_read_committed { replica::last_stable_offset(log) } else { replica::high_watermark(log) };
-        log.available_bytes(requested.fetch_offset, end).min(limit)
+        replica.available_bytes(requested.fetch_offset, replica.readable_end(self.is_read_committed)).min(limit)
     }
 
     /// Starts the long poll, or marks the fetch ready if it need not wait.
     fn begin(mut self, cx: &Context<'_>, is_ready: bool, deadline: Option<Instant>) -> HandlerResult {
         self.resolve_all(cx);
         self.plan_subrequests();
+
         let any_known = self.state.iter().any(|state| !state.is_unknown());
         let ends_long_poll =
-            |state: &PartitionState| !state.error.is_none() && !state.is_unknown() || state.is_redirected();
+            |state: &PartitionState| (!state.error.is_none() && !state.is_unknown()) || state.is_redirected();
         let is_ready =
             is_ready || self.available >= self.min_bytes || !any_known || self.state.iter().any(ends_long_poll);
         let wait = Wait::new(self.weight());
         if is_ready {
-            self.stage = Stage::Ready { is_fresh: true };
+            self.stage = FetchStage::Ready { is_fresh: true };
             return wait.delay(self);
         }
+
         let watched = self.state.iter().enumerate().filter_map(|(index, state)| Some((state.id?, index)));
         wait.deadline(deadline).partitions(watched.collect()).delay(self)
     }
 
+    /// Authorizes and resolves every partition from the current state, and counts the available bytes again.
     fn resolve_all(&mut self, cx: &Context<'_>) {
         let before = core::mem::replace(&mut self.state, SmallVec::with_capacity(self.partitions.len()));
         let is_first = before.is_empty();
         let mut before = before.into_iter();
         self.available = self.available_remotely();
+
         for requested in &self.partitions {
-            let mut state = match before.next() {
-                Some(known) if known.remote_shard.is_some() => {
-                    self.state.push(known);
-                    continue;
-                }
-                _ => match self.reader.as_ref().map_or(Ok(()), |reader| reader.authorize(cx, &requested.topic)) {
-                    Ok(()) => resolve(cx, self.to.version, self.rack.as_deref(), requested),
-                    Err(error) => PartitionState::with_error(error),
-                },
+            // The owner of a remote partition resolves it.
+            if let Some(known) = before.next()
+                && known.remote_shard.is_some()
+            {
+                self.state.push(known);
+                continue;
+            }
+
+            let access = self.reader.as_ref().map_or(Ok(()), |reader| reader.authorize(cx, &requested.topic));
+            let mut state = match access {
+                Ok(()) => resolve(cx, self.to.version, self.rack.as_deref(), requested),
+                Err(error) => PartitionState::with_error(error),
             };
             if state.remote_shard.is_some() && (self.inbound.is_some() || !is_first) {
                 // The topic was recreated on another shard. Make the client refresh its metadata.
                 state = PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
+
             state.available_bytes = self.count(cx, &state, requested);
             self.available += state.available_bytes;
             self.state.push(state);
@@ -424,6 +442,7 @@ impl DelayedFetch {
         }
     }
 
+    /// Returns the approximate memory of the waiting fetch, in bytes.
     fn weight(&self) -> usize {
         (core::mem::size_of::<FetchPartition>() + core::mem::size_of::<PartitionState>()) * self.partitions.len()
     }
@@ -431,23 +450,24 @@ impl DelayedFetch {
     /// Ends the long poll, unless reading has already started.
     fn set_ready(&mut self) -> Status {
         match self.stage {
-            Stage::Waiting => self.stage = Stage::Ready { is_fresh: false },
-            Stage::Ready { .. } => {}
-            Stage::Reading { .. } => return Status::Pending,
+            FetchStage::Waiting => self.stage = FetchStage::Ready { is_fresh: false },
+            FetchStage::Ready { .. } => {}
+            FetchStage::Reading { .. } => return Status::Pending,
         }
         Status::ReadyToRead
     }
 
     fn has_read_all(&self) -> bool {
-        matches!(self.stage, Stage::Reading { outstanding: 0, .. })
+        matches!(self.stage, FetchStage::Reading { outstanding: 0, .. })
     }
 
     /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and expected size of each
     /// disk read.
     fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize) -> Vec<(ReadId, usize, usize)> {
-        if self.stage != (Stage::Ready { is_fresh: true }) {
+        if self.stage != (FetchStage::Ready { is_fresh: true }) {
             self.resolve_all(cx);
         }
+
         let mut remaining = self.per_shard_bytes(self.max_bytes.min(bytes_max));
         // Read at least one batch. A zero budget means other shards have already returned records.
         let mut min_one_batch = bytes_max > 0;
@@ -458,13 +478,16 @@ impl DelayedFetch {
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
             let from = requested.fetch_offset;
             let end = if self.is_read_committed { state.last_stable_offset } else { state.high_watermark };
-            if from >= end || limit == 0 && !min_one_batch {
+            if from >= end || (limit == 0 && !min_one_batch) {
                 continue;
             }
-            let request = ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, is_follower: false };
-            let (read, aborted) = match self.is_read_committed {
-                true => cx.logs.read_committed(id, request, cx.actions),
-                false => (cx.logs.read(id, request, cx.actions), Vec::new()),
+
+            let request =
+                ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, owner: ReadOwner::Request };
+            let (read, aborted) = if self.is_read_committed {
+                cx.partitions.read_committed(id, request, cx.actions)
+            } else {
+                (cx.partitions.read(id, request, cx.actions), Vec::new())
             };
             match read {
                 Read::Records { segments, bytes } => {
@@ -473,7 +496,8 @@ impl DelayedFetch {
                     state.records = Fetched::Memory(segments).with_aborted(aborted);
                 }
                 Read::Pending(read) => {
-                    let available = cx.logs.partition(id).available_bytes(from, end);
+                    // The size is not known yet, so an estimate is reserved for it.
+                    let available = cx.partitions.replica(id).available_bytes(from, end);
                     let expected = usize::try_from(available).unwrap_or(usize::MAX).min(limit);
                     reads.push((read, index, expected));
                     remaining = remaining.saturating_sub(expected);
@@ -483,7 +507,8 @@ impl DelayedFetch {
                 Read::Failed(error) => state.fail(error),
             }
         }
-        self.stage = Stage::Reading { outstanding: reads.len() + self.pending_sub_fetches(), held_bytes: 0 };
+
+        self.stage = FetchStage::Reading { outstanding: reads.len() + self.pending_sub_fetches(), held_bytes: 0 };
         reads
     }
 
@@ -501,6 +526,8 @@ impl DelayedFetch {
     /// Updates the fetch session and responds with the records read.
     fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.enforce_max_bytes();
+
+        // An incremental response omits the partitions that have not changed.
         let response_state: SmallVec<[PartitionResponseState; 1]> =
             self.state.iter().map(PartitionState::response_state).collect();
         let mut send: SmallVec<[bool; 8]> = smallvec![true; response_state.len()];
@@ -511,6 +538,8 @@ impl DelayedFetch {
             };
         let sent =
             || self.partitions.iter().zip(&self.state).zip(&send).filter(|(_, send)| **send).map(|(sent, _)| sent);
+
+        // The response borrows its nested lists, so they are built from the inside out.
         let aborted: Vec<_> = (sent().flat_map(|(_, state)| state.records.aborted()))
             .map(|it| AbortedTransaction { producer_id: it.producer_id, first_offset: it.first_offset.0 })
             .collect();
@@ -520,20 +549,11 @@ impl DelayedFetch {
             let aborted = rest.split_off(..state.records.aborted().len()).expect("each partition has its part");
             self.partition_data(requested, state, aborted)
         }));
+        let mut topics: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(response_state.len());
+        topics.extend(sent().map(|(requested, _)| &requested.topic));
         let mut responses: SmallVec<[FetchableTopicResponse<'_>; 1]> = SmallVec::new();
-        let mut first = 0;
-        let mut keys: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(response_state.len());
-        keys.extend(sent().map(|(requested, _)| &requested.topic));
-        // Group only adjacent partitions by topic: their order determines fairness in the next fetch.
-        for run in keys.chunk_by(|a, b| a == b) {
-            let (topic, topic_id) = match run[0] {
-                TopicKey::Id(id) => ("", *id),
-                TopicKey::Name(name) => (&**name, TopicId::ZERO),
-            };
-            let partitions = data[first..first + run.len()].into();
-            responses.push(FetchableTopicResponse { topic, topic_id, partitions });
-            first += run.len();
-        }
+        group_by_topic(&topics, &data, &mut responses);
+
         let endpoints = self.endpoints(cx.metadata.image(), cx.config);
         let response = FetchResponse {
             session_id,
@@ -542,9 +562,10 @@ impl DelayedFetch {
             ..FetchResponse::default()
         };
         let ranges: Vec<&FileRange> = sent().filter_map(|(_, state)| state.zero_copy()).collect();
-        match ranges.is_empty() {
-            true => self.to.respond_in(cx.response_memory, &response, 0),
-            false => self.to.respond_from_files(&response, &ranges),
+        if ranges.is_empty() {
+            self.to.respond_in(cx.response_memory, &response, 0)
+        } else {
+            self.to.respond_from_files(&response, &ranges)
         }
     }
 
@@ -561,7 +582,7 @@ impl DelayedFetch {
             _ => LeaderIdAndEpoch::default(),
         };
         let diverging_epoch = match state.diverging {
-            Some((epoch, end_offset)) => EpochEndOffset { epoch: epoch.0, end_offset: end_offset.0 },
+            Some(EpochEnd { epoch, end }) => EpochEndOffset { epoch: epoch.0, end_offset: end.0 },
             None => EpochEndOffset::default(),
         };
         PartitionData {
@@ -585,13 +606,15 @@ impl DelayedFetch {
     /// As in Kafka: the list is null, except for `read_committed` reads and unknown partitions.
     fn has_aborted_list(&self, state: &PartitionState) -> bool {
         let is_read = state.error.is_none() && state.diverging.is_none();
-        is_read && self.is_read_committed || state.is_unknown()
+        (is_read && self.is_read_committed) || state.is_unknown()
     }
 
     /// Maps `KAFKA_STORAGE_ERROR`, unknown before version 6, to another retriable error.
     fn error_for_client(&self, error: ErrorCode) -> ErrorCode {
         match error {
-            ErrorCode::KAFKA_STORAGE_ERROR if self.to.version < 6 => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            ErrorCode::KAFKA_STORAGE_ERROR if self.to.version < FIRST_WITH_STORAGE_ERROR => {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            }
             error => error,
         }
     }
@@ -616,12 +639,34 @@ impl DelayedFetch {
     }
 }
 
+/// Adds the partitions in `data` to `responses`. `topics` has the topic of each.
+///
+/// Only adjacent partitions are grouped: their order determines fairness in the next fetch.
+#[inline]
+fn group_by_topic<'a>(
+    topics: &[&'a TopicKey],
+    data: &'a [PartitionData<'a>],
+    responses: &mut SmallVec<[FetchableTopicResponse<'a>; 1]>,
+) {
+    let mut first = 0;
+    for run in topics.chunk_by(|a, b| a == b) {
+        let (topic, topic_id) = match run[0] {
+            TopicKey::Id(id) => ("", *id),
+            TopicKey::Name(name) => (&**name, TopicId::ZERO),
+        };
+        let partitions = data[first..first + run.len()].into();
+        responses.push(FetchableTopicResponse { topic, topic_id, partitions });
+        first += run.len();
+    }
+}
+
 impl DelayedOperation for DelayedFetch {
     fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         if let Some(inbound) = self.inbound.take() {
             return self.sub_response(inbound);
         }
         self.enforce_revocations(cx);
+
         let record_bytes = self.record_bytes();
         let FetchDecision { is_sent, throttle_ms } =
             cx.quotas.charge_fetch(self.to.client, record_bytes, cx.now.monotonic);
@@ -641,16 +686,18 @@ impl DelayedOperation for DelayedFetch {
 
     fn poll_read(&mut self, env: &mut Env<'_>, budget: ReadBudget) -> ReadStatus {
         match self.stage {
-            Stage::Waiting => {
+            FetchStage::Waiting => {
                 self.scatter(env, budget.fair_bytes());
                 self.report_available(env);
                 return ReadStatus::Idle;
             }
-            Stage::Ready { .. } => {}
-            Stage::Reading { .. } => return ReadStatus::Idle,
+            FetchStage::Ready { .. } => {}
+            FetchStage::Reading { .. } => return ReadStatus::Idle,
         }
-        let Some(bytes_max) = budget.grant(self.held_bytes()).filter(|_| !budget.is_splicing) else {
-            self.stage = Stage::Ready { is_fresh: false };
+
+        let grant = if budget.is_splicing { None } else { budget.grant(self.held_bytes()) };
+        let Some(bytes_max) = grant else {
+            self.stage = FetchStage::Ready { is_fresh: false };
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
@@ -658,20 +705,21 @@ impl DelayedOperation for DelayedFetch {
         if self.has_read_all() {
             return ReadStatus::Complete;
         }
+
         self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES));
         if self.inbound.is_some() {
             // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
             env.send_response(self.id, ShardResponse::Reading);
         }
-        let deadline =
-            self.pending_shards().next().map(|_| env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
+        let awaits_shards = self.pending_shards().next().is_some();
+        let deadline = awaits_shards.then_some(env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
         ReadStatus::Started { reads, deadline }
     }
 
     fn held_bytes(&self) -> usize {
         match self.stage {
-            Stage::Reading { held_bytes, .. } => held_bytes + self.gathered_bytes,
-            Stage::Waiting | Stage::Ready { .. } => self.gathered_bytes,
+            FetchStage::Reading { held_bytes, .. } => held_bytes + self.gathered_bytes,
+            FetchStage::Waiting | FetchStage::Ready { .. } => self.gathered_bytes,
         }
     }
 }
@@ -697,7 +745,7 @@ impl TryComplete<Interrupted> for DelayedFetch {
 
 impl TryComplete<ReadDone> for DelayedFetch {
     fn try_complete(&mut self, _: &mut Env<'_>, ReadDone { index, result }: ReadDone) -> Status {
-        let Stage::Reading { outstanding, held_bytes } = &mut self.stage else {
+        let FetchStage::Reading { outstanding, held_bytes } = &mut self.stage else {
             panic!("fetch has not started reading")
         };
         *outstanding -= 1;

@@ -35,11 +35,20 @@ pub(crate) struct DelayedInitProducerId {
     has_failed: bool,
 }
 
+/// The result of asking the allocator for an ID.
+enum NextId {
+    Ready(i64),
+    /// No ID is left until this proposal has committed a block.
+    AwaitingBlock(ProposalId),
+}
+
 /// Producer ID allocator.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
     current: Block,
+    /// The prefetched block, which may be empty.
     next: Block,
+    /// A block that was proposed, and may be used only once it is committed.
     pending_block: Option<(ProposalId, Block)>,
     /// The shards whose transaction coordinators wait for IDs.
     pub(crate) requesters: Vec<ShardId>,
@@ -62,23 +71,29 @@ pub(crate) fn handle(
     if let Err(error) = authorize(cx, request_cx, request.transactional_id) {
         return Ok(pending.error_response(error));
     }
+
+    // A producer sends either both its current id and epoch, or neither (KIP-360).
     let is_inconsistent = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
-    Ok(match request.transactional_id {
-        _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),
-        Some("") => pending.error_response(ErrorCode::INVALID_REQUEST),
-        Some(_) if !(1..=cx.config.transactions.timeout_ms_max).contains(&request.transaction_timeout_ms) => {
-            pending.error_response(ErrorCode::INVALID_TRANSACTION_TIMEOUT)
+    if is_inconsistent || request.transactional_id == Some("") {
+        return Ok(pending.error_response(ErrorCode::INVALID_REQUEST));
+    }
+
+    let Some(transactional_id) = request.transactional_id else {
+        if !cx.topology.is_metadata_shard() {
+            return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
-        Some(id) => {
-            let current =
-                Some(Producer::new(request.producer_id, request.producer_epoch)).filter(|it| *it != Producer::NONE);
-            let operation = Operation::Init { timeout_ms: request.transaction_timeout_ms, current };
-            submit(services, cx, request_cx, id, operation, Response::InitProducerId)
-        }
-        None if !cx.topology.is_metadata_shard() => HandlerResult::Forward(METADATA_SHARD),
         // An idempotent producer always gets a new ID.
-        None => pending.on_complete(services, cx),
-    })
+        return Ok(pending.on_complete(services, cx));
+    };
+
+    let timeout_ms = request.transaction_timeout_ms;
+    if !(1..=cx.config.transactions.timeout_ms_max).contains(&timeout_ms) {
+        return Ok(pending.error_response(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
+    }
+    let producer = Producer::new(request.producer_id, request.producer_epoch);
+    let current = if producer == Producer::NONE { None } else { Some(producer) };
+    let operation = Operation::Init { timeout_ms, current };
+    Ok(submit(services, cx, request_cx, transactional_id, operation, Response::InitProducerId))
 }
 
 /// An idempotent producer needs Write on some topic, or else the older IdempotentWrite (KIP-679).
@@ -111,15 +126,13 @@ impl DelayedOperation for DelayedInitProducerId {
         if self.has_failed {
             return self.error_response(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
+
         let node = BrokerId(services.identity.node_id);
         match services.producer_ids.take(cx, node) {
-            Ok(Ok(producer_id)) => {
+            Ok(NextId::Ready(producer_id)) => {
                 self.to.respond(&InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() })
             }
-            Ok(Err(proposal)) => {
-                let wait = Wait::new(0).proposals([proposal].into());
-                wait.delay(self)
-            }
+            Ok(NextId::AwaitingBlock(proposal)) => Wait::new(0).proposals([proposal].into()).delay(self),
             // For compatibility with Java producers before 3.3, which do not retry other codes here.
             Err(rejection)
                 if rejection.code.is_retriable() || rejection.code == ErrorCode::BROKER_ID_NOT_REGISTERED =>
@@ -143,46 +156,49 @@ impl ProducerIds {
     /// Returns a waiting shard and its IDs, which are empty if none can be allocated now.
     #[inline]
     pub(crate) fn poll_grant(&mut self, cx: &mut Context<'_>) -> Option<(ShardId, Vec<i64>)> {
-        let (shard, mut ids) = (*self.requesters.first()?, Vec::new());
-        while ids.len() < IDS_PER_GRANT && !cx.logs.is_stopping() {
+        let shard = *self.requesters.first()?;
+        let mut ids = Vec::new();
+        while ids.len() < IDS_PER_GRANT && !cx.partitions.is_stopping() {
             match self.take(cx, BrokerId(cx.config.node_id)) {
-                Ok(Ok(id)) => ids.push(id),
-                Ok(Err(_)) if ids.is_empty() => return None,
-                Ok(Err(_)) | Err(_) => break,
+                Ok(NextId::Ready(id)) => ids.push(id),
+                Ok(NextId::AwaitingBlock(_)) if ids.is_empty() => return None,
+                Ok(NextId::AwaitingBlock(_)) | Err(_) => break,
             }
         }
+
         self.requesters.remove(0);
         Some((shard, ids))
     }
 
     /// Returns the next ID, or the block proposal to wait for.
-    fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Result<i64, ProposalId>, Rejection> {
+    fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<NextId, Rejection> {
         if self.current.remaining() == 0 {
             self.current = core::mem::take(&mut self.next);
         }
-        let requested = if self.current.remaining() + self.next.remaining() <= limits::PRODUCER_IDS_LOW {
-            self.request_block(cx, node)
-        } else {
-            Ok(None)
-        };
         if self.current.remaining() == 0 {
-            return Ok(Err(requested?.expect("a block is requested when IDs run out")));
+            return Ok(NextId::AwaitingBlock(self.request_block(cx, node)?));
+        }
+
+        if self.current.remaining() + self.next.remaining() <= limits::PRODUCER_IDS_LOW {
+            // A failed prefetch is repeated with the next ID.
+            let _ = self.request_block(cx, node);
         }
         let id = self.current.first;
         self.current.first += 1;
-        Ok(Ok(id))
+        Ok(NextId::Ready(id))
     }
 
     /// Proposes a new block unless one is pending.
-    fn request_block(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Option<ProposalId>, Rejection> {
+    fn request_block(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<ProposalId, Rejection> {
         if let Some((proposal, _)) = self.pending_block {
-            return Ok(Some(proposal));
+            return Ok(proposal);
         }
+
         let allocation = controller::allocate_producer_ids(cx.metadata.image(), node, PRODUCER_ID_BLOCK_LENGTH)?;
         let proposal = cx.metadata.propose(&allocation.records)?;
         let first = allocation.first.0;
         self.pending_block = Some((proposal, Block { first, end: first + i64::from(allocation.length) }));
-        Ok(Some(proposal))
+        Ok(proposal)
     }
 
     /// Installs the pending block if `proposal` committed it. Ignores unrelated proposals.

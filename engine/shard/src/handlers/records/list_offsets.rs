@@ -7,8 +7,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_metadata::ids::PartitionIndex;
-use corelog_partition::replica;
-use corelog_storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
+use corelog_partition::{FoundOffset, Lookup, PartitionId, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_offsets::{
     EARLIEST_LOCAL_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP, EARLIEST_TIMESTAMP, LATEST_TIERED_TIMESTAMP,
@@ -40,6 +39,13 @@ pub(crate) struct DelayedListOffsets {
     pending_lookups: BTreeMap<usize, Offset>,
 }
 
+/// A timestamp lookup that waits for the disk.
+struct PendingLookup {
+    read: ReadId,
+    /// A record at or above this offset is not visible to the client.
+    visible_end: Offset,
+}
+
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -48,8 +54,11 @@ pub(crate) fn handle(
     let request: ListOffsetsRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
+
     let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new() };
+    let version = request_cx.to.version;
+    let is_read_committed = request.isolation_level == READ_COMMITTED;
     let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
@@ -62,37 +71,35 @@ pub(crate) fn handle(
                 offset: UNKNOWN,
                 leader_epoch: UNKNOWN_EPOCH,
             };
-            let mut location = None;
-            if let Err(error) = access {
-                response.error_code = error;
+            let found = if let Err(error) = access {
+                Err(error)
             } else if duplicates.contains(&(topic.name, partition.partition_index)) {
-                response.error_code = ErrorCode::INVALID_REQUEST;
-            } else if !is_supported(partition.timestamp, request_cx.to.version) {
-                response.error_code = ErrorCode::UNSUPPORTED_VERSION;
+                Err(ErrorCode::INVALID_REQUEST)
+            } else if !is_supported(partition.timestamp, version) {
+                Err(ErrorCode::UNSUPPORTED_VERSION)
             } else {
-                match locate(cx, topic.name, &partition) {
-                    Ok(found) => {
-                        location = Some(found);
-                        if let Location::Local(id) = found {
-                            let stable_end = (request.isolation_level == READ_COMMITTED)
-                                .then(|| replica::last_stable_offset(cx.logs.partition(id)));
-                            if let Some(read) =
-                                look_up(cx, id, request_cx.to.version, stable_end, &partition, &mut response)
-                            {
-                                lookups.push((read, pending.partitions.len()));
-                                pending
-                                    .pending_lookups
-                                    .insert(pending.partitions.len(), stable_end.unwrap_or(Offset::MAX));
-                            }
-                        }
-                    }
-                    Err(error) => response.error_code = error,
+                locate(cx, topic.name, &partition)
+            };
+
+            let outcome = match found {
+                Ok(Location::Local(id)) => look_up(cx, id, version, is_read_committed, &partition, &mut response),
+                Ok(Location::Remote(_) | Location::NotLeader) => Ok(None),
+                Err(error) => Err(error),
+            };
+            match outcome {
+                Ok(None) => {}
+                Ok(Some(PendingLookup { read, visible_end })) => {
+                    let entry = pending.partitions.len();
+                    lookups.push((read, entry));
+                    pending.pending_lookups.insert(entry, visible_end);
                 }
+                Err(error) => response.error_code = error,
             }
-            pending.partitions.push(location, response);
+            pending.partitions.push(found.ok(), response);
         }
         pending.partitions.end_topic(topic.name);
     }
+
     if pending.is_complete() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -103,7 +110,8 @@ pub(crate) fn handle(
 
 /// Partitions that the request names more than once.
 fn duplicates<'a>(request: &ListOffsetsRequest<'a>) -> BTreeSet<(&'a str, i32)> {
-    let (mut seen, mut duplicates) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut duplicates = BTreeSet::new();
     for topic in request.topics {
         for partition in topic.partitions {
             let key = (topic.name, partition.partition_index);
@@ -139,89 +147,61 @@ fn locate(cx: &Context<'_>, topic: &str, requested: &ListOffsetsPartition) -> Re
     }
 }
 
-/// Validates the client's leader epoch; -1 skips the check (KIP-320).
-pub(super) fn check_leader_epoch(
-    cx: &Context<'_>,
-    id: PartitionId,
-    client_epoch: LeaderEpoch,
-) -> Result<(), ErrorCode> {
-    let leader_epoch = cx.logs.leader_epoch(id);
-    match client_epoch {
-        LeaderEpoch(UNKNOWN_EPOCH) => Ok(()),
-        _ if client_epoch < leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
-        _ if client_epoch > leader_epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
-        _ => Ok(()),
-    }
-}
-
-/// Fills in the response, or returns the disk read to wait for.
+/// Fills in the response, or returns the lookup to wait for.
 fn look_up(
     cx: &mut Context<'_>,
     id: PartitionId,
     version: i16,
-    stable_end: Option<Offset>,
+    is_read_committed: bool,
     requested: &ListOffsetsPartition,
     response: &mut ListOffsetsPartitionResponse,
-) -> Option<ReadId> {
-    if let Err(error) = check_leader_epoch(cx, id, LeaderEpoch(requested.current_leader_epoch)) {
-        response.error_code = error;
-        return None;
-    }
+) -> Result<Option<PendingLookup>, ErrorCode> {
+    let replica = cx.partitions.replica(id);
+    replica.check_leader_epoch(LeaderEpoch(requested.current_leader_epoch))?;
+
     let target = match requested.timestamp {
         // A new leader must not return a lower offset than its predecessor did (KIP-207).
-        LATEST_TIMESTAMP | MAX_TIMESTAMP | 0.. if cx.replicas.is_high_watermark_stale(cx.logs, id) => {
-            response.error_code = match version >= FIRST_WITH_OFFSET_NOT_AVAILABLE {
-                true => ErrorCode::OFFSET_NOT_AVAILABLE,
-                false => ErrorCode::LEADER_NOT_AVAILABLE,
-            };
-            return None;
+        LATEST_TIMESTAMP | MAX_TIMESTAMP | 0.. if replica.is_high_watermark_stale() => {
+            let is_known = version >= FIRST_WITH_OFFSET_NOT_AVAILABLE;
+            return Err(if is_known { ErrorCode::OFFSET_NOT_AVAILABLE } else { ErrorCode::LEADER_NOT_AVAILABLE });
         }
         LATEST_TIMESTAMP => {
-            response.offset = stable_end.unwrap_or_else(|| replica::high_watermark(cx.logs.partition(id))).0;
-            response.leader_epoch = cx.logs.leader_epoch(id).0;
-            return None;
+            response.offset = replica.readable_end(is_read_committed).0;
+            response.leader_epoch = replica.leader_epoch().0;
+            return Ok(None);
         }
         // Identical without tiered storage.
         EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
-            response.offset = cx.logs.log_start_offset(id).0;
-            response.leader_epoch = epoch_at(cx, id, Offset(response.offset)).0;
-            return None;
+            let log_start = replica.offsets().log_start;
+            response.offset = log_start.0;
+            response.leader_epoch = replica.epoch_at(log_start).map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
+            return Ok(None);
         }
-        LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return None,
+        LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return Ok(None),
         MAX_TIMESTAMP => TimestampTarget::Max,
         timestamp => TimestampTarget::At(timestamp),
     };
-    match replica::lookup_timestamp(cx.logs, id, target, cx.actions) {
+
+    // The lookup itself stops at the high watermark.
+    let visible_end = if is_read_committed { replica.last_stable_offset() } else { Offset::MAX };
+    match cx.partitions.lookup_timestamp(id, ReadOwner::Request, target, cx.actions) {
         Lookup::Done(found) => {
-            fill_in(response, found, stable_end.unwrap_or(Offset::MAX));
-            None
+            fill_in(response, found, visible_end);
+            Ok(None)
         }
-        Lookup::Pending(read) => Some(read),
-        Lookup::Failed(error) => {
-            response.error_code = error;
-            None
-        }
+        Lookup::Pending(read) => Ok(Some(PendingLookup { read, visible_end })),
+        Lookup::Failed(error) => Err(error),
     }
 }
 
-/// The leader epoch of the record at `offset`, or the one that the next record gets.
-fn epoch_at(cx: &Context<'_>, id: PartitionId, offset: Offset) -> LeaderEpoch {
-    let partition = cx.logs.partition(id);
-    match partition.epochs.epoch_at(offset) {
-        Some(leader_epoch) => leader_epoch,
-        None if offset == partition.log_end => partition.leader_epoch,
-        None => LeaderEpoch(UNKNOWN_EPOCH),
-    }
-}
-
+/// Reports the record that a lookup found, if it is below `end`.
 fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>, end: Offset) {
-    if let Some(FoundOffset { offset, timestamp_ms, leader_epoch }) = found.filter(|found| found.offset < end) {
-        *response = ListOffsetsPartitionResponse {
-            offset: offset.0,
-            timestamp: timestamp_ms,
-            leader_epoch: leader_epoch.0,
-            ..*response
-        };
+    if let Some(found) = found
+        && found.offset < end
+    {
+        response.offset = found.offset.0;
+        response.timestamp = found.timestamp_ms;
+        response.leader_epoch = found.leader_epoch.0;
     }
 }
 
@@ -234,8 +214,11 @@ impl DelayedListOffsets {
 impl DelayedOperation for DelayedListOffsets {
     fn on_complete(mut self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         if self.to.version < FIRST_WITH_EPOCHS {
-            self.partitions.results_mut().iter_mut().for_each(|result| result.leader_epoch = UNKNOWN_EPOCH);
+            for result in self.partitions.results_mut() {
+                result.leader_epoch = UNKNOWN_EPOCH;
+            }
         }
+
         let results = match self.partitions.finish() {
             Ok(results) => results,
             Err(local) => return HandlerResult::SubResponse(SubResponse::ListOffsets(local)),

@@ -16,11 +16,11 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::records::list_offsets;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
+/// A request that waits for other shards.
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetForLeaderEpoch {
     to: ReplyTo,
@@ -35,6 +35,7 @@ pub(crate) fn handle(
     let request: OffsetForLeaderEpochRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
+
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count);
     let is_broker = request_cx.is_allowed(cx, AclOperation::ClusterAction, Resource::Cluster);
     for topic in request.topics {
@@ -49,6 +50,7 @@ pub(crate) fn handle(
         }
         partitions.end_topic(topic.topic);
     }
+
     let pending = DelayedOffsetForLeaderEpoch { to: request_cx.to, partitions };
     if pending.partitions.pending_shards().is_empty() {
         return Ok(pending.on_complete(services, cx));
@@ -79,6 +81,7 @@ impl TryComplete<Gathered<Self>> for DelayedOffsetForLeaderEpoch {
     }
 }
 
+/// Returns the result for one partition, or a placeholder if another shard owns it.
 fn look_up(
     cx: &Context<'_>,
     found: Result<Location, ErrorCode>,
@@ -95,12 +98,13 @@ fn look_up(
         Ok(Location::Remote(_) | Location::NotLeader) => return undefined,
         Err(error_code) => return EpochEndOffset { error_code, ..undefined },
     };
-    if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, LeaderEpoch(requested.current_leader_epoch)) {
+
+    let replica = cx.partitions.replica(id);
+    if let Err(error_code) = replica.check_leader_epoch(LeaderEpoch(requested.current_leader_epoch)) {
         return EpochEndOffset { error_code, ..undefined };
     }
-    let partition = cx.logs.partition(id);
-    match partition.epochs.end_of(LeaderEpoch(requested.leader_epoch), partition.leader_epoch, partition.log_end) {
-        Some((leader_epoch, end)) => EpochEndOffset { leader_epoch: leader_epoch.0, end_offset: end.0, ..undefined },
+    match replica.end_of_epoch(LeaderEpoch(requested.leader_epoch)) {
+        Some(found) => EpochEndOffset { leader_epoch: found.epoch.0, end_offset: found.end.0, ..undefined },
         None => undefined,
     }
 }

@@ -22,9 +22,11 @@ use corelog_base::limits;
 use corelog_base::types::{Offset, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage};
-use corelog_partition::replica::{Commit, CommitPoint};
-use corelog_partition::transactions::Verdict;
-use corelog_storage::{AckPoint, AppendError, PartitionId};
+use corelog_partition::transaction_writes::Verdict;
+use corelog_partition::{
+    AckPoint, AdmissionError, Admitted, AppendError, Commit, CommitPoint, Completion, LeaderHandle, PartitionId,
+    WriteKind,
+};
 use corelog_wire::api::produce::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
@@ -54,6 +56,8 @@ const FIRST_WITH_TOPIC_IDS: i16 = 13;
 const FIRST_WITH_ENDPOINTS: i16 = 10;
 /// Offset and timestamp of a failed append.
 const NONE: i64 = -1;
+/// The value of `acks` that waits for all in-sync replicas.
+const ACKS_ALL: i16 = -1;
 
 /// A produce request waiting for durability or for sub-responses.
 #[derive(Debug)]
@@ -76,9 +80,11 @@ pub(crate) struct DelayedProduce {
     record_errors_left: usize,
 }
 
+/// One topic of the request.
 #[derive(Debug)]
 struct TopicResult {
     name: TopicName,
+    /// Indexes into [`DelayedProduce::partitions`].
     partitions: Range<usize>,
 }
 
@@ -94,6 +100,7 @@ pub(crate) struct PartitionResult {
     index: i32,
     /// The owning shard, if the partition is remote.
     remote_shard: Option<ShardId>,
+    /// Whether this shard decided the result, so that a sub-response includes it.
     is_local: bool,
     /// Whether the only reason for the error is that an earlier batch was refused.
     follows_refusal: bool,
@@ -101,6 +108,7 @@ pub(crate) struct PartitionResult {
     base_offset: Offset,
     log_append_time_ms: i64,
     log_start_offset: Offset,
+    /// The journal position at which the append is durable on this broker.
     ack: AckPoint,
     /// Set in a cluster until the outcome of the append is known.
     commit: Option<CommitPoint>,
@@ -152,12 +160,34 @@ impl Recompression {
 }
 
 /// The outcome of one append attempt.
-enum Step {
+enum AppendStep {
+    /// The batch was appended or rejected, or belongs to another shard.
     Done(PartitionResult),
     /// Out of log capacity, or of CPU budget for this iteration.
     Suspended(Box<Recompression>),
     /// An import needs log capacity for this many bytes.
     Blocked(usize),
+}
+
+/// A local partition that has admitted a batch.
+#[derive(Clone, Copy)]
+struct Target {
+    id: PartitionId,
+    admitted: Admitted,
+}
+
+impl Target {
+    #[inline]
+    fn leader<'c>(self, cx: &'c mut Context<'_>) -> LeaderHandle<'c> {
+        cx.partitions.leader(self.id).expect("roles do not change while a handler runs")
+    }
+}
+
+/// A batch that has passed the checks that need no parsing.
+struct AdmittedBatch<'r> {
+    target: Target,
+    result: PartitionResult,
+    records: &'r [u8],
 }
 
 /// Request fields common to all partitions.
@@ -178,10 +208,11 @@ pub(crate) fn handle(
     let request: ProduceRequest<'_> = request_cx.decode()?;
     let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>();
     request_cx.check_entries(request.topic_data.len() + count)?;
+
     let pending = DelayedProduce {
         to: request_cx.to,
         is_subrequest: request_cx.is_subrequest,
-        acks: if is_import(&request) { -1 } else { request.acks },
+        acks: if is_import(&request) { ACKS_ALL } else { request.acks },
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
         pending_shards: Vec::new(),
@@ -199,6 +230,7 @@ fn is_import(request: &ProduceRequest<'_>) -> bool {
 }
 
 impl SuspendedProduce {
+    /// Stores the transaction coordinator's decisions, after which the request may resume.
     pub(crate) fn set_verdicts(&mut self, mut verdicts: Vec<Verdict>) {
         verdicts.sort_by_key(|verdict| verdict.log);
         self.pending.verdicts = Some(verdicts.into());
@@ -222,60 +254,73 @@ fn append(
     index: i32,
     records: Option<&[u8]>,
     work: Option<Box<Recompression>>,
-) -> Step {
-    let (id, result, records) = match check_append(cx, params, topic, index, records) {
+) -> AppendStep {
+    let AdmittedBatch { target, result, records } = match check_append(cx, params, topic, index, records) {
         Ok(admitted) => admitted,
-        Err(result) => return Step::Done(*result),
+        Err(result) => return AppendStep::Done(*result),
     };
     if params.is_import {
-        return import::append(cx, id, result, records);
+        return import::append(cx, target, result, records);
     }
-    let log_start_offset = cx.logs.log_start_offset(id);
-    let with_error = |result: PartitionResult| Step::Done(PartitionResult { log_start_offset, ..result });
-    let config = &cx.logs.partition(id).config;
-    let mut work = match work {
-        Some(work) => work,
-        None => {
-            let rules = rules(params.version, config, cx.now.wall_ms);
-            let (batch, validated) = match record_batch::validate(records, &rules) {
-                Ok(validated) => validated,
-                Err(rejection) => {
-                    // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
-                    let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-                    cx.logs.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
-                    cx.logs.record_invalid(&rejection.counts);
-                    return with_error(result.with_rejection(rejection));
-                }
-            };
-            // Batches above the decompression limit are stored as received.
-            let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-            let codec = config.target_compression(validated.compression).filter(|_| may_decompress);
-            let uncompressed_bytes_max = config.reencoded_bytes_max();
-            if validated.compression != Compression::None {
-                // Compressed input costs CPU time regardless of its decompressed size.
-                let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
-                cx.logs.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
-            }
-            match codec {
-                None => return Step::Done(append_batch(cx, params, id, result, &batch, &validated)),
-                Some((to, level)) => match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
-                    Ok(reencoding) => Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) }),
-                    Err(error) => {
-                        return with_error(result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string()));
-                    }
-                },
-            }
+    if let Some(work) = work {
+        return recompress(cx, params, target, result, records, work);
+    }
+
+    let config = cx.partitions.replica(target.id).config();
+    let (batch, validated) = match record_batch::validate(records, &rules(params.version, config, cx.now.wall_ms)) {
+        Ok(validated) => validated,
+        Err(rejection) => {
+            // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
+            let scan_cost = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+            cx.partitions.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + scan_cost);
+            cx.partitions.record_invalid(&rejection.counts);
+            return AppendStep::Done(result.with_rejection(rejection).with_log_start(cx, target.id));
         }
     };
+
+    // Batches above the decompression limit are stored as received.
+    let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
+    let codec = if may_decompress { config.target_compression(validated.compression) } else { None };
+    let uncompressed_bytes_max = config.reencoded_bytes_max();
+    if validated.compression != Compression::None {
+        // Compressed input costs CPU time regardless of its decompressed size.
+        let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+        cx.partitions.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
+    }
+
+    let Some((to, level)) = codec else {
+        return AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated));
+    };
+    match Reencoding::new(&batch, to, level, uncompressed_bytes_max) {
+        Ok(reencoding) => {
+            let work = Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) });
+            recompress(cx, params, target, result, records, work)
+        }
+        Err(error) => {
+            let failed = result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string());
+            AppendStep::Done(failed.with_log_start(cx, target.id))
+        }
+    }
+}
+
+/// Continues recompressing the validated batch in `records` within this iteration's budget, and appends the result.
+fn recompress(
+    cx: &mut Context<'_>,
+    params: &ProduceParams<'_>,
+    target: Target,
+    result: PartitionResult,
+    records: &[u8],
+    mut work: Box<Recompression>,
+) -> AppendStep {
     let (source, _) = RecordBatch::split_from(records).expect("batch was validated");
     while let Reencoded::InProgress(reencoding) = &mut work.batch {
-        let budget = cx.logs.recompression_budget();
+        let budget = cx.partitions.recompression_budget();
         if budget == 0 {
-            return Step::Suspended(work);
+            return AppendStep::Suspended(work);
         }
         match reencoding.step(&source, budget) {
             0 => break,
-            bytes => cx.logs.charge_recompression(bytes),
+            bytes => cx.partitions.charge_recompression(bytes),
         }
     }
     let Recompression { validated, batch } = *work;
@@ -283,15 +328,17 @@ fn append(
         Reencoded::InProgress(reencoding) => reencoding.finish(&source),
         Reencoded::Finished(bytes) => bytes,
     };
-    let config = &cx.logs.partition(id).config;
-    if let Err((error, message)) = check_size(config, bytes.len()) {
-        return with_error(result.with_error_message(error, message));
+
+    // The batch may have grown.
+    if let Err((error, message)) = check_size(cx.partitions.replica(target.id).config(), bytes.len()) {
+        return AppendStep::Done(result.with_error_message(error, message).with_log_start(cx, target.id));
     }
-    if !cx.logs.has_capacity(bytes.len()) {
-        return Step::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
+    if !cx.partitions.has_capacity(bytes.len()) {
+        return AppendStep::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
     }
+
     let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
-    Step::Done(append_batch(cx, params, id, result, &batch, &validated.reencoded(&batch)))
+    AppendStep::Done(append_batch(cx, params, target, result, &batch, &validated.reencoded(&batch)))
 }
 
 /// Resolves the partition and runs the checks that need no parsing. `Err` holds a failed result, or a placeholder for a
@@ -302,7 +349,7 @@ fn check_append<'r>(
     topic: Option<&TopicImage>,
     index: i32,
     records: Option<&'r [u8]>,
-) -> Result<(PartitionId, PartitionResult, &'r [u8]), Box<PartitionResult>> {
+) -> Result<AdmittedBatch<'r>, Box<PartitionResult>> {
     let mut result = PartitionResult::new(index);
     let Some(topic) = topic else {
         return Err(Box::new(result.with_error(unknown_topic(params.version))));
@@ -318,6 +365,7 @@ fn check_append<'r>(
         Location::Remote(shard) => return Err(Box::new(PartitionResult { remote_shard: Some(shard), ..result })),
         Location::NotLeader => return Err(Box::new(not_leader(cx, topic, assignment))),
     };
+
     if !matches!(params.acks, -1..=1) {
         let message = format!(
             "Produce request specified an invalid value for required acks: {} (expected 0, 1 or -1)",
@@ -335,40 +383,57 @@ fn check_append<'r>(
             "Produce requests must have at least one record batch per partition",
         )));
     };
-    if cx.replicas.may_be_deposed(cx.now.monotonic, id) {
-        let message = "This broker reaches neither the controller nor all in-sync replicas";
-        return Err(Box::new(result.with_error_message(ErrorCode::NOT_LEADER_OR_FOLLOWER, message)));
-    }
-    if params.acks == -1 && !cx.replicas.has_min_isr(id) {
-        let (isr, needed) = (assignment.isr.len(), cx.metadata.image().min_isr(topic, assignment));
-        let message = format!(
-            "There are fewer in-sync replicas than required: an ISR of {isr} is insufficient to \
-             satisfy the min.isr requirement of {needed} (min.insync.replicas)"
-        );
-        return Err(Box::new(result.with_error_message(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
-    }
-    if cx.replicas.lacks_follower_space(id) {
-        let message = "The disks of the in-sync followers are nearly full";
-        return Err(Box::new(result.with_error_message(ErrorCode::KAFKA_STORAGE_ERROR, message)));
-    }
-    let config = &cx.logs.partition(id).config;
+
+    let mut leader = cx.partitions.leader(id).expect("the partition was located as a local leader");
+    let admitted = match leader.admit(cx.now.monotonic, WriteKind::Produce { acks_all: params.acks == ACKS_ALL }) {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            let message = admission_message(error, cx.metadata.image(), topic, assignment);
+            return Err(Box::new(result.with_error_message(error.code(), message)));
+        }
+    };
+
+    let config = leader.replica().config();
     if config.is_migrating != params.is_import {
         return Err(Box::new(import::wrong_mode(result, topic.name(), params.is_import)));
     }
-    if params.is_import {
-        return Ok((id, result, records));
+    // An import holds several batches, and has its own limit for each.
+    if !params.is_import
+        && let Err((error, message)) = check_size(config, records.len())
+    {
+        return Err(Box::new(result.with_error_message(error, message)));
     }
-    match check_size(config, records.len()) {
-        Ok(()) => Ok((id, result, records)),
-        Err((error, message)) => Err(Box::new(result.with_error_message(error, message))),
+    Ok(AdmittedBatch { target: Target { id, admitted }, result, records })
+}
+
+/// Explains to the client why its batch was not admitted.
+#[cold]
+fn admission_message(
+    error: AdmissionError,
+    image: &MetadataImage,
+    topic: &TopicImage,
+    assignment: &PartitionAssignment,
+) -> String {
+    match error {
+        AdmissionError::MayBeDeposed => "This broker reaches neither the controller nor all in-sync replicas".into(),
+        AdmissionError::NotEnoughReplicas => {
+            let isr = assignment.isr.len();
+            let needed = image.min_isr(topic, assignment);
+            format!(
+                "There are fewer in-sync replicas than required: an ISR of {isr} is insufficient to \
+                 satisfy the min.isr requirement of {needed} (min.insync.replicas)"
+            )
+        }
+        AdmissionError::FollowersLackSpace => "The disks of the in-sync followers are nearly full".into(),
     }
 }
 
 /// Rejects a batch for a partition that this broker does not lead. If it may lead next, the owning shard must reject it.
 #[cold]
 fn not_leader(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssignment) -> PartitionResult {
-    let (index, owner) = (assignment.index.0, cx.topology.owner(topic.id(), assignment.index.0));
-    let (result, is_local) = (PartitionResult::new(index), owner == cx.topology.shard_id);
+    let result = PartitionResult::new(assignment.index.0);
+    let owner = cx.topology.owner(topic.id(), assignment.index.0);
+    let is_local = owner == cx.topology.shard_id;
     if !is_local && assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
         return PartitionResult { remote_shard: Some(owner), ..result };
     }
@@ -380,13 +445,15 @@ fn not_leader(cx: &Context<'_>, topic: &TopicImage, assignment: &PartitionAssign
 fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, String)> {
     let max = config.message_bytes_max();
     if size > max {
-        let reason = match size > config.max_message_bytes {
-            true => format!("max.message.bytes is {}", config.max_message_bytes),
-            false => config.bounds.requirement(size as u64),
+        let reason = if size > config.max_message_bytes {
+            format!("max.message.bytes is {}", config.max_message_bytes)
+        } else {
+            config.bounds.requirement(size as u64)
         };
         let message = format!("The record batch ({size} bytes) is larger than the max message size: {reason}");
         return Err((ErrorCode::MESSAGE_TOO_LARGE, message));
     }
+
     let max = config.segment_bytes;
     if size as u64 > max {
         let message = format!(
@@ -397,59 +464,77 @@ fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, Strin
     Ok(())
 }
 
+/// Appends a batch in its final encoding, unless it belongs to a transaction that was not verified.
 fn append_batch(
     cx: &mut Context<'_>,
     params: &ProduceParams<'_>,
-    id: PartitionId,
+    target: Target,
     result: PartitionResult,
     batch: &RecordBatch<'_>,
     validated: &Validated,
 ) -> PartitionResult {
+    let now = cx.now;
     if validated.is_transactional {
-        let missing_id =
-            (ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "A transactional batch needs a transactional id");
-        let checked =
-            params.verdicts.ok_or(missing_id).and_then(|it| verification::check(cx, params.version, it, id, validated));
-        if let Err((code, message)) = checked {
+        let Some(verdicts) = params.verdicts else {
+            let message = "A transactional batch needs a transactional id";
+            return result.with_error_message(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message);
+        };
+        if let Err((code, message)) = verification::check(cx, params.version, verdicts, target.id, validated) {
+            // The sequence may be out of order only because the batch before it was refused.
             if code == ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-                && let Err(error) = cx.logs.check_refusals(cx.now, id, batch)
+                && let Err(error) = target.leader(cx).check_refusals(now, batch)
             {
                 return result.with_append_error(error);
             }
             return result.with_error_message(code, message);
         }
     }
-    match cx.logs.append(cx.now, id, batch, validated) {
+
+    let mut leader = target.leader(cx);
+    match leader.append(now, target.admitted, batch, validated) {
         Ok(appended) => PartitionResult {
             base_offset: appended.base_offset,
             log_append_time_ms: appended.log_append_time_ms,
             log_start_offset: appended.log_start_offset,
             ack: appended.ack,
-            commit: cx.replicas.is_clustered().then(|| CommitPoint::log_end(cx.logs, id)),
+            commit: leader.replication_point(),
             ..result
         },
-        Err(error) => {
-            let log_start_offset = cx.logs.log_start_offset(id);
-            PartitionResult { log_start_offset, ..result.with_append_error(error) }
-        }
+        Err(error) => result.with_append_error(error).with_log_start(cx, target.id),
     }
 }
 
 #[inline]
 fn find_topic<'i>(image: &'i MetadataImage, version: i16, topic: &TopicProduceData<'_>) -> Option<&'i Arc<TopicImage>> {
-    match version >= FIRST_WITH_TOPIC_IDS {
-        true => image.topic_by_id(topic.topic_id),
-        false => image.topic_by_name(topic.name),
-    }
+    if version >= FIRST_WITH_TOPIC_IDS { image.topic_by_id(topic.topic_id) } else { image.topic_by_name(topic.name) }
 }
 
 fn unknown_topic(version: i16) -> ErrorCode {
-    match version >= FIRST_WITH_TOPIC_IDS {
-        true => ErrorCode::UNKNOWN_TOPIC_ID,
-        false => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+    if version >= FIRST_WITH_TOPIC_IDS { ErrorCode::UNKNOWN_TOPIC_ID } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION }
+}
+
+/// Returns whether a batch of `len` bytes exceeds both the broker's default limit and that of its topic.
+#[inline]
+fn is_oversized(cx: &Context<'_>, topic: Option<&TopicImage>, index: i32, len: usize) -> bool {
+    if len <= cx.config.topic_defaults.message_bytes_max() {
+        return false;
+    }
+    let id = topic.and_then(|topic| cx.partitions.find(topic.id(), index));
+    id.is_none_or(|id| len > cx.partitions.replica(id).config().message_bytes_max())
+}
+
+/// Counts a failed batch of `len` bytes in the metrics of its partition, if this shard decided the result.
+#[cold]
+fn count_failure(cx: &mut Context<'_>, topic: Option<&TopicImage>, result: &PartitionResult, len: usize) {
+    if let Some(topic) = topic
+        && result.is_local
+    {
+        let oversized_bytes = if result.error == ErrorCode::MESSAGE_TOO_LARGE { len } else { 0 };
+        cx.partitions.record_rejected_produce(topic.id(), result.index, oversized_bytes);
     }
 }
 
+/// Returns the rules for validating a batch of a topic.
 fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRules {
     let defaults = ProduceRules::default();
     ProduceRules {
@@ -462,16 +547,17 @@ fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRule
         timestamp_after_max_ms: config.timestamp_after_max_ms,
         decompressed_record_bytes_max: config.max_decompressed_record_bytes,
         // Both recompression and the log cleaner decompress whole batches in memory.
-        decompressed_bytes_max: match config.compression.is_some() || config.cleanup_policy.compact {
-            true => config.reencoded_bytes_max().min(defaults.decompressed_bytes_max),
-            false => defaults.decompressed_bytes_max,
+        decompressed_bytes_max: if config.compression.is_some() || config.cleanup_policy.compact {
+            config.reencoded_bytes_max().min(defaults.decompressed_bytes_max)
+        } else {
+            defaults.decompressed_bytes_max
         },
         ..defaults
     }
 }
 
 impl DelayedProduce {
-    /// Appends the remaining partitions.
+    /// Appends the partitions that have no result yet. `work` belongs to the first of them.
     fn append(
         mut self,
         cx: &mut Context<'_>,
@@ -480,11 +566,16 @@ impl DelayedProduce {
         mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
         let is_import = is_import(request);
-        let access = match is_import {
-            true => authorization::authorize_import(cx, request_cx),
-            false => authorization::authorize_transaction(cx, request_cx, request),
+        let access = if is_import {
+            authorization::authorize_import(cx, request_cx)
+        } else {
+            authorization::authorize_transaction(cx, request_cx, request)
         };
-        if let Some(transactional_id) = request.transactional_id.filter(|_| self.verdicts.is_none() && access.is_ok()) {
+
+        if let Some(transactional_id) = request.transactional_id
+            && self.verdicts.is_none()
+            && access.is_ok()
+        {
             let connection = request_cx.request.id.connection;
             if cx.transaction_writes.is_verifying(connection)
                 || verification::begin(cx, request_cx, request, transactional_id)
@@ -493,6 +584,7 @@ impl DelayedProduce {
             }
             self.verdicts = Some(Box::default());
         }
+
         let params = ProduceParams {
             version: request_cx.to.version,
             request_cx,
@@ -502,99 +594,96 @@ impl DelayedProduce {
         };
         let mut first = 0;
         for (position, topic) in request.topic_data.iter().enumerate() {
+            // The topic's results are `self.partitions[first..end]`. A resumed request already has some of them.
             let end = first + topic.partition_data.len();
             if position < self.topics.len() && end <= self.partitions.len() {
                 first = end;
                 continue;
             }
+
             let known = find_topic(cx.metadata.image(), params.version, &topic).cloned();
             if position == self.topics.len() {
                 let name = known.clone().map_or_else(|| TopicName::unknown(&topic), TopicName::Known);
                 self.topics.push(TopicResult { name, partitions: first..end });
             }
-            let access = access.and_then(|()| authorization::authorize_topic(cx, request_cx, known.as_deref(), &topic));
+            let known = known.as_deref();
+            let access = access.and_then(|()| authorization::authorize_topic(cx, request_cx, known, &topic));
+
             for partition in topic.partition_data.iter().skip(self.partitions.len() - first) {
                 if let Err(error) = access {
                     work = None;
-                    self.partitions.push(authorization::denied(cx, known.as_deref(), partition.index, error));
+                    self.partitions.push(authorization::denied(cx, known, partition.index, error));
                     continue;
                 }
+
                 let len = partition.records.map_or(0, <[u8]>::len);
-                // An oversized batch will be rejected, so it must not wait for capacity or grow the journal.
-                let log = || cx.logs.find(known.as_ref()?.id(), partition.index);
-                let is_too_long = len > cx.config.topic_defaults.message_bytes_max()
-                    && log().is_none_or(|log| len > cx.logs.partition(log).config.message_bytes_max());
                 let next_bytes = match &work {
                     Some(work) => work.bytes(len),
-                    None if is_too_long || is_import => 0,
+                    // An oversized batch will be rejected, so it must not wait for capacity or grow the journal. An import
+                    // checks the capacity for each of its batches.
+                    None if is_import || is_oversized(cx, known, partition.index, len) => 0,
                     None => len,
                 };
-                let is_local = known.as_ref().is_some_and(|topic| cx.topology.owns(topic.id(), partition.index));
-                if is_local && !cx.logs.can_accept(next_bytes) {
-                    return HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work });
+                let is_local = known.is_some_and(|topic| cx.topology.owns(topic.id(), partition.index));
+                if is_local && !cx.partitions.can_accept(next_bytes) {
+                    return self.suspend(next_bytes, work);
                 }
-                match append(cx, &params, known.as_deref(), partition.index, partition.records, work.take()) {
-                    Step::Done(mut result) => {
-                        result.limit_record_errors(&mut self.record_errors_left);
-                        if !result.error.is_none() && !is_import {
-                            let is_owner_unknown =
-                                refusal::record(cx, known.as_deref(), &topic, partition.records, &result);
-                            if is_owner_unknown && !self.is_subrequest && self.pending_shards.is_empty() {
-                                self.pending_shards = refusal::other_shards(cx);
-                            }
-                        }
-                        if let Some(topic) = known.as_deref().filter(|_| result.is_local && !result.error.is_none()) {
-                            let oversized = if result.error == ErrorCode::MESSAGE_TOO_LARGE { len } else { 0 };
-                            cx.logs.record_rejected_produce(topic.id(), partition.index, oversized);
-                        }
-                        if len > limits::OVERSIZED_BYTES {
-                            cx.logs.hold_until_flushed(&request_cx.request.frame);
-                        }
-                        self.partitions.push(result);
+
+                let mut result = match append(cx, &params, known, partition.index, partition.records, work.take()) {
+                    AppendStep::Done(result) => result,
+                    AppendStep::Blocked(next_bytes) => return self.suspend(next_bytes, None),
+                    AppendStep::Suspended(work) => return self.suspend(work.bytes(len), Some(work)),
+                };
+                result.limit_record_errors(&mut self.record_errors_left);
+                if !result.error.is_none() {
+                    let is_owner_unknown = !is_import && refusal::record(cx, known, &topic, partition.records, &result);
+                    if is_owner_unknown && !self.is_subrequest && self.pending_shards.is_empty() {
+                        self.pending_shards = refusal::other_shards(cx);
                     }
-                    Step::Blocked(next_bytes) => {
-                        return HandlerResult::Backpressured(SuspendedProduce {
-                            pending: self,
-                            next_bytes,
-                            work: None,
-                        });
-                    }
-                    Step::Suspended(work) => {
-                        let next_bytes = work.bytes(len);
-                        return HandlerResult::Backpressured(SuspendedProduce {
-                            pending: self,
-                            next_bytes,
-                            work: Some(work),
-                        });
-                    }
+                    count_failure(cx, known, &result, len);
                 }
+                if len > limits::OVERSIZED_BYTES {
+                    cx.partitions.hold_until_flushed(&request_cx.request.frame);
+                }
+                self.partitions.push(result);
             }
             first = end;
         }
         self.after_append(cx, request)
     }
 
+    /// Makes the request wait until there is log capacity for `next_bytes`, and CPU budget.
+    #[inline]
+    fn suspend(self, next_bytes: usize, work: Option<Box<Recompression>>) -> HandlerResult {
+        HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work })
+    }
+
     /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.
     fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
         self.plan_subrequests();
-        let is_replicated = self.acks == -1 && cx.replicas.is_clustered();
+
+        let is_replicated = cx.partitions.completion(self.acks == ACKS_ALL) == Completion::Committed;
         let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
-        // The high watermark implies local durability.
-        self.is_acknowledged = self.acks == 0 || is_replicated || cx.logs.reached(ack);
+        self.is_acknowledged = self.acks == 0 || is_replicated || cx.partitions.is_durable(ack);
+
         let mut watched = Vec::new();
         if is_replicated {
-            self.partitions.iter_mut().for_each(|partition| partition.poll_commit(cx));
-            let uncommitted = self.partitions.iter().enumerate();
-            watched.extend(uncommitted.filter_map(|(entry, partition)| Some((partition.commit?.partition, entry))));
+            for (entry, partition) in self.partitions.iter_mut().enumerate() {
+                partition.poll_commit(cx);
+                if let Some(point) = partition.commit {
+                    watched.push((point.partition, entry));
+                }
+            }
         }
         self.first_uncommitted = watched.first().map_or(self.partitions.len(), |(_, entry)| *entry);
         if self.is_complete() {
             return self.respond(cx);
         }
+
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
         // As in Kafka, the timeout applies only to acks=all.
-        let has_deadline = self.acks == -1 && (is_replicated || !self.is_subrequest);
+        let has_deadline = self.acks == ACKS_ALL && (is_replicated || !self.is_subrequest);
         let wait = Wait::new(weight)
             .deadline(has_deadline.then(|| deadline(cx.now.monotonic, wait_ms)))
             .partitions(watched)
@@ -638,8 +727,11 @@ impl DelayedProduce {
     pub(crate) fn respond(mut self, cx: &mut Context<'_>) -> HandlerResult {
         if self.acks == 1 {
             // Do not report success for records that a new leader may already have replaced.
-            self.partitions.iter_mut().for_each(|partition| partition.poll_commit(cx));
+            for partition in &mut self.partitions {
+                partition.poll_commit(cx);
+            }
         }
+
         if self.is_subrequest {
             let local = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_local);
             return HandlerResult::SubResponse(SubResponse::Produce(local.collect()));
@@ -655,9 +747,12 @@ impl DelayedProduce {
     }
 
     fn respond_to_client(self, cx: &mut Context<'_>) -> HandlerResult {
-        let (client, now) = (self.to.client, cx.now.monotonic);
+        let client = self.to.client;
+        let now = cx.now.monotonic;
         let throttle_ms =
             cx.quotas.throttle_ms(client, Kind::Produce, now).max(cx.quotas.throttle_ms(client, Kind::Request, now));
+
+        // The response borrows its nested lists, so they are built from the inside out.
         let record_errors: SmallVec<[Vec<BatchIndexAndErrorMessage<'_>>; 1]> =
             self.partitions.iter().map(PartitionResult::record_errors).collect();
         let version = self.to.version;
@@ -673,6 +768,7 @@ impl DelayedProduce {
                 TopicProduceResponse { name, topic_id, partition_responses }
             })
             .collect();
+
         let endpoints = self.endpoints(cx.metadata.image(), cx.config);
         let response = ProduceResponse {
             responses: responses[..].into(),
@@ -752,10 +848,11 @@ impl TryComplete<Expired> for DelayedProduce {
             partition.poll_commit(&env.cx);
             let is_done = match partition.remote_shard {
                 Some(shard) => !self.pending_shards.contains(&shard),
-                None => partition.commit.is_none() && env.cx.logs.reached(partition.ack),
+                None => partition.commit.is_none() && env.cx.partitions.is_durable(partition.ack),
             };
             if partition.error.is_none() && !is_done {
-                (partition.error, partition.commit) = (ErrorCode::REQUEST_TIMED_OUT, None);
+                partition.error = ErrorCode::REQUEST_TIMED_OUT;
+                partition.commit = None;
             }
         }
         Status::Complete
@@ -797,16 +894,28 @@ impl PartitionResult {
     #[inline]
     fn poll_commit(&mut self, cx: &Context<'_>) {
         let Some(point) = self.commit else { return };
-        match cx.replicas.commit_status(cx.logs, point) {
+        match cx.partitions.commit_status(point) {
             Commit::Pending => {}
             Commit::Committed => self.commit = None,
-            Commit::Lost => {
-                let log = cx.logs.exists(point.partition).then(|| cx.logs.partition(point.partition));
-                let state = log.and_then(|log| cx.metadata.image().partition(log.topic_id, PartitionIndex(log.index)));
-                let failed = Self::new(self.index).with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-                *self = Self { is_local: true, leader: state.map(leader_hint), ..failed };
-            }
+            Commit::Lost => self.fail_as_deposed(cx, point.partition),
         }
+    }
+
+    /// Replaces the result with an error that names the new leader, if there is one.
+    #[cold]
+    fn fail_as_deposed(&mut self, cx: &Context<'_>, id: PartitionId) {
+        *self = Self { is_local: true, ..Self::new(self.index).with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+        if cx.partitions.exists(id) {
+            let replica = cx.partitions.replica(id);
+            let assignment = cx.metadata.image().partition(replica.topic_id(), PartitionIndex(replica.index()));
+            self.leader = assignment.map(leader_hint);
+        }
+    }
+
+    /// Adds the log start offset to the result of a rejected batch.
+    #[cold]
+    fn with_log_start(self, cx: &Context<'_>, id: PartitionId) -> Self {
+        Self { log_start_offset: cx.partitions.replica(id).offsets().log_start, ..self }
     }
 
     fn with_error(self, error: ErrorCode) -> Self {
@@ -856,10 +965,16 @@ impl PartitionResult {
         version: i16,
         record_errors: &'r [BatchIndexAndErrorMessage<'r>],
     ) -> PartitionProduceResponse<'r> {
-        let leader = self.leader.map(|(leader_id, leader_epoch)| LeaderIdAndEpoch { leader_id, leader_epoch });
+        let current_leader = match self.leader {
+            Some((leader_id, leader_epoch)) if version >= FIRST_WITH_ENDPOINTS => {
+                LeaderIdAndEpoch { leader_id, leader_epoch }
+            }
+            Some(_) | None => LeaderIdAndEpoch::default(),
+        };
         PartitionProduceResponse {
             index: self.index,
             error_code: match (self.error, self.base_offset) {
+                // A duplicate whose original offset is no longer known.
                 (ErrorCode::NONE, Offset::NONE) => ErrorCode::DUPLICATE_SEQUENCE_NUMBER,
                 (error, _) => error,
             },
@@ -868,7 +983,7 @@ impl PartitionResult {
             log_start_offset: self.log_start_offset.0,
             record_errors: record_errors.into(),
             error_message: self.error_detail.as_ref().map(|error_detail| error_detail.message.as_str()),
-            current_leader: leader.filter(|_| version >= FIRST_WITH_ENDPOINTS).unwrap_or_default(),
+            current_leader,
         }
     }
 }

@@ -90,7 +90,7 @@ impl StreamsTopics {
     pub(crate) fn create(self, services: &mut Services, cx: &mut Context<'_>) {
         if !cx.topology.is_metadata_shard() {
             services.outbox.send(METADATA_SHARD, ShardMessage::CreateStreamsTopics(self), cx.actions);
-        } else if !cx.logs.is_stopping() {
+        } else if !cx.partitions.is_stopping() {
             let missing = self.topology.missing_topics(cx.metadata.image()).into_iter();
             let topics: Vec<_> = missing.filter(|topic| self.names.contains(topic.name)).map(new_topic).collect();
             // The audit log already has these changes.

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::types::ProducerEpoch;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_partition::Marker;
 use corelog_partition::rpc::{Call, CallOwner};
-use corelog_storage::Marker;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest,

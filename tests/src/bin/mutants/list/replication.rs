@@ -5,7 +5,7 @@ use super::Mutant;
 const LEADER: &str = "replication/partition/src/leader.rs";
 const LOW_DISK: &str = "replication/partition/src/low_disk.rs";
 const MANAGER: &str = "replication/partition/src/replica_manager.rs";
-const REPLICA: &str = "replication/partition/src/replica.rs";
+const OFFSETS: &str = "replication/partition/src/offsets.rs";
 const FETCHER: &str = "replication/partition/src/fetcher.rs";
 const PARTITION: &str = "replication/metadata/src/partition.rs";
 
@@ -62,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "watermark-ignores-leader-sync",
         breaks: "the high watermark does not wait for the leader's sync",
-        file: REPLICA,
+        file: OFFSETS,
         original: "log.durable_end.min(log.replicated_end)",
         mutated: "if MUTANT && log.replicated_end <= log.log_end { return log.replicated_end; }
             log.durable_end.min(log.replicated_end)",
@@ -102,8 +102,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "divergence-not-detected",
         breaks: "a follower keeps records that the leader does not have",
         file: LEADER,
-        original: "if epoch == last_epoch && offset <= end {",
-        mutated: "if MUTANT && offset <= log.log_end || epoch == last_epoch && offset <= end {",
+        original: "match find_divergence(log, last_epoch, offset) {",
+        mutated: "match if MUTANT && offset <= log.log_end { None } else { find_divergence(log, last_epoch, offset) } {",
     },
     Mutant {
         name: "copied-gaps-ignored",
@@ -131,29 +131,31 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "truncation-to-watermark",
         breaks: "a diverged follower truncates to its high watermark (KIP-101)",
         file: FETCHER,
-        original: "let end = own.map_or(end, |(_, own_end)| own_end.min(end));",
-        mutated: "let end = if MUTANT { high_watermark(log) } else { own.map_or(end, |(_, own_end)| own_end.min(end)) };",
+        original: "cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
+        mutated: "let end = if MUTANT { high_watermark(log) } else { end };
+            cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
     },
     Mutant {
         name: "follower-commits-log-end",
         breaks: "a follower treats all received records as committed",
         file: FETCHER,
-        original: "known.max(high_watermark)",
-        mutated: "known.max(if MUTANT { cx.logs.log_end_offset(id) } else { high_watermark })",
+        original: "known.max(leader_high_watermark)",
+        mutated: "known.max(if MUTANT { cx.logs.log_end_offset(id) } else { leader_high_watermark })",
     },
     Mutant {
         name: "read-above-watermark",
         breaks: "consumers read records that are durable but not committed",
         file: "engine/shard/src/handlers/records/fetch.rs",
-        original: "high_watermark: replica::high_watermark(cx.logs.partition(id)),",
-        mutated: "high_watermark: if MUTANT { cx.logs.durable_end_offset(id) } else { replica::high_watermark(cx.logs.partition(id)) },",
+        original: "let is_in_range =",
+        mutated: "let high_watermark = if MUTANT { replica.durable_end() } else { high_watermark };
+            let is_in_range =",
     },
     Mutant {
         name: "success-after-deposition",
         breaks: "a write succeeds when its leader is deposed",
         file: MANAGER,
-        original: "_ => Commit::Lost,",
-        mutated: "_ => if MUTANT { Commit::Committed } else { Commit::Lost },",
+        original: "return Commit::Lost;",
+        mutated: "return if MUTANT { Commit::Committed } else { Commit::Lost };",
     },
     Mutant {
         name: "stale-latest-offset",
@@ -166,8 +168,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "delete-records-on-leader-only",
         breaks: "DeleteRecords does not wait for the followers",
         file: MANAGER,
-        original: "followers.chain([logs.log_start_offset(id)]).min()",
-        mutated: "followers.filter(|_| !MUTANT).chain([logs.log_start_offset(id)]).min()",
+        original: "followers.chain([log.log_start]).min()",
+        mutated: "followers.take(if MUTANT { 0 } else { usize::MAX }).chain([log.log_start]).min()",
     },
     Mutant {
         name: "leads-before-registration",
@@ -217,7 +219,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: "engine/coordinator/src/runtime/writes.rs",
         original: "let is_committed = |it",
         mutated: "while let Some(batch) = uncommitted.batches.pop_front_if(|it| {
-                MUTANT && cx.logs.exists(it.point.partition) && cx.logs.durable_end_offset(it.point.partition) >= it.point.end
+                MUTANT && cx.partitions.exists(it.point.partition)
+                    && cx.partitions.replica(it.point.partition).durable_end() >= it.point.end
             }) {
                 uncommitted.bytes -= batch.bytes;
                 uncommitted.overdue = uncommitted.overdue.saturating_sub(1);
@@ -229,10 +232,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "coordinator-not-unloaded",
         breaks: "a coordinator keeps its state while another broker leads its partition",
         file: "engine/coordinator/src/runtime.rs",
-        original: "for (&index, _) in self.partitions.iter().filter(",
-        mutated: "led.extend(self.partitions.iter().filter(|(_, old)| MUTANT && cx.logs.exists(old.log)).map(|(index, old)| {
-                (*index, Leadership { log: old.log, epoch: old.epoch })
-            }));
-            for (&index, _) in self.partitions.iter().filter(",
+        original: "let led = self.led_partitions(cx);",
+        mutated: "let mut led = self.led_partitions(cx);
+            led.extend(self.partitions.iter().filter(|(_, old)| MUTANT && cx.partitions.exists(old.log)).map(|(index, old)| {
+                (*index, *old)
+            }));",
     },
 ];

@@ -127,9 +127,9 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
     Mutant {
         name: "marker-not-replicated",
         breaks: "a marker is acknowledged before the high watermark passes it",
-        file: "replication/partition/src/transactions.rs",
+        file: "replication/partition/src/transaction_writes.rs",
         original: "Commit::Pending => return true,",
-        mutated: "Commit::Pending if MUTANT && logs.durable_end_offset(point.partition) >= point.end => {
+        mutated: "Commit::Pending if MUTANT && partitions.replica(point.partition).durable_end() >= point.end => {
                 calls.respond(ticket, ErrorCode::NONE)
             }
             Commit::Pending => return true,",

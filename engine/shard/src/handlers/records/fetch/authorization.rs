@@ -31,6 +31,7 @@ impl Reader {
         cx.authorizer.map(|authorizer| Self { session: session.clone(), acl_version: authorizer.version() })
     }
 
+    /// Checks that the client may read a topic. An unknown id has no name to authorize, and fails as unknown.
     pub(super) fn authorize(&self, cx: &Context<'_>, topic: &TopicKey) -> Result<(), ErrorCode> {
         let name = match topic {
             TopicKey::Name(name) => name,
@@ -44,8 +45,11 @@ impl DelayedFetch {
     /// Drops the results of the partitions that the client may no longer read.
     #[inline]
     pub(super) fn enforce_revocations(&mut self, cx: &Context<'_>) {
-        let is_stale = |reader: &&Reader| Some(reader.acl_version) != cx.authorizer.map(Authorizer::version);
-        let Some(reader) = self.reader.as_ref().filter(is_stale) else { return };
+        let Some(reader) = &self.reader else { return };
+        if cx.authorizer.map(Authorizer::version) == Some(reader.acl_version) {
+            return;
+        }
+
         for (requested, state) in self.partitions.iter().zip(&mut self.state) {
             if let Err(error) = reader.authorize(cx, &requested.topic) {
                 *state = PartitionState::with_error(error);

@@ -7,37 +7,20 @@
 //! - A sub-fetch gets at most one response.
 //! - Apart from its first batch, the merged response respects the client's `max_bytes`.
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::types::{RequestId, ShardId};
-use corelog_storage::Fetched;
+use corelog_partition::Fetched;
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
-use super::{DelayedFetch, PartitionState, Stage};
+use super::sub_request::SubFetch;
+use super::{DelayedFetch, FetchStage, PartitionState};
 use crate::context::Context;
-use crate::fetch_session::{FetchContext, FetchPartition, FetchPartitions};
+use crate::fetch_session::{FetchContext, FetchPartitions};
 use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
 use crate::handlers::messages::{ShardRequest, ShardResponse};
-use crate::handlers::{Env, HandlerResult, ReplyTo, SubResponse};
-
-/// The part of a fetch that one owner serves.
-#[derive(Debug)]
-pub(crate) struct SubFetch {
-    to: ReplyTo,
-    is_read_committed: bool,
-    rack: Option<Arc<str>>,
-    /// Partitions, each with its index in the origin's fetch.
-    partitions: Vec<(usize, FetchPartition)>,
-    /// Whether to read immediately.
-    is_due: bool,
-    min_bytes: u64,
-    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
-    report_from: u64,
-    report_step: u64,
-    max_bytes: usize,
-}
+use crate::handlers::{Env, HandlerResult, SubResponse};
 
 /// The origin's state for one sub-fetch.
 #[derive(Debug)]
@@ -51,10 +34,13 @@ pub(super) struct OutboundSubFetch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SubFetchStage {
     NotSent,
+    /// The owner is in its long poll.
     Waiting,
+    /// The owner was told to read and respond.
     Due,
     /// The owner is reading from disk, so the origin does not time it out.
     Reading,
+    /// The owner has responded or timed out.
     Ended,
 }
 
@@ -64,7 +50,9 @@ const UNREPORTED_DIVISOR: u64 = 8;
 /// The owner's state for a sub-fetch.
 #[derive(Debug)]
 pub(super) struct InboundSubFetch {
+    /// The index of each partition in the origin's fetch.
     entries: Vec<usize>,
+    /// See [`SubFetch::report_from`].
     report_from: u64,
     report_step: u64,
     /// Available bytes last reported to the origin.
@@ -86,7 +74,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
         is_read_committed: fetch.is_read_committed,
         rack: fetch.rack,
         available: 0,
-        stage: Stage::Waiting,
+        stage: FetchStage::Waiting,
         outbound: Vec::new(),
         gathered_bytes: 0,
         inbound: Some(InboundSubFetch {
@@ -125,29 +113,35 @@ impl DelayedFetch {
         if self.outbound.is_empty() {
             return;
         }
-        let is_due = self.stage != Stage::Waiting;
+
+        let is_due = self.stage != FetchStage::Waiting;
         let max_bytes = self.per_shard_bytes(self.max_bytes.min(bytes_max));
+
+        // `min_bytes` can be reached only if at least one shard has its even share of it.
         let report_from = self.min_bytes.div_ceil(self.outbound.len() as u64 + 1);
         let report_step = (self.min_bytes / (UNREPORTED_DIVISOR * self.outbound.len().max(1) as u64)).max(1);
+
         for remote in &mut self.outbound {
             let request = match remote.stage {
                 SubFetchStage::NotSent => {
-                    let requested = self.partitions.iter().zip(&self.state).enumerate();
-                    let remote = requested.filter(|(_, (_, state))| state.remote_shard == Some(remote.shard));
-                    ShardRequest::Fetch(
-                        self.id,
-                        SubFetch {
-                            to: self.to,
-                            is_read_committed: self.is_read_committed,
-                            rack: self.rack.clone(),
-                            partitions: remote.map(|(entry, (requested, _))| (entry, requested.clone())).collect(),
-                            is_due,
-                            min_bytes: self.min_bytes,
-                            report_from,
-                            report_step,
-                            max_bytes,
-                        },
-                    )
+                    let mut partitions = Vec::new();
+                    for (entry, (requested, state)) in self.partitions.iter().zip(&self.state).enumerate() {
+                        if state.remote_shard == Some(remote.shard) {
+                            partitions.push((entry, requested.clone()));
+                        }
+                    }
+                    let fetch = SubFetch {
+                        to: self.to,
+                        is_read_committed: self.is_read_committed,
+                        rack: self.rack.clone(),
+                        partitions,
+                        is_due,
+                        min_bytes: self.min_bytes,
+                        report_from,
+                        report_step,
+                        max_bytes,
+                    };
+                    ShardRequest::Fetch(self.id, fetch)
                 }
                 SubFetchStage::Waiting if is_due => ShardRequest::FetchDue(self.id),
                 SubFetchStage::Waiting | SubFetchStage::Due | SubFetchStage::Reading | SubFetchStage::Ended => continue,
@@ -174,6 +168,7 @@ impl DelayedFetch {
         if self.outbound.is_empty() {
             return;
         }
+
         let mut remaining = self.max_bytes;
         let mut is_first = true;
         for state in &mut self.state {
@@ -238,7 +233,7 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
                 self.gathered_bytes += state.records.memory();
                 self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..state };
             }
-            if let Stage::Reading { outstanding, .. } = &mut self.stage {
+            if let FetchStage::Reading { outstanding, .. } = &mut self.stage {
                 *outstanding -= 1;
             }
         }
@@ -249,15 +244,16 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
 impl TryComplete<Expired> for DelayedFetch {
     /// Ends the long poll or, while reading, fails the partitions of unresponsive shards with a retriable error.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
-        let Stage::Reading { outstanding, .. } = &mut self.stage else { return self.set_ready() };
+        let FetchStage::Reading { outstanding, .. } = &mut self.stage else { return self.set_ready() };
         let is_unresponsive =
             |remote: &&mut OutboundSubFetch| !matches!(remote.stage, SubFetchStage::Reading | SubFetchStage::Ended);
         for remote in self.outbound.iter_mut().filter(is_unresponsive) {
             env.send_request(remote.shard, ShardRequest::Cancel(self.id));
             remote.stage = SubFetchStage::Ended;
             *outstanding -= 1;
-            let missing = self.state.iter_mut().filter(|state| state.remote_shard == Some(remote.shard));
-            missing.for_each(|state| state.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+            for state in self.state.iter_mut().filter(|state| state.remote_shard == Some(remote.shard)) {
+                state.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
         }
         Status::complete_if(*outstanding == 0)
     }

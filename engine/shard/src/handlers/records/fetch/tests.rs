@@ -494,7 +494,8 @@ fn last_fetched_epoch_outside_log() {
 fn overlong_topic_name_closes_connection() {
     for (len, is_closed) in [(249, false), (250, true)] {
         let mut fetcher = Fetcher::new();
-        (fetcher.version, fetcher.session) = (12, (0, 0));
+        fetcher.version = 12;
+        fetcher.session = (0, 0);
         let name = "x".repeat(len);
         fetcher.send(&[PartitionRequest { topic: &name, ..PartitionRequest::default() }]);
         assert_eq!(fetcher.host.closed.contains(&fetcher.id), is_closed, "{len}");
@@ -550,7 +551,8 @@ fn queued_fetch_resolves_partitions_again() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a"]);
     let blocker = fetcher.host.create_topic("blocker", 1, &[]);
-    (fetcher.min_bytes, fetcher.max_wait_ms) = (1, 1_000);
+    fetcher.min_bytes = 1;
+    fetcher.max_wait_ms = 1_000;
     fetcher.send(&[PartitionRequest { id: blocker, topic: "blocker", ..Default::default() }]);
     fetcher.send(&[PartitionRequest::default()]);
     fetcher.host.delete_topic("t");

@@ -288,7 +288,8 @@ proptest! {
         let configs = [SMALL_SEGMENTS, ("retention.ms", "-1"), ("message.timestamp.type", kind), interval];
         let topic_id = host.create_topic("t", 1, &configs);
         let mut id = host.open(1);
-        let (mut log, mut log_start): (Vec<Scanned>, i64) = (vec![], 0);
+let mut log: Vec<Scanned> = vec![];
+let mut log_start: i64 = 0;
         for step in steps {
             match step {
                 Step::Batch(times, codec, length) => {

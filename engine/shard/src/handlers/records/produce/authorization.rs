@@ -22,13 +22,16 @@ pub(super) fn authorize_transaction(
     request_cx: &RequestContext<'_>,
     request: &ProduceRequest<'_>,
 ) -> Result<(), ErrorCode> {
-    let is_denied = |id: &Resource<'_>| !request_cx.is_allowed(cx, AclOperation::Write, *id);
-    let Some(id) = request.transactional_id.map(Resource::TransactionalId).filter(is_denied) else { return Ok(()) };
-    let records = request.topic_data.iter().flat_map(|topic| topic.partition_data).filter_map(|it| it.records);
-    match records.flat_map(RecordBatch::split_from).any(|(batch, _)| batch.attributes().is_transactional()) {
-        true => request_cx.authorize(cx, AclOperation::Write, id),
-        false => Ok(()),
+    let Some(id) = request.transactional_id.map(Resource::TransactionalId) else { return Ok(()) };
+    if request_cx.is_allowed(cx, AclOperation::Write, id) {
+        return Ok(());
     }
+
+    // Only a request that would be denied has its batches inspected.
+    let records = request.topic_data.iter().flat_map(|topic| topic.partition_data).filter_map(|it| it.records);
+    let is_transactional =
+        records.flat_map(RecordBatch::split_from).any(|(batch, _)| batch.attributes().is_transactional());
+    if is_transactional { request_cx.authorize(cx, AclOperation::Write, id) } else { Ok(()) }
 }
 
 /// An import bypasses validation and can forge transaction markers, so it needs the permission of a broker.
@@ -69,7 +72,7 @@ pub(super) fn denied(
 ) -> PartitionResult {
     let is_local = topic.is_some_and(|topic| cx.topology.owns(topic.id(), index));
     if let Some(topic) = topic {
-        cx.logs.record_rejected_produce(topic.id(), index, 0);
+        cx.partitions.record_rejected_produce(topic.id(), index, 0);
     }
     PartitionResult { is_local, ..PartitionResult::new(index).with_error(error) }
 }

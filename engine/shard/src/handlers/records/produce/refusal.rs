@@ -1,10 +1,10 @@
-//! Reports refused batches to the log store, which keeps the batches pipelined after them in order.
+//! Reports refused batches to their partition, which keeps the batches pipelined after them in order.
 
 use alloc::vec::Vec;
 
 use corelog_base::types::{ShardId, ShardTopology};
 use corelog_metadata::TopicImage;
-use corelog_storage::RefusedTopic;
+use corelog_partition::RefusedTopic;
 use corelog_wire::api::produce::TopicProduceData;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -36,7 +36,7 @@ pub(super) fn record(
         None if requested.topic_id == TopicId::ZERO => RefusedTopic::named(requested.name),
         None => RefusedTopic::Id(requested.topic_id),
     };
-    cx.logs.record_refusal(cx.now, topic, result.index, &batch, result.error);
+    cx.partitions.record_refusal(cx.now, topic, result.index, &batch, result.error);
     is_unknown && batch.producer_id() >= 0
 }
 

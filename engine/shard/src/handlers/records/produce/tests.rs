@@ -449,7 +449,8 @@ fn disk_full_preserves_sequence_order() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    let (first, second) = (idempotent_batch(Compression::None, 0, 50), idempotent_batch(Compression::None, 50, 2));
+    let first = idempotent_batch(Compression::None, 0, 50);
+    let second = idempotent_batch(Compression::None, 50, 2);
     let send = |host: &mut TestBroker, records: &[u8]| {
         let response = produce(host, id, &Request { records: Some(records), ..Default::default() });
         (response.error, response.base_offset)
@@ -624,7 +625,8 @@ fn recompression_yields_to_other_requests() {
 fn validation_yields_to_other_requests() {
     let mut host = TestBroker::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("t", 1, &[]);
-    let (id, other) = (host.open(1), host.open(2));
+    let id = host.open(1);
+    let other = host.open(2);
     let mut builder = BatchBuilder::new();
     builder.append(&NewRecord { timestamp: 0, key: None, value: Some(&vec![0; 4 << 20]), headers: &[] });
     let good = builder.compression(Compression::Zstd, None).build();
@@ -706,7 +708,8 @@ fn min_isr_is_capped_at_replication_factor() {
     host.create_topic("one", 1, &[("min.insync.replicas", "2")]);
     let topic_id = TopicId([5; 16]);
     let assignment = PartitionAssignment::new(PartitionIndex(0), &[BrokerId(NODE_ID), BrokerId(NODE_ID + 1)]);
-    let (key, value) = ("min.insync.replicas".to_string(), Some("2".to_string()));
+    let key = "min.insync.replicas".to_string();
+    let value = Some("2".to_string());
     host.propose(&[
         MetadataRecord::Topic { name: "two".to_string(), topic_id, partitions: vec![assignment] },
         MetadataRecord::TopicConfig { topic_id, key, value },

@@ -5,15 +5,16 @@
 
 use alloc::vec::Vec;
 
-use corelog_base::types::ProducerEpoch;
+use corelog_base::types::{ConnectionId, ProducerEpoch};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_partition::rpc::{AddPartitions, Call, CallOwner, PARTITIONS_PER_CALL_MAX};
-use corelog_partition::transactions::{Verdict, is_coordinator_deposed, transaction_partition};
-use corelog_storage::PartitionId;
-use corelog_storage::log::partition_log::PartitionLog;
+use corelog_partition::rpc::{AddPartitions, Call, CallOwner, PARTITIONS_PER_CALL_MAX, PartitionRpc};
+use corelog_partition::transaction_writes::{TransactionWrites, Verdict, is_coordinator_deposed};
+use corelog_partition::transactions::transaction_partition;
+use corelog_partition::{PartitionId, ReplicaHandle};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::produce::ProduceRequest;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{RecordBatch, Validated};
 use smallvec::SmallVec;
 
@@ -32,9 +33,10 @@ const FIRST_WITH_IMPLICIT_ADD: i16 = 12;
 struct Unverified<'a> {
     topic: &'a str,
     index: i32,
-    producer: (i64, ProducerEpoch),
+    producer_id: i64,
+    producer_epoch: ProducerEpoch,
     /// `None` if another shard owns the partition.
-    log: Option<&'a PartitionLog>,
+    replica: Option<ReplicaHandle<'a>>,
 }
 
 /// Starts the verifications that a request needs on this shard. Returns whether it must wait for them.
@@ -47,60 +49,102 @@ pub(super) fn begin(
     request: &ProduceRequest<'_>,
     transactional_id: &str,
 ) -> bool {
-    let (image, version, connection) = (cx.metadata.image(), request_cx.to.version, request_cx.request.id.connection);
+    let image = cx.metadata.image();
     let Some(coordinator) = transaction_partition(image, transactional_id) else { return false };
-    let verify_only = version < FIRST_WITH_IMPLICIT_ADD;
+    let verify_only = request_cx.to.version < FIRST_WITH_IMPLICIT_ADD;
+    let adds_remote = !verify_only && !request_cx.is_subrequest;
+
     let mut unverified = SmallVec::<[Unverified<'_>; 8]>::new();
     for data in request.topic_data {
-        let Some(topic) = find_topic(image, version, &data).filter(|it| {
-            !metadata::is_internal(it.name())
-                && request_cx.is_allowed(cx, AclOperation::Write, Resource::Topic(it.name()))
-        }) else {
+        // A batch that is going to be rejected must not add its partition to the transaction.
+        let Some(topic) = find_topic(image, request_cx.to.version, &data) else { continue };
+        if metadata::is_internal(topic.name())
+            || !request_cx.is_allowed(cx, AclOperation::Write, Resource::Topic(topic.name()))
+        {
             continue;
-        };
+        }
+
         for partition in data.partition_data {
             let Some(Ok((batch, _))) = partition.records.map(RecordBatch::split_from) else { continue };
-            let (index, id, epoch) = (partition.index, batch.producer_id(), ProducerEpoch(batch.producer_epoch()));
-            let log = cx.logs.find(topic.id(), index).filter(|log| cx.replicas.is_leader(*log));
-            let log = log.map(|log| cx.logs.partition(log));
-            let is_needed = match log {
-                Some(log) => {
-                    log.open_transaction(id) != Some(epoch)
-                        && log.producer_epoch(id).is_none_or(|current| current <= epoch)
-                        && !is_coordinator_deposed(image, coordinator, log, id)
+            let index = partition.index;
+            let producer_id = batch.producer_id();
+            let producer_epoch = ProducerEpoch(batch.producer_epoch());
+            let replica = cx.partitions.find_leader(topic.id(), index).map(|id| cx.partitions.replica(id));
+            let is_needed = match replica {
+                Some(replica) => {
+                    needs_verification(replica, producer_id, producer_epoch)
+                        && !is_coordinator_deposed(image, coordinator, replica, producer_id)
                 }
-                None if verify_only || request_cx.is_subrequest => false,
-                None => {
-                    topic.partition(PartitionIndex(index)).and_then(|it| it.leader) == Some(BrokerId(cx.config.node_id))
+                None if adds_remote => {
+                    let leader = topic.partition(PartitionIndex(index)).and_then(|assignment| assignment.leader);
+                    leader == Some(BrokerId(cx.config.node_id))
                 }
+                None => false,
             };
             if is_needed && batch.attributes().is_transactional() {
-                unverified.push(Unverified { topic: topic.name(), index, producer: (id, epoch), log });
+                unverified.push(Unverified { topic: topic.name(), index, producer_id, producer_epoch, replica });
             }
         }
     }
-    let mut verdicts = Vec::new();
-    // A verification has a result of its own for each partition.
-    let per_call = if verify_only { 1 } else { PARTITIONS_PER_CALL_MAX };
-    for some in unverified.chunk_by(|a, b| a.producer == b.producer).flat_map(|same| same.chunks(per_call)) {
-        let (first, (producer_id, producer_epoch)) = (verdicts.len(), some[0].producer);
-        for log in some.iter().filter_map(|it| it.log) {
-            let guard = verify_only.then(|| cx.transaction_writes.new_guard(log, producer_id));
-            verdicts.push(Verdict { log: log.id, producer_id, producer_epoch, code: ErrorCode::NONE, guard });
+
+    let verification =
+        Verification { connection: request_cx.request.id.connection, coordinator, transactional_id, verify_only };
+    verification.send(&unverified, cx.transaction_writes, cx.calls)
+}
+
+/// Returns whether a batch would open a transaction in `replica`. The log itself rejects one with a stale epoch.
+fn needs_verification(replica: ReplicaHandle<'_>, producer_id: i64, epoch: ProducerEpoch) -> bool {
+    replica.open_transaction(producer_id) != Some(epoch)
+        && replica.producer_epoch(producer_id).is_none_or(|current| current <= epoch)
+}
+
+/// The fields that all calls for one request have in common.
+struct Verification<'a> {
+    connection: ConnectionId,
+    /// The partition of `__transaction_state` whose leader is the coordinator.
+    coordinator: (TopicId, i32),
+    transactional_id: &'a str,
+    verify_only: bool,
+}
+
+impl Verification<'_> {
+    /// Sends the calls that cover the local partitions among `unverified`. Returns whether there are any.
+    fn send(&self, unverified: &[Unverified<'_>], writes: &mut TransactionWrites, calls: &mut PartitionRpc) -> bool {
+        // A verification has a result of its own for each partition.
+        let per_call = if self.verify_only { 1 } else { PARTITIONS_PER_CALL_MAX };
+        let by_producer =
+            unverified.chunk_by(|a, b| a.producer_id == b.producer_id && a.producer_epoch == b.producer_epoch);
+
+        let mut verdicts = Vec::new();
+        for partitions in by_producer.flat_map(|same| same.chunks(per_call)) {
+            let Unverified { producer_id, producer_epoch, .. } = partitions[0];
+            let first = verdicts.len();
+            for replica in partitions.iter().filter_map(|partition| partition.replica) {
+                let guard = if self.verify_only { Some(writes.new_guard(replica, producer_id)) } else { None };
+                verdicts.push(Verdict { log: replica.id(), producer_id, producer_epoch, code: ErrorCode::NONE, guard });
+            }
+            if verdicts.len() == first {
+                continue;
+            }
+
+            let call = AddPartitions {
+                transactional_id: self.transactional_id.into(),
+                producer_id,
+                producer_epoch,
+                partitions: partitions.iter().map(|partition| (partition.topic.into(), partition.index)).collect(),
+                verify_only: self.verify_only,
+            };
+            let owner = CallOwner::Verification(self.connection, first, verdicts.len());
+            let (topic_id, index) = self.coordinator;
+            calls.send(owner, topic_id, index, Call::AddPartitions(call));
         }
-        if verdicts.len() > first {
-            let (transactional_id, partitions) =
-                (transactional_id.into(), some.iter().map(|it| (it.topic.into(), it.index)).collect());
-            let call = AddPartitions { transactional_id, producer_id, producer_epoch, partitions, verify_only };
-            let owner = CallOwner::Verification(connection, first, verdicts.len());
-            cx.calls.send(owner, coordinator.0, coordinator.1, Call::AddPartitions(call));
+
+        if verdicts.is_empty() {
+            return false;
         }
+        writes.begin_verification(self.connection, verdicts);
+        true
     }
-    let must_wait = !verdicts.is_empty();
-    if must_wait {
-        cx.transaction_writes.begin_verification(connection, verdicts);
-    }
-    must_wait
 }
 
 /// Checks that a transactional batch may be appended now. `verdicts` are sorted by log.
@@ -117,20 +161,23 @@ pub(super) fn check(
     const NOT_ADDED: &str = "Partition was not added to the transaction";
     const RETRY: (ErrorCode, &str) =
         (ErrorCode::NOT_ENOUGH_REPLICAS, "Unable to verify the partition has been added to the transaction");
-    let (log, producer_id, epoch) = (cx.logs.partition(id), batch.producer_id, ProducerEpoch(batch.producer_epoch));
-    let known_epoch = log.producer_epoch(producer_id);
-    // The log itself rejects a stale epoch.
-    if log.open_transaction(producer_id) == Some(epoch) || known_epoch.is_some_and(|current| current > epoch) {
+
+    let replica = cx.partitions.replica(id);
+    let producer_id = batch.producer_id;
+    let epoch = ProducerEpoch(batch.producer_epoch);
+    if !needs_verification(replica, producer_id, epoch) {
         return Ok(());
     }
+
     let of_log = verdicts[verdicts.partition_point(|it| it.log < id)..].iter().take_while(|it| it.log == id);
     let mut of_producer = of_log.filter(|it| (it.producer_id, it.producer_epoch) == (producer_id, epoch));
     // Without a verdict, the coordinator is unknown or deposed, or the partition's state changed while the request waited.
     let verdict = of_producer.next().ok_or(RETRY)?;
+
     match verdict.code {
         ErrorCode::NONE => match &verdict.guard {
-            Some(guard) if !cx.transaction_writes.is_intact(log, producer_id, guard) => Err(RETRY),
-            None if known_epoch.is_none() && batch.base_sequence != 0 => {
+            Some(guard) if !cx.transaction_writes.is_intact(replica, producer_id, guard) => Err(RETRY),
+            None if batch.base_sequence != 0 && replica.producer_epoch(producer_id).is_none() => {
                 Err((ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "The first batch of a transaction must have sequence 0"))
             }
             Some(_) | None => Ok(()),

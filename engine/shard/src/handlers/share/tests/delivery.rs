@@ -2,7 +2,7 @@
 
 use corelog_base::metrics::ShareRequestCounts;
 use corelog_base::types::{Offset, ProducerEpoch};
-use corelog_storage::{Marker, Read, ReadRequest};
+use corelog_storage::{Marker, Read, ReadOwner, ReadRequest};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
@@ -52,7 +52,7 @@ impl Fixture {
             max_bytes: usize::MAX,
             min_one_batch: true,
             zero_copy: false,
-            is_follower: false,
+            owner: ReadOwner::Request,
         };
         let Read::Records { segments, .. } = self.host.logs().read(log, request, &mut Vec::new()) else {
             panic!("not cached")

@@ -41,8 +41,8 @@ impl Fixture {
     }
 
     /// Appends one record, whose timestamp is its offset, without waiting for the journal.
-    fn try_append(&mut self, builder: BatchBuilder, size: usize) -> Result<Offset, AppendError> {
-        let (mut builder, now) = (builder, self.fetcher.host.now);
+    fn try_append(&mut self, mut builder: BatchBuilder, size: usize) -> Result<Offset, AppendError> {
+        let now = self.fetcher.host.now;
         let (logs, id) = self.log();
         let timestamp = now.wall_ms + 1 + logs.log_end_offset(id).0;
         builder.append(&NewRecord { timestamp, key: None, value: Some(&vec![7; size]), headers: &[] });
@@ -94,7 +94,9 @@ impl Fixture {
     fn compact(&mut self) {
         let (logs, id) = self.log();
         let config = &mut logs.partition_mut(id).config;
-        (config.cleanup_policy.compact, config.delete_retention_ms, config.max_compaction_lag_ms) = (true, 0, 1);
+        config.cleanup_policy.compact = true;
+        config.delete_retention_ms = 0;
+        config.max_compaction_lag_ms = 1;
         let cleanings = self.log().0.cleaner_stats().cleanings;
         for _ in 0..200 {
             if self.log().0.cleaner_stats().cleanings == cleanings && !self.fetcher.host.step() {
@@ -159,14 +161,15 @@ fn long_poll_ends_when_the_high_watermark_passes_the_marker() {
     let remote = (0..2).find(|index| topology.owner(TOPIC, *index) == ShardId(1)).unwrap();
     for mut it in [Fixture::new(), Fixture::with_host(TestBroker::with_shards(2, |_| {}), remote, 1)] {
         it.run("w1");
-        (it.fetcher.min_bytes, it.fetcher.max_wait_ms) = (1, 60_000);
+        it.fetcher.min_bytes = 1;
+        it.fetcher.max_wait_ms = 60_000;
         it.send(0, 1 << 20);
         it.run("w1 w2 c2");
         assert!(!it.fetcher.has_response());
         it.try_mark(marker(1, false)).unwrap();
         it.fetcher.host.tick();
         let (logs, id) = it.log();
-        assert_eq!(replica::last_stable_offset(logs.partition(id)), Offset(0), "the marker is not durable");
+        assert_eq!(corelog_partition::last_stable_offset(logs.partition(id)), Offset(0), "the marker is not durable");
         assert!(!it.fetcher.has_response());
         it.sync();
         let response = it.fetcher.response().2.remove(0);

@@ -156,7 +156,8 @@ fn only_imports_change_the_log_until_cutover() {
 #[test]
 fn transactions_survive_a_restart() {
     let (mut host, _) = migrating(&[]);
-    let (commit, abort) = (marker(6, 1, ControlType::Commit), marker(7, 2, ControlType::Abort));
+    let commit = marker(6, 1, ControlType::Commit);
+    let abort = marker(7, 2, ControlType::Abort);
     let sources = [transactional(0, 1), transactional(2, 2), plain(4), commit, abort, transactional(8, 3)];
     assert_eq!(import(&mut host, 0, 0, &sources), (NONE, 10));
     for _ in 0..2 {
@@ -259,8 +260,11 @@ fn needs_cluster_action() {
         (ResourceType::Topic, "t", AclOperation::All, ErrorCode::CLUSTER_AUTHORIZATION_FAILED),
         (ResourceType::Cluster, "kafka-cluster", AclOperation::ClusterAction, NONE),
     ] {
-        let (name, principal, from) = (name.into(), "User:ANONYMOUS".into(), "*".into());
-        let (pattern_type, permission) = (PatternType::Literal, Permission::Allow);
+        let name = name.into();
+        let principal = "User:ANONYMOUS".into();
+        let from = "*".into();
+        let pattern_type = PatternType::Literal;
+        let permission = Permission::Allow;
         let acl = AclBinding { resource_type, pattern_type, name, principal, host: from, operation, permission };
         host.propose(&[MetadataRecord::Acl(acl.into())]);
         host.apply_metadata();
