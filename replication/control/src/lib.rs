@@ -1,4 +1,6 @@
 //! The node's [`metadata`] log, and the control [`plane`] that replicates it in a cluster.
+//!
+//! The crate performs no I/O and reads no clock. `README.md` describes the design.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -64,8 +64,11 @@ pub enum MetadataError {
 /// Identifies this process among all that ever used its node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalNode {
+    /// The configured `node.id`.
     pub id: BrokerId,
+    /// The id of the data directory, which changes if the disk is replaced.
     pub directory_id: DirectoryId,
+    /// Increases with each start from that directory.
     pub incarnation: Incarnation,
 }
 
@@ -95,15 +98,23 @@ pub enum Operation {
     Barrier,
     /// Fetches a [`QuorumStatus`].
     DescribeQuorum,
+    /// Promotes a learner (KIP-853).
     AddVoter {
+        /// The node id.
         node: i32,
+        /// Must be the node's registered data directory.
         directory_id: [u8; 16],
     },
+    /// Demotes a voter and excludes it from automatic promotion.
     RemoveVoter {
+        /// The node id.
         node: i32,
+        /// Must be the node's registered data directory.
         directory_id: [u8; 16],
     },
+    /// Takes the controller role from a node. Unless it is also a broker, it then leaves the cluster.
     UnregisterController {
+        /// The node id.
         node: i32,
     },
 }
@@ -111,24 +122,35 @@ pub enum Operation {
 impl Operation {
     /// Returns the approximate memory held while the request is in flight.
     fn weight(&self) -> usize {
-        128 + if let Self::Propose(batch) = self { batch.len() } else { 0 }
+        const OVERHEAD: usize = 128;
+        match self {
+            Self::Propose(batch) => OVERHEAD + batch.len(),
+            _ => OVERHEAD,
+        }
     }
 }
 
 /// The quorum as seen by its leader. Part of the peer protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct QuorumStatus {
+    /// The leader's node id.
     pub leader: i32,
+    /// The Raft term, which Kafka calls the leader epoch.
     pub term: u64,
+    /// The last offset that the leader has applied.
     pub committed: u64,
+    /// The voters and learners.
     pub members: Vec<MemberStatus>,
 }
 
 /// One member in a [`QuorumStatus`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MemberStatus {
+    /// The node id.
     pub node: i32,
+    /// Its registered data directory, or zeros.
     pub directory_id: [u8; 16],
+    /// False for a learner, which Kafka calls an observer.
     pub is_voter: bool,
     /// The last offset in its log.
     pub replicated: u64,
@@ -147,9 +169,11 @@ struct Requests {
     unsent: Vec<(ProposalId, Operation)>,
     /// The weight of each undecided request.
     in_flight: BTreeMap<ProposalId, usize>,
+    /// The sum of those weights.
     bytes: usize,
 }
 
+/// The origin of a shard's image.
 enum Source {
     /// The metadata shard of a standalone node owns the log.
     Log(Box<MetadataLog>),
@@ -183,7 +207,8 @@ impl Metadata {
 
     /// Creates the view of any other shard. With `may_request`, it sends proposals to the control plane.
     pub fn follower(local: LocalNode, image: MetadataImage, may_request: bool) -> Self {
-        let (source, requests) = (Source::Follower(Box::new(image)), may_request.then(Requests::default));
+        let source = Source::Follower(Box::new(image));
+        let requests = if may_request { Some(Requests::default()) } else { None };
         Self { local, source, requests, quorum_status: QuorumStatus::default(), proposed: None }
     }
 
@@ -202,6 +227,12 @@ impl Metadata {
     }
 
     /// Applies the next entry sent by the owner of the log.
+    ///
+    /// # Errors
+    /// If the entry is rejected, as it is on every node. The image then only advances its offset and term.
+    ///
+    /// # Panics
+    /// On the shard that owns the log.
     pub fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
         let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
         image.apply(entry.offset, entry.term, &entry.records)
@@ -239,9 +270,13 @@ impl Metadata {
     /// On any shard but the metadata shard.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         let id = match self.log_mut() {
-            Some(log) => log.propose(records),
-            None => self.request(Operation::Propose(encoding::encode(records).map_err(ProposeError::Unencodable)?)),
-        }?;
+            Some(log) => log.propose(records)?,
+            None => {
+                let batch = encoding::encode(records).map_err(ProposeError::Unencodable)?;
+                self.request(Operation::Propose(batch))?
+            }
+        };
+
         if let Some(proposed) = &mut self.proposed {
             proposed.push(records.to_vec());
         }
@@ -254,6 +289,12 @@ impl Metadata {
     }
 
     /// Sends a request to the active controller. It is decided like a proposal, at the latest by a timeout.
+    ///
+    /// # Errors
+    /// [`ProposeError::Overloaded`] if the requests in flight use too much memory.
+    ///
+    /// # Panics
+    /// Unless [`Self::has_controller`].
     pub fn request(&mut self, operation: Operation) -> Result<ProposalId, ProposeError> {
         let requests = self.requests.as_mut().expect("only the metadata shard sends requests");
         let weight = operation.weight();
@@ -261,6 +302,7 @@ impl Metadata {
         if requests.bytes + weight > UNCOMMITTED_BYTES_MAX && operation != Operation::Barrier {
             return Err(ProposeError::Overloaded);
         }
+
         requests.last_id += 1;
         let id = ProposalId(requests.last_id);
         requests.bytes += weight;
@@ -271,7 +313,10 @@ impl Metadata {
 
     /// Returns the requests to send to the control plane.
     pub fn take_requests(&mut self) -> Vec<(ProposalId, Operation)> {
-        self.requests.as_mut().map(|requests| core::mem::take(&mut requests.unsent)).unwrap_or_default()
+        match &mut self.requests {
+            Some(requests) => core::mem::take(&mut requests.unsent),
+            None => Vec::new(),
+        }
     }
 
     /// Stores the status in a response and releases the memory charged to its request.
@@ -317,7 +362,9 @@ impl Metadata {
     /// Returns the next timer deadline.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.requests {
-            Some(requests) => (!requests.unsent.is_empty()).then_some(Instant::ZERO),
+            Some(requests) if requests.unsent.is_empty() => None,
+            // Requests are sent in the next iteration.
+            Some(_) => Some(Instant::ZERO),
             None => self.log().and_then(MetadataLog::next_deadline),
         }
     }

@@ -1,5 +1,7 @@
 //! The control plane of a cluster node: runs the metadata quorum and sends committed entries to the shards.
 //!
+//! The components below share a `Context`, and `Node` calls them in a fixed order.
+//!
 //! Every node is a member of the quorum, as a voter or a learner. The Raft leader is also the active controller.
 //!
 //! Invariants:
@@ -16,6 +18,7 @@ mod fencing;
 mod links;
 mod member;
 mod operations;
+mod phase;
 mod protocol;
 mod quorum_metrics;
 mod requests;
@@ -34,7 +37,7 @@ use connectivity::{Connectivity, Staleness};
 use controller::Controller;
 use corelog_base::config::{BrokerConfig, ClusterConfig, Endpoint};
 use corelog_base::ids::Ids;
-use corelog_base::io::{Action, LogLevel, Mark, OpId, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
+use corelog_base::io::{Action, LogLevel, Mark, OpOwner, OpenMode, PEER_VERSION_MAX, PeerIdentity, Step};
 use corelog_base::metrics::{ClusterStats, ControlStats, ElectionCounts, MetricsSnapshot};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, Now, ShardId, ShardTopology};
 use corelog_metadata::ids::BrokerId;
@@ -44,14 +47,15 @@ use corelog_storage::repair_marker;
 use links::{Links, Route, Target};
 use member::{Member, Report};
 use operations::{Operations, Origin};
-use protocol::{Outcome, PeerMessage};
+use phase::Phase;
+use protocol::{Heartbeat, Outcome, PeerMessage};
 use quorum_metrics::QuorumMetrics;
 use requests::{NO_RESPONSE, Requests};
 use shards::{Progress, Shards};
 
 use crate::message::ControlMessage;
 use crate::metadata::partition_changes::PartitionChanges;
-use crate::metadata::{MetadataLog, Operation, Update};
+use crate::metadata::{Applied, MetadataLog, Operation, Update};
 
 /// The input of a [`ControlPlane`].
 pub type Event = corelog_base::io::Event<ControlMessage>;
@@ -76,6 +80,7 @@ const ISR_SHRINKS_MAX: usize = 64;
 struct Context<'a> {
     /// The time on the control plane's [`Clock`].
     now: Instant,
+    /// Unix time in milliseconds, for reports only.
     wall_ms: i64,
     config: &'a BrokerConfig,
     cluster: &'a ClusterConfig,
@@ -85,6 +90,7 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Sends a message. Returns false if it was dropped.
     fn send(&mut self, route: Route, message: PeerMessage) -> bool {
         self.links.send(self.now, route, message, self.actions)
     }
@@ -102,11 +108,16 @@ impl Context<'_> {
         if node == self.log.local().id {
             return Some(Route::Local);
         }
-        let registered =
-            self.log.image().nodes().get(&node).and_then(|it| self.links.find(node, Some(it.directory_id)));
-        registered.or_else(|| self.links.find(node, None).filter(|_| !is_strict))
+
+        let registration = self.log.image().nodes().get(&node);
+        let registered_route = registration.and_then(|it| self.links.find(node, Some(it.directory_id)));
+        if registered_route.is_some() || is_strict {
+            return registered_route;
+        }
+        self.links.find(node, None)
     }
 
+    /// Returns whether the image lists the peer's data directory for its node id.
     fn is_registered(&self, peer: PeerIdentity) -> bool {
         self.log.image().nodes().get(&peer.node).is_some_and(|node| node.directory_id == peer.directory_id)
     }
@@ -114,29 +125,9 @@ impl Context<'_> {
     /// Returns whether this node is connected to a majority of the voters.
     fn reaches_majority(&self) -> bool {
         let voters = || self.log.quorum.membership().with_role(Role::Voter);
-        2 * voters().filter(|id| self.route(*id, false).is_some()).count() > voters().count()
+        let reachable = voters().filter(|id| self.route(*id, false).is_some()).count();
+        2 * reachable > voters().count()
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    Running,
-    /// Controlled shutdown: waiting for the controller to fence this broker.
-    Fencing {
-        until: Instant,
-    },
-    /// Waiting for another voter to become the leader.
-    HandingOver {
-        until: Instant,
-    },
-    /// The shards drain their requests and write back.
-    StoppingShards,
-    ClosingLog,
-    /// Writing the [`STALE_MARKER`] before exiting.
-    MarkingStale {
-        op: OpId,
-    },
-    Done,
 }
 
 /// The state machine that runs the metadata quorum of a cluster node. It is driven like a shard.
@@ -156,11 +147,13 @@ struct Node {
     member: Member,
     requests: Requests,
     operations: Operations,
+    /// Present while this node is the Raft leader and has applied the entries of earlier terms.
     controller: Option<Controller>,
     ids: Ids,
     /// Whether the repair marker must be removed once the registration has reported the loss.
     needs_repair: bool,
     log_progress: Progress,
+    /// The last time at which this node was the Raft leader or received a Raft message from it.
     last_leader_contact: Option<Instant>,
     connectivity: Connectivity,
     /// Submissions that remove followers from an ISR, until the next Raft message arrives. To a leader that can send but not
@@ -179,7 +172,13 @@ struct Node {
 }
 
 impl ControlPlane {
-    /// `registration` is the encoded `RegisterBroker` record, absent on a node without the broker role.
+    /// Creates the control plane from the recovered `log`.
+    ///
+    /// `registration` is the encoded `RegisterBroker` record, absent on a node without the broker role. `needs_repair`
+    /// means that the data directory has a repair marker.
+    ///
+    /// # Panics
+    /// If `config` is that of a standalone node.
     pub fn new(
         topology: ShardTopology,
         config: BrokerConfig,
@@ -188,8 +187,10 @@ impl ControlPlane {
         needs_repair: bool,
     ) -> Self {
         let cluster = config.cluster.clone().expect("only a cluster node has a control plane");
-        let (local, image) = (log.local(), log.image());
+        let local = log.local();
+        let image = log.image();
         let is_new = !image.nodes().contains_key(&local.id) || local.is_foreign_id(image);
+
         let node = Node {
             phase: Phase::Running,
             shards: Shards::new(topology.shard_count, image.offset().0),
@@ -253,7 +254,7 @@ impl ControlPlane {
         match self.node.phase {
             Phase::MarkingStale { .. } | Phase::Done => None,
             Phase::ClosingLog => self.log.next_deadline(),
-            _ => {
+            Phase::Running | Phase::Fencing { .. } | Phase::HandingOver { .. } | Phase::StoppingShards => {
                 let tick = self.clock.to_monotonic(next_tick(&self.log));
                 Some(self.log.next_deadline().map_or(tick, |deadline| deadline.min(tick)))
             }
@@ -262,10 +263,15 @@ impl ControlPlane {
 
     /// Takes a snapshot that has only [`MetricsSnapshot::control`] and [`MetricsSnapshot::cluster`].
     pub fn metrics(&self) -> MetricsSnapshot {
-        let (image, now) = (self.image(), self.clock.now());
+        let cluster = self.node.controller.as_ref().map(|controller| self.cluster_stats(controller));
+        MetricsSnapshot { control: Some(self.control_stats()), cluster, ..MetricsSnapshot::default() }
+    }
+
+    fn control_stats(&self) -> ControlStats {
+        let image = self.image();
         let fenced_brokers = image.brokers().values().filter(|broker| broker.is_fenced).count() as u64;
         let partitions = image.topics().flat_map(|topic| topic.partitions());
-        let control = ControlStats {
+        ControlStats {
             is_active_controller: self.is_active_controller(),
             is_isolated: self.node.connectivity.is_isolated(),
             controller_id: self.log.quorum.leader().map(|id| id.0),
@@ -282,33 +288,37 @@ impl ControlPlane {
             vote: self.log.quorum.vote().map(|id| id.0),
             observers: self.membership().with_role(Role::Learner).count() as u64,
             is_changing_membership: self.log.quorum.is_changing_membership(),
-            ..self.node.quorum_metrics.stats(now)
-        };
-        let cluster = self.node.controller.as_ref().map(|controller| {
-            ClusterStats::of(image, |broker| {
-                let session = controller.sessions.get(broker.id)?;
-                let heartbeat = session.heartbeat.as_ref().filter(|it| it.incarnation == broker.incarnation.0);
-                Some((heartbeat.is_some_and(|it| it.is_stopping), now.saturating_duration_since(session.last_seen)))
-            })
-        });
-        MetricsSnapshot { control: Some(control), cluster, ..MetricsSnapshot::default() }
+            ..self.node.quorum_metrics.stats(self.clock.now())
+        }
     }
 
+    fn cluster_stats(&self, controller: &Controller) -> ClusterStats {
+        ClusterStats::of(self.image(), |broker| {
+            let session = controller.sessions.get(broker.id)?;
+            let heartbeat = session.heartbeat.as_ref();
+            let is_stopping = heartbeat.is_some_and(|it| it.incarnation == broker.incarnation.0 && it.is_stopping);
+            let silence = self.clock.now().saturating_duration_since(session.last_seen);
+            Some((is_stopping, silence))
+        })
+    }
+
+    /// Advances the clock, and borrows the components separately from the state that they share.
     fn split<'a>(&'a mut self, now: Now, actions: &'a mut Vec<Action>) -> (&'a mut Node, Context<'a>) {
         let Self { config, cluster, clock, log, links, node } = self;
-        (
-            node,
-            Context { now: clock.advance(now.monotonic), wall_ms: now.wall_ms, config, cluster, log, links, actions },
-        )
+        let cx =
+            Context { now: clock.advance(now.monotonic), wall_ms: now.wall_ms, config, cluster, log, links, actions };
+        (node, cx)
     }
 }
 
 fn shrinks_isr(records: &[MetadataRecord]) -> bool {
-    records.iter().any(|record| {
-        matches!(record, MetadataRecord::AlterIsr { changes, .. } if changes.iter().any(|it| !it.remove.is_empty()))
+    records.iter().any(|record| match record {
+        MetadataRecord::AlterIsr { changes, .. } => changes.iter().any(|change| !change.remove.is_empty()),
+        _ => false,
     })
 }
 
+/// Returns the time of Raft's next tick, on the control plane's [`Clock`].
 fn next_tick(log: &MetadataLog) -> Instant {
     Instant(log.quorum.next_timeout().as_micros() as u64)
 }
@@ -322,19 +332,16 @@ impl Node {
             (Phase::MarkingStale { .. } | Phase::Done, _) => {}
             (_, Event::Completed { op, result }) => match (op.owner(), result) {
                 (OpOwner::Metadata, result) => cx.log.handle_completion(op, &result, cx.actions),
+                // The only other operation removes the repair marker.
                 (_, Ok(_)) => {}
                 (_, Err(error)) => self.exit(cx, format!("cannot remove {}: {error}", repair_marker::PATH)),
             },
             (_, Event::Message { from, message }) => self.handle_shard_message(cx, from, message),
+            // The connections were closed on entering this phase.
             (Phase::ClosingLog, _) => {}
             (_, Event::PeerConnected { connection, attempt, peer }) => {
                 cx.links.handle_connected(cx.now, connection, attempt, peer);
-                let broker = cx.log.image().brokers().get(&peer.node).filter(|it| it.directory_id == peer.directory_id);
-                let registered_incarnation = broker.map(|broker| broker.incarnation.0);
-                cx.send(Route::Peer(connection), PeerMessage::Hello { registered_incarnation });
-                if self.leader_route(cx).is_none() {
-                    self.member.request_heartbeat();
-                }
+                self.greet(cx, connection, peer);
             }
             (_, Event::ConnectFailed { attempt, error }) => {
                 if let Some(node) = cx.links.handle_connect_failed(attempt, error, cx.actions) {
@@ -349,8 +356,11 @@ impl Node {
                 self.has_changed = true;
             }
             (Phase::Running, Event::Stop) => {
-                self.phase = Phase::Fencing { until: cx.now + cx.config.replication.controller_wait() }
+                let until = cx.now + cx.config.replication.controller_wait();
+                self.phase.advance(Phase::Fencing { until });
             }
+
+            // The control plane serves no Kafka clients.
             (_, Event::ConnectionOpened { connection, .. } | Event::ConnectionMoved { connection, .. }) => {
                 cx.actions.push(Action::Close(connection))
             }
@@ -368,6 +378,18 @@ impl Node {
         }
     }
 
+    /// Sends the first message on a new connection.
+    fn greet(&mut self, cx: &mut Context<'_>, connection: ConnectionId, peer: PeerIdentity) {
+        let broker = cx.log.image().brokers().get(&peer.node).filter(|it| it.directory_id == peer.directory_id);
+        let registered_incarnation = broker.map(|broker| broker.incarnation.0);
+        cx.send(Route::Peer(connection), PeerMessage::Hello { registered_incarnation });
+
+        // The peer may be the controller, or respond with its address.
+        if self.leader_route(cx).is_none() {
+            self.member.request_heartbeat();
+        }
+    }
+
     fn handle_shard_message(&mut self, cx: &mut Context<'_>, from: ShardId, body: ControlMessage) {
         match body {
             ControlMessage::MetadataApplied(offset) => self.shards.handle_applied(from, offset),
@@ -379,13 +401,26 @@ impl Node {
                     self.isr_shrinks.push(records);
                 }
             }
-            ControlMessage::WrittenBack => {
-                self.change_log.flush(cx.actions);
-                cx.links.connections().into_iter().for_each(|connection| cx.links.close(connection, cx.actions));
-                (self.phase, self.controller) = (Phase::ClosingLog, None);
-            }
-            other => panic!("the control plane received {other:?}"),
+            ControlMessage::WrittenBack => self.begin_closing_log(cx),
+            ControlMessage::Metadata(_)
+            | ControlMessage::MetadataImage(_)
+            | ControlMessage::ProposalResult { .. }
+            | ControlMessage::Probe
+            | ControlMessage::Isolated(_)
+            | ControlMessage::Stop
+            | ControlMessage::MetadataClosed => panic!("the control plane received {body:?}"),
         }
+    }
+
+    /// Leaves the quorum once the shards have written back, so that the log becomes idle.
+    fn begin_closing_log(&mut self, cx: &mut Context<'_>) {
+        self.change_log.flush(cx.actions);
+        for connection in cx.links.connections() {
+            cx.links.close(connection, cx.actions);
+        }
+
+        self.phase.advance(Phase::ClosingLog);
+        self.controller = None;
     }
 
     /// Sends records of a shard to the controller, if there is one. The shard repeats them until they are applied.
@@ -407,25 +442,14 @@ impl Node {
     }
 
     fn handle_peer_message(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, message: PeerMessage) {
+        // An earlier message of this iteration may have deposed the controller.
         self.update_role(cx);
+
         match message {
             PeerMessage::Hello { registered_incarnation } => self.check_incarnation(cx, registered_incarnation),
             PeerMessage::Ping => {}
             PeerMessage::Raft(bytes) => self.handle_raft(cx, from, peer, &bytes),
-            PeerMessage::Heartbeat(heartbeat) => match &mut self.controller {
-                Some(controller) => {
-                    self.has_changed |= heartbeat.is_stopping || heartbeat.is_fenced || !heartbeat.was_member;
-                    self.has_changed |= heartbeat.registration.is_some();
-                    controller.handle_heartbeat(cx, from, peer, heartbeat);
-                }
-                None => {
-                    let leader = cx.log.quorum.leader().filter(|_| self.leader_route(cx).is_some());
-                    if let Some(node) = leader.and_then(|id| cx.log.image().nodes().get(&id)) {
-                        let (leader, host, port) = (node.id.0, node.peer_host.clone(), node.peer_port);
-                        cx.send(from, PeerMessage::Redirect { leader, host, port });
-                    }
-                }
-            },
+            PeerMessage::Heartbeat(heartbeat) => self.handle_heartbeat(cx, from, peer, heartbeat),
             PeerMessage::Status(status) => self.member.handle_status(status),
             PeerMessage::Redirect { leader, host, port } => {
                 self.leader_hint = Some((BrokerId(leader), Endpoint { host, port }));
@@ -436,8 +460,8 @@ impl Node {
             PeerMessage::Request { id, operation } => {
                 let origin = Origin { route: from, id };
                 match &self.controller {
-                    Some(it) if cx.is_registered(peer) => {
-                        self.operations.handle_request(cx, &it.sessions, origin, operation)
+                    Some(controller) if cx.is_registered(peer) => {
+                        self.operations.handle_request(cx, &controller.sessions, origin, operation)
                     }
                     _ => origin.respond(cx, Outcome::Retry),
                 }
@@ -446,12 +470,40 @@ impl Node {
         }
     }
 
+    fn handle_heartbeat(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, heartbeat: Heartbeat) {
+        let Some(controller) = &mut self.controller else {
+            self.redirect(cx, from);
+            return;
+        };
+
+        // These ask for a change, which should not wait for the next tick.
+        self.has_changed |= heartbeat.is_stopping || heartbeat.is_fenced || !heartbeat.was_member;
+        self.has_changed |= heartbeat.registration.is_some();
+        controller.handle_heartbeat(cx, from, peer, heartbeat);
+    }
+
+    /// Tells a peer the address of the leader, if this node is in contact with it.
+    fn redirect(&self, cx: &mut Context<'_>, to: Route) {
+        if self.leader_route(cx).is_some()
+            && let Some(leader) = cx.log.quorum.leader()
+            && let Some(node) = cx.log.image().nodes().get(&leader)
+        {
+            let message =
+                PeerMessage::Redirect { leader: node.id.0, host: node.peer_host.clone(), port: node.peer_port };
+            cx.send(to, message);
+        }
+    }
+
     fn handle_raft(&mut self, cx: &mut Context<'_>, from: Route, peer: PeerIdentity, bytes: &[u8]) {
+        // Votes and acknowledgements count only if they come from the registered data directory.
         if quorum::is_response(bytes) && !cx.is_registered(peer) {
             return;
         }
+
         match cx.log.quorum.handle_message(bytes) {
             Ok(()) | Err(MessageError::Overloaded) => {}
+
+            // The leader knows of an acknowledgement for entries that this log lacks.
             Err(MessageError::LogTooShort { .. }) if !quorum::is_response(bytes) => self.mark_stale(cx),
             Err(error) => {
                 cx.log(LogLevel::Warn, format!("closing the control connection to node {}: {error}", peer.node));
@@ -460,9 +512,12 @@ impl Node {
                 }
             }
         }
+
         if cx.log.quorum.leader() == Some(peer.node) {
             self.last_leader_contact = Some(cx.now);
         }
+
+        // This node can receive, so the followers that it wants to remove from an ISR really lag.
         for records in core::mem::take(&mut self.isr_shrinks) {
             self.submit(cx, &records);
         }
@@ -475,67 +530,83 @@ impl Node {
         }
     }
 
+    /// Starts writing the [`STALE_MARKER`]. The node exits when that completes.
     fn mark_stale(&mut self, cx: &mut Context<'_>) {
-        let (op, file) = (self.ids.op(), self.ids.file());
+        let op = self.ids.op();
+        let file = self.ids.file();
         let open = Step::Open { file, path: STALE_MARKER.into(), mode: OpenMode::BUFFERED };
         let steps = [open, Step::Sync { file }, Step::Close { file }, Step::SyncDir { path: String::new() }];
         cx.actions.push(Action::Io { op, steps: steps.into_iter().collect() });
-        self.phase = Phase::MarkingStale { op };
+        self.phase.advance(Phase::MarkingStale { op });
     }
 
     fn exit(&mut self, cx: &mut Context<'_>, message: String) {
-        self.phase = Phase::Done;
+        self.phase.advance(Phase::Done);
         cx.actions.push(Action::Fatal { message });
-    }
-
-    fn is_halted(&self) -> bool {
-        matches!(self.phase, Phase::MarkingStale { .. } | Phase::Done)
-    }
-
-    /// Returns whether the shards still receive metadata.
-    fn is_serving(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Fencing { .. } | Phase::HandingOver { .. })
     }
 
     /// Returns the route to the leader, unless it is unknown or silent.
     fn leader_route(&self, cx: &Context<'_>) -> Option<Route> {
         let is_recent = self.last_leader_contact.is_some_and(|at| cx.now < at + LEADER_SILENCE_MAX);
-        cx.route(cx.log.quorum.leader().filter(|_| is_recent)?, false)
+        if !is_recent {
+            return None;
+        }
+        cx.route(cx.log.quorum.leader()?, false)
     }
 
     fn poll(&mut self, cx: &mut Context<'_>, now: Now) {
-        if self.is_halted() {
+        if self.phase.is_halted() {
             return;
         }
         if self.phase == Phase::ClosingLog {
-            cx.log.poll(now, cx.actions);
-            if cx.log.close(now, cx.actions) {
-                self.shards.outbox.send(METADATA_SHARD, ControlMessage::MetadataClosed, cx.actions);
-                cx.actions.push(Action::Stopped);
-                self.phase = Phase::Done;
-            }
+            self.poll_closing_log(cx, now);
             return;
         }
+
         if cx.now >= next_tick(cx.log) {
             self.handle_tick(cx);
         }
+
+        // The components append to the log and react to what it applies, so the two take turns. The log comes last, so
+        // that new entries are written in this iteration.
         for round in 1..=ROUNDS_MAX {
             cx.log.poll(now, cx.actions);
-            self.check_incarnation(cx, cx.log.local().last_registration(cx.log.image()).map(|it| it.incarnation.0));
-            if self.is_halted() {
+            let registration = cx.log.local().last_registration(cx.log.image());
+            self.check_incarnation(cx, registration.map(|broker| broker.incarnation.0));
+            if self.phase.is_halted() {
                 return;
             }
+
             self.update_role(cx);
             self.publish(cx);
-            let last = cx.log.quorum.last();
-            if round == ROUNDS_MAX || (!self.poll_components(cx) && last == cx.log.quorum.last()) {
+            if round == ROUNDS_MAX {
+                break;
+            }
+
+            let last_offset = cx.log.quorum.last();
+            let has_handled_messages = self.poll_components(cx);
+            if !has_handled_messages && last_offset == cx.log.quorum.last() {
                 break;
             }
         }
+
         while let Some(Transmit { to, bytes }) = cx.log.quorum.poll_transmit() {
-            if let Some(route) = cx.route(to, !quorum::is_response(&bytes)) {
+            // A joining node must be able to respond to a leader that its image does not list yet.
+            let is_strict = !quorum::is_response(&bytes);
+            if let Some(route) = cx.route(to, is_strict) {
                 cx.send(route, PeerMessage::Raft(bytes));
             }
+        }
+    }
+
+    fn poll_closing_log(&mut self, cx: &mut Context<'_>, now: Now) {
+        assert!(self.controller.is_none(), "the controller role ends before the log is closed");
+
+        cx.log.poll(now, cx.actions);
+        if cx.log.close(now, cx.actions) {
+            self.shards.outbox.send(METADATA_SHARD, ControlMessage::MetadataClosed, cx.actions);
+            cx.actions.push(Action::Stopped);
+            self.phase.advance(Phase::Done);
         }
     }
 
@@ -543,13 +614,18 @@ impl Node {
         cx.log.quorum.handle_time(Duration::from_micros(cx.now.0));
         cx.links.poll(cx.now, cx.config.replication.control_silence_timeout(), cx.actions);
         self.requests.handle_tick(cx, self.leader_route(cx));
-        self.log_progress.record(cx.now, cx.log.has_pending_writes().then(|| cx.log.journal().durable_sequence()));
-        if self.is_serving() {
+
+        let busy_sequence = if cx.log.has_pending_writes() { Some(cx.log.journal().durable_sequence()) } else { None };
+        self.log_progress.record(cx.now, busy_sequence);
+        if self.phase.is_serving() {
             self.shards.probe(cx.now, cx.actions);
         }
         self.update_connectivity(cx);
+
         cx.log.provide_snapshot();
         self.change_log.poll(cx.now, cx.actions);
+
+        // A leader whose disk hangs still sends Raft heartbeats, so no other voter would start an election.
         if self.log_progress.is_stalled(cx.now)
             && let Some(successor) = self.controller.as_ref().and_then(|controller| controller.successor(cx))
         {
@@ -568,6 +644,7 @@ impl Node {
         if self.phase != Phase::Running || !self.member.has_joined() {
             return;
         }
+
         let staleness = if self.log_progress.is_stalled(cx.now) {
             Some(Staleness::LogStalled)
         } else if !self.has_controller(cx) {
@@ -583,11 +660,14 @@ impl Node {
 
     /// Starts or ends the controller role to match the quorum.
     fn update_role(&mut self, cx: &mut Context<'_>) {
-        let (is_leader, term) = (cx.log.quorum.is_leader(), cx.log.quorum.term());
+        let is_leader = cx.log.quorum.is_leader();
+        let term = cx.log.quorum.term();
         self.quorum_metrics.observe(cx.now, &cx.log.quorum);
         if is_leader {
             self.last_leader_contact = Some(cx.now);
         }
+
+        // A new term needs a new controller even on the same node: another one may have acted in between.
         if self.controller.take_if(|controller| !is_leader || controller.term != term).is_some() {
             cx.log(LogLevel::Info, "this node is no longer the active controller".into());
         }
@@ -596,9 +676,14 @@ impl Node {
             self.member.request_heartbeat();
             self.has_changed = true;
         }
+        if let Some(controller) = &self.controller {
+            controller.assert_active(cx);
+        }
+
         if let Some(leader) = cx.log.quorum.leader()
-            && self.announced.replace((leader, term)) != Some((leader, term))
+            && self.announced != Some((leader, term))
         {
+            self.announced = Some((leader, term));
             self.quorum_metrics.new_controllers += 1;
             cx.log(LogLevel::Info, format!("node {leader} is the active controller in term {term}"));
         }
@@ -609,34 +694,39 @@ impl Node {
         while let Some(update) = cx.log.poll_update() {
             self.has_changed = true;
             match update {
-                Update::Entry(applied) => {
-                    self.quorum_metrics.record_entry(cx.now, &cx.log.quorum, applied.entry.records.len());
-                    self.operations.handle_applied(cx.now, &applied);
-                    if let Some(controller) = &mut self.controller {
-                        controller.handle_applied(cx, &applied);
-                    }
-                    for change in applied.delta.iter().flat_map(|delta| &delta.changes) {
-                        if let (MetadataChange::BrokerRegistered(broker), true) = (change, self.member.has_joined()) {
-                            let state = if broker.is_fenced { "fenced" } else { "active" };
-                            cx.log(
-                                LogLevel::Info,
-                                format!("broker {} is {state} in epoch {}", broker.id, broker.epoch),
-                            );
-                        }
-                    }
-                    self.report_changes(cx, applied.partitions);
-                    let entry = Arc::new(applied.entry);
-                    if self.is_serving() {
-                        self.shards.broadcast(|| ControlMessage::Metadata(Arc::clone(&entry)), cx.actions);
-                    }
-                }
-                Update::Image(image) if self.is_serving() => {
+                Update::Entry(applied) => self.publish_entry(cx, applied),
+                Update::Image(image) if self.phase.is_serving() => {
                     cx.actions.push(Action::Mark(Mark::MetadataSnapshotLoaded));
                     cx.log(LogLevel::Info, format!("loaded a metadata snapshot at offset {}", image.offset()));
                     self.shards.broadcast(|| ControlMessage::MetadataImage(Arc::clone(&image)), cx.actions);
                 }
                 Update::Image(_) => {}
             }
+        }
+    }
+
+    fn publish_entry(&mut self, cx: &mut Context<'_>, applied: Applied) {
+        self.quorum_metrics.record_entry(cx.now, &cx.log.quorum, applied.entry.records.len());
+        self.operations.handle_applied(cx.now, &applied);
+        if let Some(controller) = &mut self.controller {
+            controller.handle_applied(cx, &applied);
+        }
+
+        // Before the node has joined, it is catching up on old entries.
+        if self.member.has_joined()
+            && let Ok(delta) = &applied.delta
+        {
+            for change in &delta.changes {
+                let MetadataChange::BrokerRegistered(broker) = change else { continue };
+                let state = if broker.is_fenced { "fenced" } else { "active" };
+                cx.log(LogLevel::Info, format!("broker {} is {state} in epoch {}", broker.id, broker.epoch));
+            }
+        }
+        self.report_changes(cx, applied.partitions);
+
+        let entry = Arc::new(applied.entry);
+        if self.phase.is_serving() {
+            self.shards.broadcast(|| ControlMessage::Metadata(Arc::clone(&entry)), cx.actions);
         }
     }
 
@@ -656,7 +746,9 @@ impl Node {
     /// Advances everything but the log. Returns whether this node sent messages to itself.
     fn poll_components(&mut self, cx: &mut Context<'_>) -> bool {
         self.poll_shutdown(cx);
-        let (leader, applied) = (self.leader_route(cx), self.shards.applied());
+
+        let leader = self.leader_route(cx);
+        let applied = self.shards.applied();
         if core::mem::take(&mut self.has_changed) {
             self.connect(cx, leader.is_none());
             if let Some(controller) = &mut self.controller {
@@ -664,27 +756,48 @@ impl Node {
             }
         }
         self.operations.poll(cx, self.controller.as_ref().map(|controller| &controller.sessions));
+
+        self.poll_member(cx, leader, applied);
+        self.poll_requests(cx, leader, applied);
+        self.poll_loopback(cx)
+    }
+
+    /// Sends heartbeats and reports readiness. `applied` is the offset that all shards have applied.
+    fn poll_member(&mut self, cx: &mut Context<'_>, leader: Option<Route>, applied: u64) {
         let is_healthy =
             self.has_controller(cx) && !self.shards.is_stalled(cx.now) && !self.log_progress.is_stalled(cx.now);
-        let (term, is_stopping) = (cx.log.quorum.term(), self.phase != Phase::Running);
-        self.member.poll_heartbeat(cx, Report { leader, term, applied, is_healthy, is_stopping });
+        let is_stopping = self.phase != Phase::Running;
+        let report = Report { leader, term: cx.log.quorum.term(), applied, is_healthy, is_stopping };
+        self.member.poll_heartbeat(cx, report);
+
         if !is_stopping && self.member.poll_ready(cx, applied) {
             cx.actions.push(Action::Ready);
         }
+
         if self.needs_repair && self.member.has_joined() {
             self.needs_repair = false;
             cx.actions.push(Action::Io { op: self.ids.op(), steps: repair_marker::removal_steps().into() });
         }
-        match leader {
-            _ if !self.is_serving() => self.requests.abort(cx.now),
-            Some(leader) => self.requests.poll_send(cx, leader),
-            None => {}
+    }
+
+    /// Sends the metadata shard's requests to the controller, and the results back.
+    fn poll_requests(&mut self, cx: &mut Context<'_>, leader: Option<Route>, applied: u64) {
+        if !self.phase.is_serving() {
+            self.requests.abort(cx.now);
+        } else if let Some(leader) = leader {
+            self.requests.poll_send(cx, leader);
         }
+
         while let Some(response) = self.requests.poll_decided(applied) {
             self.shards.outbox.send(METADATA_SHARD, response, cx.actions);
         }
+    }
+
+    /// Handles the messages that this node sent to itself. Returns whether there were any.
+    fn poll_loopback(&mut self, cx: &mut Context<'_>) -> bool {
         let local = cx.log.local();
         let peer = PeerIdentity { node: local.id, directory_id: local.directory_id, version: PEER_VERSION_MAX };
+
         let mut has_handled = false;
         while let Some(message) = cx.links.poll_loopback() {
             self.handle_peer_message(cx, Route::Local, peer, message);
@@ -694,27 +807,41 @@ impl Node {
     }
 
     /// Connects the leader to all nodes, and any other node to the voters and the leader.
+    ///
+    /// `is_searching` means that there is no route to the leader. If that lasts, every node and seed is tried.
     fn connect(&mut self, cx: &mut Context<'_>, is_searching: bool) {
-        let (quorum, local) = (&cx.log.quorum, cx.log.local().id);
+        let quorum = &cx.log.quorum;
+        let local = cx.log.local().id;
         let is_lost = is_searching && cx.now >= self.last_leader_contact.unwrap_or_default() + LEADER_SILENCE_MAX;
-        let hint = self.leader_hint.as_ref().filter(|(id, _)| is_searching && *id != local && id.0 >= 0);
-        if let Some((id, endpoint)) = hint {
+
+        if is_searching
+            && let Some((id, endpoint)) = &self.leader_hint
+            && *id != local
+            && id.0 >= 0
+        {
             cx.links.connect(cx.now, Target::Node(*id), &endpoint.host, endpoint.port, cx.actions);
         }
+
         let is_needed = |id: BrokerId| {
             quorum.is_leader()
                 || is_lost
                 || quorum.leader() == Some(id)
                 || quorum.membership().role(id) == Some(Role::Voter)
         };
+
         for node in cx.log.image().nodes().values().filter(|node| node.id != local && is_needed(node.id)) {
             cx.links.connect(cx.now, Target::Node(node.id), &node.peer_host, node.peer_port, cx.actions);
         }
-        if is_lost || (is_searching && !quorum.membership().members().any(|id| id == local)) {
-            for (index, seed) in cx.cluster.seeds.iter().enumerate().filter(|it| *it.1 != cx.cluster.peer_advertised) {
-                cx.links.connect(cx.now, Target::Seed(index), &seed.host, seed.port, cx.actions);
+
+        let is_member = quorum.membership().members().any(|id| id == local);
+        if is_lost || (is_searching && !is_member) {
+            for (index, seed) in cx.cluster.seeds.iter().enumerate() {
+                if *seed != cx.cluster.peer_advertised {
+                    cx.links.connect(cx.now, Target::Seed(index), &seed.host, seed.port, cx.actions);
+                }
             }
         }
+
         if is_lost {
             // The address may be outdated. A live leader is named again in response to the next heartbeat.
             self.leader_hint = None;
@@ -727,19 +854,28 @@ impl Node {
             let image = cx.log.image();
             let is_fenced = cx.log.local().registration(image).is_none_or(|broker| broker.is_fenced);
             let is_done = is_fenced && self.shards.applied() == image.offset().0;
+
+            // Without a majority, no controller can commit the fencing.
             if is_done || !cx.config.replication.controlled_shutdown || cx.now >= until || !cx.reaches_majority() {
-                cx.log.retire();
-                let successor = self.controller.as_ref().and_then(|controller| controller.successor(cx));
-                let is_handing_over = successor.is_some_and(|id| cx.log.quorum.transfer_leadership(id).is_ok());
-                self.phase =
-                    Phase::HandingOver { until: if is_handing_over { cx.now + HANDOVER_TIMEOUT } else { cx.now } };
+                self.begin_handover(cx);
             }
         }
+
         if let Phase::HandingOver { until } = self.phase
             && (cx.now >= until || cx.log.quorum.leader().is_some_and(|leader| leader != cx.log.local().id))
         {
             self.shards.broadcast(|| ControlMessage::Stop, cx.actions);
-            self.phase = Phase::StoppingShards;
+            self.phase.advance(Phase::StoppingShards);
         }
+    }
+
+    /// Passes the controller role on, if this node has it, so that the cluster need not wait for an election timeout.
+    fn begin_handover(&mut self, cx: &mut Context<'_>) {
+        cx.log.retire();
+
+        let successor = self.controller.as_ref().and_then(|controller| controller.successor(cx));
+        let is_handing_over = successor.is_some_and(|id| cx.log.quorum.transfer_leadership(id).is_ok());
+        let until = if is_handing_over { cx.now + HANDOVER_TIMEOUT } else { cx.now };
+        self.phase.advance(Phase::HandingOver { until });
     }
 }

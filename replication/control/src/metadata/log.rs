@@ -40,6 +40,7 @@ const ENTRY_OVERHEAD: usize = 64;
 pub struct Applied {
     /// The resulting changes. A rejected entry changes nothing.
     pub delta: Result<MetadataDelta, ApplyError>,
+    /// The entry, as it is sent to the shards.
     pub entry: Committed,
     /// In a cluster, this replaces the partition changes of `delta`.
     pub(crate) partitions: PartitionChanges,
@@ -48,6 +49,7 @@ pub struct Applied {
 /// A change of the image.
 #[derive(Debug)]
 pub enum Update {
+    /// An entry was applied.
     Entry(Applied),
     /// A snapshot from the leader replaced the image.
     Image(Arc<MetadataImage>),
@@ -65,12 +67,15 @@ impl Update {
 /// The identity and environment of a [`MetadataLog`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
+    /// This process.
     pub local: LocalNode,
     /// `None` on a standalone node.
     pub cluster_id: Option<ClusterId>,
     /// The mesh endpoint that performs the I/O.
     pub owner: ShardId,
+    /// Seeds the randomized election timeouts.
     pub seed: u64,
+    /// The base of the randomized time without a leader after which a voter campaigns.
     pub election_timeout: Micros,
 }
 
@@ -141,9 +146,11 @@ pub struct MetadataLog {
     unapplied: VecDeque<LogEntry>,
     /// The journal sequence of the last write.
     sequence: u64,
+    /// The writes in flight, each with the journal sequence that makes it durable.
     persisting: VecDeque<(Durable, u64)>,
     /// The highest commit offset that is queued or stored.
     queued_commit: MetadataOffset,
+    /// The highest commit offset that is durable. In a cluster, later updates are held back.
     durable_commit: MetadataOffset,
     /// Generation and offset of the newest snapshot, which may be in flight.
     generation: u64,
@@ -155,17 +162,23 @@ pub struct MetadataLog {
     /// Closes the file of a snapshot that failed.
     closing: Option<OpId>,
     updates: VecDeque<Update>,
-    /// The offset and term of this leader's last proposal that changes a node.
-    node_change: (MetadataOffset, u64),
+    /// The offset of this leader's last proposal that changes a node.
+    node_change_offset: MetadataOffset,
+    /// The term of that proposal. In a later term, it may have been overwritten.
+    node_change_term: u64,
     is_retiring: bool,
 }
 
 impl MetadataLog {
     /// Restores the log and applies the entries that are known to be committed. Writes nothing until [`Self::poll`].
+    ///
+    /// # Errors
+    /// [`MetadataError::Inconsistent`] if no crash can have left the log in this state.
     pub fn recover(options: LogOptions, log: RecoveredLog, mut journal: Journal) -> Result<Self, MetadataError> {
         let snapshot = log.snapshot_meta();
         let RecoveredLog { image, membership, hard_state, entries, generation, .. } = log;
         journal.set_checkpoint_generation(generation);
+
         let config = QuorumConfig {
             cluster_id: options.cluster_id.unwrap_or(ClusterId::ZERO),
             node_id: options.local.id,
@@ -176,6 +189,7 @@ impl MetadataLog {
             may_campaign: false,
         };
         let quorum = Quorum::open(config, Recovered { hard_state, entries: entries.clone(), snapshot })?;
+
         let mut log = Self {
             options,
             quorum,
@@ -196,11 +210,13 @@ impl MetadataLog {
             snapshot: None,
             closing: None,
             updates: VecDeque::new(),
-            node_change: (MetadataOffset(0), 0),
+            node_change_offset: MetadataOffset(0),
+            node_change_term: 0,
             is_retiring: false,
             image,
             journal,
         };
+
         while log.apply_committed() {
             log.discard_updates();
         }
@@ -216,6 +232,7 @@ impl MetadataLog {
         let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
         let membership = quorum.membership().with_sole_voter(options.local.id);
         let snapshot = Snapshot { meta, membership: membership.clone(), data: snapshot::to_bytes(&image).into() };
+
         let hard_state = Some(HardState { term: meta.term, vote: 0, committed: meta.offset });
         let log = RecoveredLog { image, membership, hard_state, generation, ..RecoveredLog::default() };
         let mut log = Self::recover(options, log, journal)?;
@@ -228,10 +245,12 @@ impl MetadataLog {
         &self.image
     }
 
+    /// Returns the identity of this process.
     pub fn local(&self) -> LocalNode {
         self.options.local
     }
 
+    /// Returns the journal that stores the log.
     pub fn journal(&self) -> &Journal {
         &self.journal
     }
@@ -247,6 +266,7 @@ impl MetadataLog {
         self.update_candidacy();
     }
 
+    /// A node does not campaign while it shuts down, or while its id belongs to another data directory.
     fn update_candidacy(&mut self) {
         self.quorum.set_may_campaign(!self.is_retiring && !self.options.local.is_foreign_id(&self.image));
     }
@@ -257,19 +277,22 @@ impl MetadataLog {
         if len > self.journal.geometry().payload_max() {
             return Err(ProposeError::Unencodable(EncodeError::TooLarge));
         }
+
         let Proposed { count, bytes, largest } = self.proposed;
         let proposed = Proposed { count: count + 1, bytes: bytes + len, largest: largest.max(len) };
         if !self.journal.has_capacity_for(proposed.count, proposed.bytes, proposed.largest) {
             return Err(ProposeError::Overloaded);
         }
+
         let id = self.quorum.propose(records)?;
         self.proposed = proposed;
         self.has_new_proposal = true;
-        if records
-            .iter()
-            .any(|it| matches!(it, MetadataRecord::RegisterNode(_) | MetadataRecord::UnregisterNode { .. }))
-        {
-            self.node_change = (self.quorum.last(), self.quorum.term());
+
+        let changes_node =
+            |it: &MetadataRecord| matches!(it, MetadataRecord::RegisterNode(_) | MetadataRecord::UnregisterNode { .. });
+        if records.iter().any(changes_node) {
+            self.node_change_offset = self.quorum.last();
+            self.node_change_term = self.quorum.term();
         }
         Ok(id)
     }
@@ -277,7 +300,7 @@ impl MetadataLog {
     /// Returns whether a proposal in flight changes a node. Node records replace the whole registration, so one that
     /// is derived from the current image would undo that change.
     pub(crate) fn has_unapplied_node_change(&self) -> bool {
-        self.node_change.1 == self.quorum.term() && self.node_change.0 > self.image.offset()
+        self.node_change_term == self.quorum.term() && self.node_change_offset > self.image.offset()
     }
 
     /// Returns the next change of the image that the shards may see.
@@ -300,33 +323,51 @@ impl MetadataLog {
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         self.has_new_proposal = false;
         loop {
-            while let Some(ready) = self.quorum.poll_ready() {
-                self.unwritten.extend(ready.hard_state.map(Write::HardState));
-                self.unwritten.extend(ready.snapshot.map(Write::Snapshot));
-                self.unwritten.extend(ready.entries.into_iter().map(Write::Entry));
-                self.unwritten.push_back(Write::End(ready.number));
-            }
-            if self.options.cluster_id.is_some() && self.image.offset() > self.queued_commit {
-                self.queued_commit = self.image.offset();
-                self.unwritten.push_back(Write::Commit(self.queued_commit));
-            }
+            self.queue_writes();
             if let Err(error) = self.write() {
-                return actions.push(Action::Fatal { message: format!("{error}") });
+                actions.push(Action::Fatal { message: format!("{error}") });
+                return;
             }
             self.journal.submit_pending(now.monotonic, self.image.offset().0, &mut self.ids, actions);
-            let durable = self.journal.durable_sequence();
-            while let Some((reached, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
-                match reached {
-                    Durable::Ready(number) => self.quorum.persisted(number),
-                    Durable::Commit(offset) => self.durable_commit = offset,
-                }
-            }
+            self.confirm_durable_writes();
+
+            // Applying entries raises the commit offset, which is another write.
             if !self.apply_committed() && !self.quorum.has_ready() {
                 break;
             }
         }
+
         self.poll_snapshot(now, actions);
         self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+    }
+
+    /// Queues the state that the quorum wants persisted and, in a cluster, the new commit offset.
+    fn queue_writes(&mut self) {
+        while let Some(ready) = self.quorum.poll_ready() {
+            self.unwritten.extend(ready.hard_state.map(Write::HardState));
+            self.unwritten.extend(ready.snapshot.map(Write::Snapshot));
+            self.unwritten.extend(ready.entries.into_iter().map(Write::Entry));
+            self.unwritten.push_back(Write::End(ready.number));
+        }
+
+        if self.options.cluster_id.is_some() && self.image.offset() > self.queued_commit {
+            self.queued_commit = self.image.offset();
+            self.unwritten.push_back(Write::Commit(self.queued_commit));
+        }
+    }
+
+    /// Acts on the writes that the journal has made durable.
+    fn confirm_durable_writes(&mut self) {
+        let durable = self.journal.durable_sequence();
+        while let Some((reached, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
+            match reached {
+                Durable::Ready(number) => self.quorum.persisted(number),
+                Durable::Commit(offset) => {
+                    assert!(offset > self.durable_commit, "commit offsets are stored in ascending order");
+                    self.durable_commit = offset;
+                }
+            }
+        }
     }
 
     /// Applies a received snapshot and the newly committed entries. Returns whether the image changed.
@@ -337,16 +378,20 @@ impl MetadataLog {
             self.updates.push_back(Update::Image(Arc::new(self.image.clone())));
             self.update_candidacy();
         }
+
         for entry in self.quorum.take_committed() {
             let mut delta = self.image.apply(entry.offset, entry.term, &entry.records);
             let mut partitions = PartitionChanges::default();
             // The control plane needs no topics, and holding them would make the next change copy them.
-            if let (Ok(delta), Some(_)) = (&mut delta, self.options.cluster_id) {
+            if self.options.cluster_id.is_some()
+                && let Ok(delta) = &mut delta
+            {
                 partitions = PartitionChanges::of(delta);
                 delta.changes.retain(|change| matches!(change, MetadataChange::BrokerRegistered(_)));
             }
             self.updates.push_back(Update::Entry(Applied { delta, entry, partitions }));
         }
+
         if self.image.offset() == before {
             return false;
         }
@@ -358,12 +403,14 @@ impl MetadataLog {
     /// Moves queued writes to the journal until it is full or a snapshot must come first.
     fn write(&mut self) -> Result<(), MetadataError> {
         if self.snapshot.is_none() && self.is_snapshot_due() {
+            // Further writes wait too, so that the journal drains.
             if self.journal.durable_sequence() < self.sequence {
                 return Ok(());
             }
             let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
             self.begin_snapshot(meta, &self.quorum.membership().clone(), &snapshot::to_bytes(&self.image), false);
         }
+
         while self.unwritten.front().is_some_and(|write| self.can_write(write)) {
             match self.unwritten.pop_front().expect("checked above") {
                 Write::HardState(hard_state) => self.write_hard_state(hard_state),
@@ -382,12 +429,15 @@ impl MetadataLog {
                         return Err(MetadataError::EntryTooLarge(bytes.len()));
                     }
                     self.append(EntryKind::RaftEntries, &bytes);
+
+                    // An entry replaces the log suffix starting at its offset.
                     self.unapplied.truncate(self.unapplied.partition_point(|kept| kept.offset < entry.offset));
                     self.unapplied.push_back(entry);
                 }
                 Write::End(number) => self.persisting.push_back((Durable::Ready(number), self.sequence)),
             }
         }
+
         if self.unwritten.is_empty() {
             self.proposed = Proposed::default();
         }
@@ -411,6 +461,7 @@ impl MetadataLog {
     }
 
     fn write_hard_state(&mut self, mut hard_state: HardState) {
+        // A `Write::Commit` or a snapshot may have stored a higher commit offset than the quorum reports.
         hard_state.committed = hard_state.committed.max(self.hard_state.unwrap_or_default().committed);
         self.append(EntryKind::RaftHardState, &hard_state.to_bytes());
         self.hard_state = Some(hard_state);
@@ -432,7 +483,9 @@ impl MetadataLog {
     }
 
     fn is_snapshot_due(&self) -> bool {
-        let (used, max) = (self.journal.files_in_use(), self.journal.geometry().files_max);
+        let used = self.journal.files_in_use();
+        let max = self.journal.geometry().files_max;
+
         // A snapshot releases the files before the newest one.
         let can_release = self.journal.newest_ordinal() > Some(self.first_ordinal) && used >= 2;
         let needs_files =
@@ -443,13 +496,18 @@ impl MetadataLog {
 
     /// Captures the state in the journal, which must be durable. [`Self::poll_snapshot`] writes it.
     fn begin_snapshot(&mut self, meta: SnapshotMeta, membership: &Membership, image: &[u8], is_install: bool) {
+        assert!(self.snapshot.is_none(), "one snapshot is written at a time");
+        assert!(self.journal.durable_sequence() >= self.sequence, "a snapshot covers only durable writes");
+
         let hard_state = self.hard_state.as_mut().expect("a snapshot follows a hard state");
         hard_state.committed = hard_state.committed.max(meta.offset);
         let content = encode_snapshot(self.sequence, *hard_state, membership, self.unapplied.iter(), image);
+
         self.generation += 1;
         self.is_snapshot_requested = false;
         self.snapshot_offset = meta.offset;
         self.first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
+
         let slot = Slot {
             version: SNAPSHOT.version,
             generation: self.generation,
@@ -462,23 +520,29 @@ impl MetadataLog {
     }
 
     fn poll_snapshot(&mut self, now: Now, actions: &mut Vec<Action>) {
-        if let Some(snapshot) = &mut self.snapshot
-            && let SnapshotStage::Waiting { until } = &mut snapshot.stage
-            && now.monotonic >= *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY)
-        {
-            let op = self.ids.op();
-            let steps = SNAPSHOT.write(DIR, &snapshot.slot, self.journal.geometry().block, &mut self.ids);
-            let file = steps.iter().find_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
-            actions.push(Action::Io { op, steps: steps.into() });
-            snapshot.stage = SnapshotStage::Writing { op, file };
+        let Some(snapshot) = &mut self.snapshot else { return };
+        let SnapshotStage::Waiting { until } = &mut snapshot.stage else { return };
+        let until = *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY);
+        if now.monotonic < until {
+            return;
         }
+
+        let op = self.ids.op();
+        let steps = SNAPSHOT.write(DIR, &snapshot.slot, self.journal.geometry().block, &mut self.ids);
+        let file = steps.iter().find_map(|step| match step {
+            Step::Open { file, .. } => Some(*file),
+            _ => None,
+        });
+        actions.push(Action::Io { op, steps: steps.into() });
+        snapshot.stage = SnapshotStage::Writing { op, file };
     }
 
     /// Serializes the image for the members that have fallen behind the start of the log.
     pub(crate) fn provide_snapshot(&mut self) {
         if self.quorum.snapshot_requested() {
             let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
-            let (membership, data) = (self.quorum.membership().clone(), snapshot::to_bytes(&self.image).into());
+            let membership = self.quorum.membership().clone();
+            let data = snapshot::to_bytes(&self.image).into();
             self.quorum.provide_snapshot(Snapshot { meta, membership, data });
         }
     }
@@ -496,16 +560,19 @@ impl MetadataLog {
         result: &Result<Vec<Bytes>, IoError>,
         actions: &mut Vec<Action>,
     ) -> Result<(), MetadataError> {
-        let is_snapshot =
-            |s: &mut SnapshotInFlight| matches!(s.stage, SnapshotStage::Writing { op: writing, .. } if writing == op);
-        if self.closing.take_if(|closing| *closing == op).is_some() {
+        if self.closing == Some(op) {
+            self.closing = None;
             return Ok(());
         }
+
+        let is_snapshot =
+            |it: &mut SnapshotInFlight| matches!(it.stage, SnapshotStage::Writing { op: writing, .. } if writing == op);
         let Some(snapshot) = self.snapshot.take_if(is_snapshot) else {
             let is_known = self.journal.completed(op, result, &mut self.ids, actions)?;
             assert!(is_known, "the metadata log tracks its operations");
             return Ok(());
         };
+
         match result {
             Ok(_) => {
                 self.journal.set_checkpoint_generation(self.generation);
@@ -517,6 +584,8 @@ impl MetadataLog {
             Err(error) if is_transient(error) => {
                 let message = format!("cannot write the metadata snapshot (disk full?): {error}; retrying");
                 actions.push(Action::Log { level: LogLevel::Error, message });
+
+                // The first step opens the file, and the failure has skipped the step that closes it.
                 if let SnapshotStage::Writing { file: Some(file), .. } = snapshot.stage
                     && error.step > 0
                 {

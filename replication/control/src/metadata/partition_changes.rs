@@ -65,15 +65,18 @@ impl PartitionChanges {
         let mut changes = Self::default();
         for change in &delta.changes {
             let MetadataChange::PartitionsChanged { topic, previous, .. } = change else { continue };
-            for (old, new) in previous.iter().filter_map(|old| Some((old, topic.partition(old.index)?))) {
-                if (old.leader, &old.isr, &old.replicas) == (new.leader, &new.isr, &new.replicas) {
+            for old in previous {
+                let Some(new) = topic.partition(old.index) else { continue };
+                if old.leader == new.leader && old.isr == new.isr && old.replicas == new.replicas {
                     continue;
                 }
+
                 let effects = Effects::of(old, new);
-                match changes.described.len() < if effects.unclean > 0 { UNCLEAN_DESCRIBED_MAX } else { DESCRIBED_MAX }
-                {
-                    true => changes.described.push((effects, describe(topic.name(), old, new))),
-                    false => changes.others.add(&effects),
+                let limit = if effects.unclean > 0 { UNCLEAN_DESCRIBED_MAX } else { DESCRIBED_MAX };
+                if changes.described.len() < limit {
+                    changes.described.push((effects, describe(topic.name(), old, new)));
+                } else {
+                    changes.others.add(&effects);
                 }
             }
         }

@@ -33,12 +33,15 @@ pub(super) fn encode_snapshot<'a>(
         out.put_u64_le(blob.len() as u64);
         out.put_slice(blob);
     };
+
     let mut out = Vec::new();
     out.put_u64_le(sequence);
     put_blob(&mut out, &hard_state.to_bytes());
     put_blob(&mut out, &membership.to_bytes());
     out.put_u64_le(entries.len() as u64);
-    entries.for_each(|entry| put_blob(&mut out, &entry.to_bytes()));
+    for entry in entries {
+        put_blob(&mut out, &entry.to_bytes());
+    }
     out.put_slice(image);
     out.into()
 }
@@ -75,6 +78,7 @@ impl RecoveredLog {
     pub fn new(slot: Option<&Slot>, membership: Membership) -> Result<Self, MetadataError> {
         let mut log = Self { membership, ..Self::default() };
         let Some(slot) = slot else { return Ok(log) };
+
         let bytes = &mut &slot.content[..];
         if slot.version > 1 {
             log.covered = (slot.incarnation, take_u64(bytes)?);
@@ -94,8 +98,11 @@ impl RecoveredLog {
     /// # Errors
     /// Fails if it is not a valid Raft entry or hard state.
     pub fn add_entry(&mut self, header: &EntryHeader, payload: &[u8]) -> Result<(), MetadataError> {
+        if (header.incarnation, header.sequence) <= self.covered {
+            return Ok(());
+        }
+
         match header.kind {
-            _ if (header.incarnation, header.sequence) <= self.covered => {}
             EntryKind::RaftHardState => self.hard_state = Some(HardState::from_bytes(payload)?),
             EntryKind::RaftEntries => {
                 let entry = LogEntry::from_bytes(payload)?;
@@ -110,14 +117,21 @@ impl RecoveredLog {
     }
 
     pub(super) fn snapshot_meta(&self) -> Option<SnapshotMeta> {
-        (self.image.offset().0 > 0).then(|| SnapshotMeta { offset: self.image.offset(), term: self.image.term() })
+        if self.image.offset().0 == 0 {
+            return None;
+        }
+        Some(SnapshotMeta { offset: self.image.offset(), term: self.image.term() })
     }
 
     /// Returns the newest membership in the log, and whether it is known to be committed.
     pub fn last_membership(&self) -> (Membership, bool) {
         let committed = self.hard_state.unwrap_or_default().committed;
-        let changed = |entry: &LogEntry| Some((entry.membership()?, entry.offset <= committed));
-        self.entries.iter().rev().find_map(changed).unwrap_or_else(|| (self.membership.clone(), true))
+        for entry in self.entries.iter().rev() {
+            if let Some(membership) = entry.membership() {
+                return (membership, entry.offset <= committed);
+            }
+        }
+        (self.membership.clone(), true)
     }
 
     /// Marks the whole log as committed if `node` is the only voter, whose entries commit once they are durable.
@@ -143,9 +157,13 @@ impl RecoveredLog {
     pub fn truncate_at_gap(&mut self) -> Option<String> {
         let snapshot = self.snapshot_meta();
         let snapshot_offset = snapshot.map_or(MetadataOffset(0), |s| s.offset);
+
+        // The entries may overlap the snapshot, but must not start after the offset that follows it.
         let first = self.entries.first().map_or(snapshot_offset, |e| e.offset).min(snapshot_offset.next());
         let contiguous = (first.0..).zip(&self.entries).take_while(|(offset, entry)| entry.offset.0 == *offset).count();
         let discarded = self.entries.split_off(contiguous).len();
+
+        // The hard state must cover the last term, and cannot commit discarded entries.
         let last = self.entries.last().map_or(snapshot_offset, |e| e.offset.max(snapshot_offset));
         let term = self.entries.last().map_or(0, |e| e.term).max(snapshot.map_or(0, |s| s.term));
         let before = self.hard_state;
@@ -156,7 +174,10 @@ impl RecoveredLog {
             None if term > 0 => Some(HardState { term, vote: 0, committed: last }),
             None => None,
         };
-        (discarded > 0 || self.hard_state != before)
-            .then(|| format!("metadata log truncated at offset {last}; discarded {discarded} entries after a gap"))
+
+        if discarded == 0 && self.hard_state == before {
+            return None;
+        }
+        Some(format!("metadata log truncated at offset {last}; discarded {discarded} entries after a gap"))
     }
 }

@@ -18,6 +18,7 @@ const SUMMARY_INTERVAL: Micros = Micros::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
     window_end: Instant,
+    /// The number of described changes in the current window.
     lines: usize,
     unreported: Effects,
     summary_at: Instant,
@@ -28,12 +29,15 @@ impl ChangeLog {
         self.unreported.add(&changes.others);
         for (effects, message) in changes.described {
             if now >= self.window_end {
-                (self.window_end, self.lines) = (now + DETAIL_WINDOW, 0);
+                self.window_end = now + DETAIL_WINDOW;
+                self.lines = 0;
             }
+
             self.lines += 1;
-            match self.lines <= DESCRIBED_MAX || effects.unclean > 0 {
-                true => actions.push(Action::Log { level: level(&effects), message }),
-                false => self.unreported.add(&effects),
+            if self.lines <= DESCRIBED_MAX || effects.unclean > 0 {
+                actions.push(Action::Log { level: level(&effects), message });
+            } else {
+                self.unreported.add(&effects);
             }
         }
     }

@@ -70,7 +70,7 @@ impl Connectivity {
             Staleness::NoController => self.redirected_at.is_some_and(|at| cx.now < at + cx.session_timeout()),
             Staleness::LogStalled => true,
         };
-        let may_be_replaced = !unreachable.is_empty() || has_controller_elsewhere && others().next().is_some();
+        let may_be_replaced = !unreachable.is_empty() || (has_controller_elsewhere && others().next().is_some());
         let state = if may_be_replaced { State::Isolated } else { State::QuorumLost };
 
         if state != self.state || cx.now >= self.next_warning {
@@ -90,11 +90,10 @@ impl Connectivity {
                  metadata quorum is lost"
             ),
         };
-        let effect = match self.is_isolated() {
-            true => {
-                "refusing writes that cannot be replicated, and disconnecting clients so that they try other brokers"
-            }
-            false => "partitions keep their leaders, but nothing fails over until the metadata quorum works again",
+        let effect = if self.is_isolated() {
+            "refusing writes that cannot be replicated, and disconnecting clients so that they try other brokers"
+        } else {
+            "partitions keep their leaders, but nothing fails over until the metadata quorum works again"
         };
         cx.log(LogLevel::Warn, format!("{cause}: {effect}"));
     }

@@ -17,7 +17,7 @@ use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::{balance_leaders, default_min_isr, elect_unclean_leaders, grow_internal_topic};
 use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::quorum::MembershipChange::{AddLearner, Demote, Promote, Remove};
-use corelog_metadata::quorum::{ProposalId, Role};
+use corelog_metadata::quorum::{MembershipChange, ProposalId, Role};
 use corelog_metadata::{MetadataImage, MetadataRecord, NodeImage};
 
 use super::Context;
@@ -41,10 +41,12 @@ pub(super) fn retired(node: &NodeImage) -> NodeImage {
     NodeImage { is_controller: false, is_voter_excluded: true, ..node.clone() }
 }
 
+/// Returns whether the node is [`retired`] and has no broker registration either.
 fn is_leaving(image: &MetadataImage, node: &NodeImage) -> bool {
     !node.is_controller && node.is_voter_excluded && !image.brokers().contains_key(&node.id)
 }
 
+/// The state of the active controller. It lasts for one Raft term.
 pub(super) struct Controller {
     pub(super) term: u64,
     pub(super) sessions: Sessions,
@@ -53,18 +55,22 @@ pub(super) struct Controller {
     busy_until: MetadataOffset,
     /// The controller's proposals that have not been reported as applied.
     proposals: Vec<ProposalId>,
+    /// The end of the [`REJECTION_BACKOFF`].
     paused_until: Instant,
     next_tasks: Instant,
     next_balance: Instant,
     /// The brokers that have recently handed partitions over, each with the time of that.
     transferred_at: BTreeMap<BrokerId, Instant>,
-    /// The offsets at which the periodic tasks and the leader balancing last ran.
+    /// The offset at which the periodic tasks last ran.
     tasks_offset: MetadataOffset,
+    /// The offset at which leader balancing last found nothing to do.
     balance_offset: MetadataOffset,
 }
 
 impl Controller {
     pub(super) fn new(cx: &Context<'_>) -> Self {
+        assert!(cx.log.quorum.caught_up(), "a controller starts from an image with all committed entries");
+
         let mut sessions = Sessions::default();
         sessions.update(cx);
         Self {
@@ -82,6 +88,13 @@ impl Controller {
         }
     }
 
+    /// Checks that this node still leads the quorum in the controller's term.
+    pub(super) fn assert_active(&self, cx: &Context<'_>) {
+        assert!(cx.log.quorum.is_leader(), "only the Raft leader is the active controller");
+        assert_eq!(self.term, cx.log.quorum.term(), "a controller ends with its term");
+    }
+
+    /// Updates the sender's session. Responds once it is a member of the quorum, or to refuse it.
     pub(super) fn handle_heartbeat(
         &mut self,
         cx: &mut Context<'_>,
@@ -89,6 +102,8 @@ impl Controller {
         peer: PeerIdentity,
         heartbeat: Heartbeat,
     ) {
+        self.assert_active(cx);
+
         let response = match self.sessions.handle_heartbeat(cx, peer, heartbeat) {
             Admission::Registered if cx.log.quorum.membership().role(peer.node).is_some() => {
                 let is_promoting = !self.promotions(cx).is_empty();
@@ -125,12 +140,15 @@ impl Controller {
         if cx.log.image().offset() < self.busy_until || !cx.log.quorum.is_accepting_proposals() {
             return;
         }
+
         let fencing = self.sessions.fencing_records(cx, &mut self.pending_fencing);
         self.propose(cx, &fencing);
+
         // Fail-over comes first, and changes the image that the other steps depend on.
         if !fencing.is_empty() || cx.now < self.paused_until {
             return;
         }
+
         self.run_tasks(cx);
         for records in self.sessions.registrations(cx) {
             self.propose(cx, &records);
@@ -139,10 +157,12 @@ impl Controller {
         self.update_membership(cx);
     }
 
+    /// Proposes `records` as one entry, unless there are none. Returns false if the log did not accept them.
     fn propose(&mut self, cx: &mut Context<'_>, records: &[MetadataRecord]) -> bool {
         if records.is_empty() {
             return true;
         }
+
         let Ok(id) = cx.log.propose(records) else { return false };
         self.proposals.push(id);
         self.busy_until = cx.log.quorum.last();
@@ -155,39 +175,25 @@ impl Controller {
         if cx.log.has_unapplied_node_change() {
             return;
         }
-        let (image, local) = (cx.log.image(), cx.log.local().id);
-        let is_member = |id| cx.log.quorum.membership().role(id).is_some();
-        let mut changes: Vec<(MetadataRecord, String)> = Vec::new();
+
+        let mut changes = Vec::new();
         let mut joined = Vec::new();
         for node in self.sessions.joiners() {
-            // The founder registers first: other nodes exchange Raft messages only with registered directories.
-            let is_admitted = match image.nodes().get(&node.id) {
-                None => node.id == local || (image.nodes().contains_key(&local) && !is_member(node.id)),
-                Some(_) => !is_member(node.id) && self.sessions.is_gone(cx, node.id),
-            };
-            if is_admitted {
+            if self.may_join(cx, node.id) {
                 let line = format!("node {} joins from {}:{}", node.id, node.peer_host, node.peer_port);
                 changes.push((MetadataRecord::RegisterNode(node.clone()), line));
                 joined.push(node.id);
             }
         }
-        for node in image.nodes().values().filter(|node| !joined.contains(&node.id)) {
-            if is_leaving(image, node) {
-                if !is_member(node.id) {
-                    let line = format!("node {} has left the cluster", node.id);
-                    changes.push((MetadataRecord::UnregisterNode { node_id: node.id }, line));
-                }
-            } else if let Some(heartbeat) = self.sessions.live(cx, node.id) {
-                // A node that drops the controller role by itself must not look retired.
-                let is_voter_excluded = node.is_voter_excluded && (heartbeat.is_controller || !node.is_controller);
-                let current = NodeImage { is_voter_excluded, ..node_image(node.id, node.directory_id, heartbeat) };
-                if current != *node {
-                    let line = format!("updating the registration of node {}", node.id);
-                    changes.push((MetadataRecord::RegisterNode(current), line));
-                }
+        for node in cx.log.image().nodes().values() {
+            if !joined.contains(&node.id) {
+                changes.extend(self.node_change(cx, node));
             }
         }
-        joined.into_iter().for_each(|id| self.sessions.forget(id));
+
+        for id in joined {
+            self.sessions.forget(id);
+        }
         for (record, line) in changes {
             if self.propose(cx, &[record]) {
                 cx.log(LogLevel::Info, line);
@@ -195,22 +201,54 @@ impl Controller {
         }
     }
 
+    /// Returns whether a new data directory may be registered for the node id.
+    fn may_join(&self, cx: &Context<'_>, id: BrokerId) -> bool {
+        let nodes = cx.log.image().nodes();
+        let is_member = cx.log.quorum.membership().role(id).is_some();
+        if nodes.contains_key(&id) {
+            return !is_member && self.sessions.is_gone(cx, id);
+        }
+
+        // The founder registers first: other nodes exchange Raft messages only with registered directories.
+        let local = cx.log.local().id;
+        id == local || (nodes.contains_key(&local) && !is_member)
+    }
+
+    /// Returns the record that brings a registered node up to date, with a line for the log.
+    fn node_change(&self, cx: &Context<'_>, node: &NodeImage) -> Option<(MetadataRecord, String)> {
+        if is_leaving(cx.log.image(), node) {
+            // It is removed from the quorum first.
+            if cx.log.quorum.membership().role(node.id).is_some() {
+                return None;
+            }
+            let line = format!("node {} has left the cluster", node.id);
+            return Some((MetadataRecord::UnregisterNode { node_id: node.id }, line));
+        }
+
+        let heartbeat = self.sessions.live(cx, node.id)?;
+        // A node that drops the controller role by itself must not look retired.
+        let is_voter_excluded = node.is_voter_excluded && (heartbeat.is_controller || !node.is_controller);
+        let current = NodeImage { is_voter_excluded, ..node_image(node.id, node.directory_id, heartbeat) };
+        if current == *node {
+            return None;
+        }
+        let line = format!("updating the registration of node {}", node.id);
+        Some((MetadataRecord::RegisterNode(current), line))
+    }
+
     /// Starts the first membership change that is possible now.
     fn update_membership(&mut self, cx: &mut Context<'_>) {
         if cx.log.has_unapplied_node_change() {
             return;
         }
-        let (image, membership) = (cx.log.image(), cx.log.quorum.membership());
-        let is_replaced = |id| self.sessions.joiners().any(|it| it.id == id) && self.sessions.is_gone(cx, id);
-        let change = |node: &NodeImage| match membership.role(node.id) {
-            role if is_leaving(image, node) => role.map(|_| (Remove(node.id), "it was unregistered")),
-            Some(_) if is_replaced(node.id) => Some((Remove(node.id), "it has a new data directory")),
-            Some(Role::Voter) if !node.is_controller => Some((Demote(node.id), "it has no controller role")),
-            Some(_) => None,
-            None => self.sessions.live(cx, node.id).map(|_| (AddLearner(node.id), "it has joined")),
-        };
-        let promotions = self.promotions(cx).into_iter().map(|id| (Promote(id), "it has caught up"));
-        for (change, reason) in image.nodes().values().filter_map(change).chain(promotions).collect::<Vec<_>>() {
+
+        let mut changes: Vec<_> =
+            cx.log.image().nodes().values().filter_map(|node| self.membership_change(cx, node)).collect();
+        for id in self.promotions(cx) {
+            changes.push((Promote(id), "it has caught up"));
+        }
+
+        for (change, reason) in changes {
             if cx.log.quorum.change_membership(change).is_ok() {
                 self.busy_until = cx.log.quorum.last();
                 let action = match change {
@@ -219,15 +257,37 @@ impl Controller {
                     Demote(id) => format!("making node {id} an observer"),
                     Remove(id) => format!("removing node {id} from the quorum"),
                 };
-                return cx.log(LogLevel::Info, format!("{action}: {reason}"));
+                cx.log(LogLevel::Info, format!("{action}: {reason}"));
+                return;
             }
+        }
+    }
+
+    /// Returns the change, other than a promotion, that the node's role in the quorum needs, with the reason.
+    fn membership_change(&self, cx: &Context<'_>, node: &NodeImage) -> Option<(MembershipChange, &'static str)> {
+        let id = node.id;
+        let is_leaving = is_leaving(cx.log.image(), node);
+        let Some(role) = cx.log.quorum.membership().role(id) else {
+            let has_joined = !is_leaving && self.sessions.live(cx, id).is_some();
+            return if has_joined { Some((AddLearner(id), "it has joined")) } else { None };
+        };
+
+        if is_leaving {
+            Some((Remove(id), "it was unregistered"))
+        } else if self.sessions.joiners().any(|joiner| joiner.id == id) && self.sessions.is_gone(cx, id) {
+            Some((Remove(id), "it has a new data directory"))
+        } else if role == Role::Voter && !node.is_controller {
+            Some((Demote(id), "it has no controller role"))
+        } else {
+            None
         }
     }
 
     /// Returns the learners of which one should become a voter next: the configured voters, or otherwise any with the
     /// controller role while enough of them are running to reach a larger odd number.
     fn promotions(&self, cx: &Context<'_>) -> Vec<BrokerId> {
-        let (membership, configured) = (cx.log.quorum.membership(), &cx.cluster.static_voters);
+        let membership = cx.log.quorum.membership();
+        let configured = &cx.cluster.static_voters;
         let controllers = || cx.log.image().nodes().values().filter(|node| node.is_controller);
         let is_candidate = |node: &&NodeImage| {
             membership.role(node.id) == Some(Role::Learner)
@@ -237,8 +297,10 @@ impl Controller {
         };
         let candidates: Vec<_> = controllers().filter(is_candidate).map(|node| node.id).collect();
         let voters = controllers().filter(|node| membership.role(node.id) == Some(Role::Voter)).count();
+
+        // An even number of voters tolerates no more failures than the odd number below it.
         let available = (voters + candidates.len()).min(VOTERS_MAX);
-        let target = available.saturating_sub(1 - available % 2);
+        let target = if available.is_multiple_of(2) { available.saturating_sub(1) } else { available };
         if configured.is_empty() && target <= voters { Vec::new() } else { candidates }
     }
 
@@ -247,8 +309,11 @@ impl Controller {
         if cx.now < self.next_tasks {
             return;
         }
-        let (image, config) = (cx.log.image(), &cx.config.replication);
-        let (offset, mut batches) = (image.offset(), Vec::new());
+
+        let image = cx.log.image();
+        let config = &cx.config.replication;
+        let offset = image.offset();
+        let mut batches = Vec::new();
         if offset != self.tasks_offset {
             batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
             batches.push(elect_unclean_leaders(image, config.unclean_election_default));
@@ -258,25 +323,38 @@ impl Controller {
             batches.push(grow_internal_topic(image, SHARE_STATE_TOPIC, cx.config.share.topic_replication_factor));
         }
         if config.auto_leader_rebalance && cx.now >= self.next_balance {
-            self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
-            let excluded: Vec<_> = self.transferred_at.keys().copied().collect();
-            let records = if offset == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
-
-            // The output is bounded, so the task continues until nothing is left.
-            if records.is_empty() {
-                self.next_balance = cx.now.saturating_add(Micros::from_millis(config.leader_imbalance_check_ms));
-                if excluded.is_empty() {
-                    self.balance_offset = offset;
-                }
-            }
-            batches.push(records);
+            batches.push(self.plan_balance(cx));
         }
+
         if !batches.is_empty() {
             self.next_tasks = cx.now + TASK_INTERVAL;
         }
-        if batches.iter().all(|records| self.propose(cx, records)) {
-            self.tasks_offset = offset;
+        for records in &batches {
+            if !self.propose(cx, records) {
+                // The tasks run again, even if the image stays the same.
+                return;
+            }
         }
+        self.tasks_offset = offset;
+    }
+
+    /// Returns the next records that move leadership back to the preferred replicas.
+    fn plan_balance(&mut self, cx: &Context<'_>) -> Vec<MetadataRecord> {
+        self.transferred_at.retain(|_, at| cx.now < *at + TRANSFER_BACKOFF);
+        let excluded: Vec<_> = self.transferred_at.keys().copied().collect();
+        let image = cx.log.image();
+        let records =
+            if image.offset() == self.balance_offset { Vec::new() } else { balance_leaders(image, &excluded) };
+
+        // The output is bounded, so the task continues until nothing is left.
+        if records.is_empty() {
+            let interval = Micros::from_millis(cx.config.replication.leader_imbalance_check_ms);
+            self.next_balance = cx.now.saturating_add(interval);
+            if excluded.is_empty() {
+                self.balance_offset = image.offset();
+            }
+        }
+        records
     }
 
     /// Returns the running voter with the longest log, other than this node.

@@ -40,10 +40,12 @@ pub(super) enum Target {
     Seed(usize),
 }
 
+/// An open connection.
 struct Link {
     peer: PeerIdentity,
     last_received: Instant,
     last_sent: Instant,
+    /// Bytes sent since the connection was last drained.
     unsent_bytes: usize,
     /// The seed through which this node opened the connection.
     seed: Option<usize>,
@@ -51,8 +53,10 @@ struct Link {
     is_replaced: bool,
 }
 
+/// The state of connecting to one [`Target`].
 #[derive(Default)]
 struct Dial {
+    /// The attempt in progress.
     attempt: Option<ConnectId>,
     /// The node that last responded at this target.
     node: Option<BrokerId>,
@@ -77,6 +81,7 @@ pub(super) struct Links {
 }
 
 impl Links {
+    /// Adds a connection. `attempt` is `None` if the peer opened it.
     pub(super) fn handle_connected(
         &mut self,
         now: Instant,
@@ -85,15 +90,22 @@ impl Links {
         peer: PeerIdentity,
     ) {
         let mut seed = None;
-        if let Some((target, dial)) = self.dials.iter_mut().find(|(_, it)| attempt.is_some() && it.attempt == attempt) {
-            (dial.attempt, dial.node, dial.last_error) = (None, Some(peer.node), None);
+        if attempt.is_some()
+            && let Some((target, dial)) = self.dials.iter_mut().find(|(_, dial)| dial.attempt == attempt)
+        {
+            dial.attempt = None;
+            dial.node = Some(peer.node);
+            dial.last_error = None;
             if let Target::Seed(index) = *target {
                 seed = Some(index);
                 dial.redial_at = now + SEED_REDIAL_INTERVAL;
             }
         }
-        for link in self.links.values_mut() {
-            link.is_replaced |= seed.is_some() && link.seed == seed && link.peer == peer;
+
+        if seed.is_some() {
+            for link in self.links.values_mut() {
+                link.is_replaced |= link.seed == seed && link.peer == peer;
+            }
         }
 
         let link = Link { peer, last_received: now, last_sent: now, unsent_bytes: 0, seed, is_replaced: false };
@@ -111,7 +123,10 @@ impl Links {
     ) -> Option<BrokerId> {
         let (&target, dial) = self.dials.iter_mut().find(|(_, dial)| dial.attempt == Some(attempt))?;
         dial.attempt = None;
-        if dial.last_error.replace(error.clone()).as_ref() != Some(&error) {
+
+        let is_repeated = dial.last_error.as_ref() == Some(&error);
+        dial.last_error = Some(error.clone());
+        if !is_repeated {
             let (level, name) = match target {
                 Target::Node(node) => (LogLevel::Warn, format!("node {node}")),
                 // A seed may be this node under another name.
@@ -120,6 +135,8 @@ impl Links {
             let level = if matches!(error, ConnectError::Rejected(_)) { level } else { LogLevel::Debug };
             actions.push(Action::Log { level, message: format!("cannot connect to {name}: {error}") });
         }
+
+        // Only a refusal proves that nothing listens. After a timeout, the node may be running but unreachable.
         let Target::Node(node) = target else { return None };
         if error != ConnectError::Refused || self.by_node.contains_key(&node) {
             self.down.remove(&node);
@@ -196,6 +213,7 @@ impl Links {
         let Some(link) = self.links.get_mut(&connection).filter(|link| link.unsent_bytes < UNSENT_BYTES_MAX) else {
             return false;
         };
+
         let frame = message.encode(link.peer.version);
         link.unsent_bytes += frame.len();
         link.last_sent = now;
@@ -217,20 +235,28 @@ impl Links {
         if (is_connected && !is_redial_due) || dial.attempt.is_some() || now < dial.retry_at {
             return;
         }
+
         self.last_attempt += 1;
         let attempt = ConnectId(self.last_attempt);
         dial.attempt = Some(attempt);
         dial.retry_at = now + Micros(BACKOFF_MIN.0 << dial.attempts.min(16)).min(BACKOFF_MAX);
         dial.attempts = dial.attempts.saturating_add(1);
+
         let address = PeerAddress { node, endpoint: Endpoint { host: host.into(), port }, target: PeerTarget::Control };
         actions.push(Action::Connect { attempt, address: Box::new(address) });
     }
 
     /// Pings idle connections and closes those that are replaced or have had no input for `silence_max`.
     pub(super) fn poll(&mut self, now: Instant, silence_max: Micros, actions: &mut Vec<Action>) {
-        let must_close = |link: &Link| link.is_replaced || now >= link.last_received + silence_max;
-        let due = self.links.iter().filter(|(_, link)| must_close(link) || now >= link.last_sent + PING_AFTER);
-        for (connection, must_close) in due.map(|(id, link)| (*id, must_close(link))).collect::<Vec<_>>() {
+        let mut due = Vec::new();
+        for (connection, link) in &self.links {
+            let must_close = link.is_replaced || now >= link.last_received + silence_max;
+            if must_close || now >= link.last_sent + PING_AFTER {
+                due.push((*connection, must_close));
+            }
+        }
+
+        for (connection, must_close) in due {
             if must_close {
                 self.close(connection, actions);
             } else {

@@ -34,13 +34,16 @@ pub(super) struct Report {
     pub(super) is_stopping: bool,
 }
 
+/// This node's side of its session with the active controller.
 pub(super) struct Member {
     /// The encoded registration, until it is applied. Absent on a node without the broker role.
     registration: Option<Vec<u8>>,
     has_sent_registration: bool,
+    /// The epoch of this process's broker registration, which is also the offset of that record.
     epoch: Option<BrokerEpoch>,
     /// The controller's offset when it first responded.
     catch_up_offset: Option<u64>,
+    /// The controller's latest response.
     status: Option<Status>,
     /// Whether the node had not been a member before this start.
     is_new: bool,
@@ -93,19 +96,26 @@ impl Member {
 
     /// Sends a heartbeat if one is due or `report` has changed.
     pub(super) fn poll_heartbeat(&mut self, cx: &mut Context<'_>, report: Report) {
-        let (local, image) = (cx.log.local(), cx.log.image());
+        let local = cx.log.local();
+        let image = cx.log.image();
         let registered = local.registration(image);
         if let Some(broker) = registered {
-            (self.registration, self.epoch) = (None, Some(broker.epoch));
+            self.registration = None;
+            self.epoch = Some(broker.epoch);
         }
-        if self.last_report.replace(report) == Some(report) && cx.now < self.next_heartbeat {
+
+        let has_changed = self.last_report != Some(report);
+        self.last_report = Some(report);
+        if !has_changed && cx.now < self.next_heartbeat {
             return;
         }
         let interval = cx.config.replication.heartbeat_interval();
         self.next_heartbeat = cx.now + if self.status.is_some() { interval } else { interval.min(JOIN_INTERVAL) };
+
         let may_register = self.is_caught_up(report.applied) && !report.is_stopping;
-        let registration = self.registration.clone().filter(|_| may_register);
+        let registration = if may_register { self.registration.clone() } else { None };
         self.has_sent_registration |= registration.is_some();
+
         let heartbeat = Heartbeat {
             host: cx.cluster.peer_advertised.host.clone(),
             port: cx.cluster.peer_advertised.port,
@@ -119,8 +129,13 @@ impl Member {
             is_stopping: report.is_stopping,
             registration,
         };
-        let all = || cx.links.connections().into_iter().map(Route::Peer).collect();
-        for route in report.leader.map_or_else(all, |leader| Vec::from([leader])) {
+
+        let routes = match report.leader {
+            Some(leader) => Vec::from([leader]),
+            // Any peer may be the controller, or respond with its address.
+            None => cx.links.connections().into_iter().map(Route::Peer).collect(),
+        };
+        for route in routes {
             cx.send(route, PeerMessage::Heartbeat(heartbeat.clone()));
         }
     }
@@ -134,22 +149,31 @@ impl Member {
         if self.is_ready {
             return false;
         }
+
         let epoch = self.epoch.map_or(0, |epoch| epoch.0);
         if !self.is_caught_up(applied) || self.registration.is_some() || applied < epoch {
-            if cx.now >= self.next_warning {
-                self.next_warning = cx.now + WARNING_INTERVAL;
-                let voters: Vec<_> = cx.log.quorum.membership().with_role(Role::Voter).map(|id| id.0).collect();
-                let reason = match self.status {
-                    None => format!("no response from an active controller; the last known voters are {voters:?}"),
-                    Some(status) => format!("at metadata offset {applied} of {}", status.offset),
-                };
-                cx.log(LogLevel::Warn, format!("still waiting to join the cluster: {reason}"));
-            }
+            self.warn_if_due(cx, applied);
             return false;
         }
+
+        // A new node also waits for pending promotions, so that a cluster whose nodes are all ready tolerates a failure.
         let since = *self.joined_at.get_or_insert(cx.now);
         let is_settled = self.status.is_some_and(|it| !it.is_promoting && (epoch..=applied).contains(&it.offset));
         self.is_ready = !self.is_new || is_settled || cx.now >= since + PROMOTION_WAIT;
         self.is_ready
+    }
+
+    fn warn_if_due(&mut self, cx: &mut Context<'_>, applied: u64) {
+        if cx.now < self.next_warning {
+            return;
+        }
+        self.next_warning = cx.now + WARNING_INTERVAL;
+
+        let voters: Vec<_> = cx.log.quorum.membership().with_role(Role::Voter).map(|id| id.0).collect();
+        let reason = match self.status {
+            None => format!("no response from an active controller; the last known voters are {voters:?}"),
+            Some(status) => format!("at metadata offset {applied} of {}", status.offset),
+        };
+        cx.log(LogLevel::Warn, format!("still waiting to join the cluster: {reason}"));
     }
 }

@@ -43,15 +43,18 @@ impl Origin {
     }
 }
 
+/// The response to an applied proposal, which waits for the other brokers.
 struct Response {
     origin: Origin,
     offset: u64,
+    /// The end of the [`PROPAGATION_WAIT`].
     until: Instant,
     result: Result<(), Rejection>,
 }
 
 #[derive(Default)]
 pub(super) struct Operations {
+    /// The requests whose entries are in the log but not yet applied.
     proposed: BTreeMap<ProposalId, Origin>,
     /// In offset order.
     applied: VecDeque<Response>,
@@ -68,11 +71,15 @@ impl Operations {
         origin: Origin,
         operation: Operation,
     ) {
+        assert!(cx.log.quorum.is_leader(), "only the active controller handles requests");
+
+        // `Ok` is a proposal to wait for, and `Err` an immediate response, which need not be a failure.
         let proposed = match operation {
             Operation::Propose(batch) if origin.id == NO_RESPONSE => return self.submit(cx, batch),
             Operation::Propose(batch) => propose(cx, &batch),
             Operation::Barrier => Err(Outcome::decided(cx.log.image().offset().0, Ok(()))),
             Operation::DescribeQuorum => Err(Outcome::Described(describe(cx, sessions))),
+            // The remaining operations derive a node record from the image.
             _ if cx.log.has_unapplied_node_change() => Err(Outcome::Retry),
             Operation::AddVoter { node, directory_id } => {
                 add_voter(cx, sessions, BrokerId(node), DirectoryId(directory_id))
@@ -83,7 +90,9 @@ impl Operations {
             Operation::UnregisterController { node } => unregister_controller(cx, BrokerId(node)),
         };
         match proposed {
-            Ok(proposal) => drop(self.proposed.insert(proposal, origin)),
+            Ok(proposal) => {
+                self.proposed.insert(proposal, origin);
+            }
             Err(outcome) => origin.respond(cx, outcome),
         }
     }
@@ -95,8 +104,12 @@ impl Operations {
         self.propose_submissions(cx);
     }
 
+    /// Proposes the queued submissions in order, until the log has no room. Invalid ones are dropped.
     fn propose_submissions(&mut self, cx: &mut Context<'_>) {
-        while self.submissions.front().is_some_and(|batch| propose(cx, batch) != Err(Outcome::Retry)) {
+        while let Some(batch) = self.submissions.front() {
+            if propose(cx, batch) == Err(Outcome::Retry) {
+                break;
+            }
             self.submissions.pop_front();
         }
     }
@@ -120,17 +133,26 @@ impl Operations {
                 origin.respond(cx, Outcome::unknown());
             }
         }
+
         if self.applied.is_empty() {
             return;
         }
-        let unfenced = cx.log.image().brokers().values().filter(|broker| !broker.is_fenced);
-        let everywhere = unfenced.filter_map(|broker| Some(sessions?.live(cx, broker.id)?.applied)).min();
+
+        let applied_everywhere = sessions.and_then(|sessions| lowest_applied_offset(cx, sessions));
         let now = cx.now;
-        let is_due = |it: &mut Response| everywhere.is_none_or(|applied| it.offset <= applied) || now >= it.until;
+        let is_due =
+            |it: &mut Response| applied_everywhere.is_none_or(|applied| it.offset <= applied) || now >= it.until;
         while let Some(Response { origin, offset, result, .. }) = self.applied.pop_front_if(is_due) {
             origin.respond(cx, Outcome::decided(offset, result));
         }
     }
+}
+
+/// Returns the offset that all running, unfenced brokers have applied, if there are any.
+fn lowest_applied_offset(cx: &Context<'_>, sessions: &Sessions) -> Option<u64> {
+    let unfenced = cx.log.image().brokers().values().filter(|broker| !broker.is_fenced);
+    let heartbeats = unfenced.filter_map(|broker| sessions.live(cx, broker.id));
+    heartbeats.map(|heartbeat| heartbeat.applied).min()
 }
 
 impl From<ProposeError> for Outcome {
@@ -153,17 +175,24 @@ impl From<MembershipError> for Outcome {
 }
 
 fn propose(cx: &mut Context<'_>, batch: &[u8]) -> Result<ProposalId, Outcome> {
-    let records = encoding::decode(batch).ok().filter(|records| !records.is_empty());
-    let mut records =
-        records.ok_or_else(|| Outcome::rejected(ErrorCode::INVALID_REQUEST, "invalid metadata records"))?;
+    let mut records = match encoding::decode(batch) {
+        Ok(records) if !records.is_empty() => records,
+        _ => return Err(Outcome::rejected(ErrorCode::INVALID_REQUEST, "invalid metadata records")),
+    };
+
     // An unregistered broker also leaves the quorum, unless it is a controller whose replicas were not moved away.
     let image = cx.log.image();
-    let leaving = |record: &MetadataRecord| {
-        let MetadataRecord::UnregisterBroker { broker_id } = record else { return None };
-        let node = image.nodes().get(broker_id).filter(|node| !is_last_voter(cx, node.id))?;
-        (!node.is_controller || !has_replicas(image, node.id)).then(|| MetadataRecord::RegisterNode(retired(node)))
-    };
-    let retirements: Vec<_> = records.iter().filter_map(leaving).collect();
+    let mut retirements = Vec::new();
+    for record in &records {
+        if let MetadataRecord::UnregisterBroker { broker_id } = record
+            && let Some(node) = image.nodes().get(broker_id)
+            && !is_last_voter(cx, node.id)
+            && (!node.is_controller || !has_replicas(image, node.id))
+        {
+            retirements.push(MetadataRecord::RegisterNode(retired(node)));
+        }
+    }
+
     if !retirements.is_empty() && cx.log.has_unapplied_node_change() {
         return Err(Outcome::Retry);
     }
@@ -196,13 +225,16 @@ fn add_voter(
     if is_voter(cx, id) {
         return Err(Outcome::rejected(ErrorCode::DUPLICATE_VOTER, format!("node {id} is already a voter")));
     }
+
     let invalid = |problem: &str| Outcome::rejected(ErrorCode::INVALID_REQUEST, format!("node {id} {problem}"));
-    let node = find_node(cx, id, directory_id).filter(|_| sessions.live(cx, id).is_some());
-    let node =
-        node.ok_or_else(|| invalid(&format!("is not running in this cluster with directory id {directory_id}")))?;
+    let node = match find_node(cx, id, directory_id) {
+        Some(node) if sessions.live(cx, id).is_some() => node,
+        _ => return Err(invalid(&format!("is not running in this cluster with directory id {directory_id}"))),
+    };
     if !node.is_controller {
         return Err(invalid("does not have the controller role"));
     }
+
     let promotion = cx.log.quorum.change_membership(MembershipChange::Promote(id))?;
     // The flag has no effect on a voter, so this entry need not succeed.
     let record = MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: false, ..node });
@@ -210,13 +242,17 @@ fn add_voter(
 }
 
 fn remove_voter(cx: &mut Context<'_>, id: BrokerId, directory_id: DirectoryId) -> Result<ProposalId, Outcome> {
-    let Some(node) = find_node(cx, id, directory_id).filter(|_| is_voter(cx, id)) else {
-        let message = format!("node {id} with directory id {directory_id} is not a voter");
-        return Err(Outcome::rejected(ErrorCode::VOTER_NOT_FOUND, message));
+    let node = match find_node(cx, id, directory_id) {
+        Some(node) if is_voter(cx, id) => node,
+        _ => {
+            let message = format!("node {id} with directory id {directory_id} is not a voter");
+            return Err(Outcome::rejected(ErrorCode::VOTER_NOT_FOUND, message));
+        }
     };
     if is_last_voter(cx, id) {
         return Err(MembershipError::LastVoter.into());
     }
+
     // This comes first, or the node would be promoted again.
     if !node.is_voter_excluded {
         cx.log.propose(&[MetadataRecord::RegisterNode(NodeImage { is_voter_excluded: true, ..node })])?;
@@ -237,25 +273,33 @@ fn unregister_controller(cx: &mut Context<'_>, id: BrokerId) -> Result<ProposalI
 }
 
 fn describe(cx: &Context<'_>, sessions: &Sessions) -> QuorumStatus {
-    let (quorum, local) = (&cx.log.quorum, cx.log.local().id);
-    let wall_ms =
-        |at: Option<Instant>| at.map_or(-1, |at| cx.wall_ms - cx.now.saturating_duration_since(at).as_millis() as i64);
-    let member = |id: BrokerId| {
-        let (node, session) = (cx.log.image().nodes().get(&id), sessions.get(id).filter(|it| it.heartbeat.is_some()));
-        let (replicated, seen, caught_up) = match id == local {
-            true => (quorum.last(), Some(cx.now), Some(cx.now)),
-            false => (quorum.replicated(id), session.map(|it| it.last_seen), session.and_then(|it| it.last_caught_up)),
-        };
-        MemberStatus {
-            node: id.0,
-            directory_id: node.map(|node| node.directory_id.0).unwrap_or_default(),
-            is_voter: is_voter(cx, id),
-            replicated: replicated.0,
-            last_seen_ms: wall_ms(seen),
-            last_caught_up_ms: wall_ms(caught_up),
-            endpoint: node.map(|node| (node.peer_host.clone(), node.peer_port)),
-        }
+    let quorum = &cx.log.quorum;
+    let members = quorum.membership().members().map(|id| describe_member(cx, sessions, id)).collect();
+    QuorumStatus { leader: cx.log.local().id.0, term: quorum.term(), committed: quorum.applied().0, members }
+}
+
+fn describe_member(cx: &Context<'_>, sessions: &Sessions, id: BrokerId) -> MemberStatus {
+    let node = cx.log.image().nodes().get(&id);
+    let mut status = MemberStatus {
+        node: id.0,
+        directory_id: node.map(|node| node.directory_id.0).unwrap_or_default(),
+        is_voter: is_voter(cx, id),
+        replicated: cx.log.quorum.replicated(id).0,
+        last_seen_ms: -1,
+        last_caught_up_ms: -1,
+        endpoint: node.map(|node| (node.peer_host.clone(), node.peer_port)),
     };
-    let members = quorum.membership().members().map(member).collect();
-    QuorumStatus { leader: local.0, term: quorum.term(), committed: quorum.applied().0, members }
+
+    let to_wall_ms = |at: Instant| cx.wall_ms - cx.now.saturating_duration_since(at).as_millis() as i64;
+    if id == cx.log.local().id {
+        status.replicated = cx.log.quorum.last().0;
+        status.last_seen_ms = cx.wall_ms;
+        status.last_caught_up_ms = cx.wall_ms;
+    } else if let Some(session) = sessions.get(id)
+        && session.heartbeat.is_some()
+    {
+        status.last_seen_ms = to_wall_ms(session.last_seen);
+        status.last_caught_up_ms = session.last_caught_up.map_or(-1, to_wall_ms);
+    }
+    status
 }

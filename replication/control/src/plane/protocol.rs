@@ -123,6 +123,8 @@ impl PeerMessage {
         if !(PEER_VERSION_MIN..=PEER_VERSION_MAX).contains(&version) {
             return Err(DecodeError::Version(version));
         }
+
+        // rkyv reads in place, and the frame may start at any address.
         let mut aligned = AlignedVec::<16>::with_capacity(body.len());
         aligned.extend_from_slice(body);
         rkyv::from_bytes::<Self, rancor::Error>(&aligned).map_err(|_| DecodeError::Malformed)
@@ -155,18 +157,18 @@ mod tests {
     #[test]
     fn released_encodings_are_unchanged() {
         use PeerMessage as M;
-        let (host, directory_id) = (|| String::from("a long host name"), *b"0123456789abcdef");
+        let host = || String::from("a long host name");
+        let directory_id = *b"0123456789abcdef";
         let heartbeat = |flags: [bool; 5], registration| {
             let [is_controller, was_member, is_healthy, is_fenced, is_stopping] = flags;
-            let (host, port, peer_version, incarnation, applied) = (host(), 1, 2, 3, 4);
             M::Heartbeat(Heartbeat {
-                host,
-                port,
+                host: host(),
+                port: 1,
                 is_controller,
-                peer_version,
-                incarnation,
+                peer_version: 2,
+                incarnation: 3,
                 was_member,
-                applied,
+                applied: 4,
                 is_healthy,
                 is_fenced,
                 is_stopping,

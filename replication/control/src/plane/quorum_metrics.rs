@@ -24,16 +24,22 @@ impl QuorumMetrics {
     pub(super) fn observe(&mut self, now: Instant, quorum: &Quorum) {
         if quorum.is_campaigning() {
             self.campaigning_since.get_or_insert(now);
-        } else if let Some(since) = self.campaigning_since.take_if(|_| quorum.leader().is_some()) {
+        } else if quorum.leader().is_some()
+            && let Some(since) = self.campaigning_since.take()
+        {
             self.election_latency.record(now, now.saturating_duration_since(since).0);
         }
+
         if !quorum.is_leader() {
-            return self.uncommitted.clear();
+            self.uncommitted.clear();
+            return;
         }
         while let Some((_, at)) = self.uncommitted.pop_front_if(|(offset, _)| *offset <= quorum.applied()) {
             self.commit_latency.record(now, now.saturating_duration_since(at).0);
         }
-        if quorum.last() > self.uncommitted.back().map_or(quorum.applied(), |(offset, _)| *offset) {
+
+        let last_seen = self.uncommitted.back().map_or(quorum.applied(), |(offset, _)| *offset);
+        if quorum.last() > last_seen {
             self.uncommitted.push_back((quorum.last(), now));
         }
     }

@@ -18,12 +18,14 @@ use super::protocol::{Outcome, PeerMessage};
 use crate::message::ControlMessage;
 use crate::metadata::Operation;
 
+/// Pause in sending after the controller or the connection could not take a request.
 const RETRY_DELAY: Micros = Micros::from_millis(40);
 
 /// The id of a request that needs no response. The metadata shard's ids start at 1.
 pub(super) const NO_RESPONSE: u64 = 0;
 
 struct Request {
+    /// The time at which the metadata shard made the request.
     since: Instant,
     operation: Operation,
 }
@@ -34,24 +36,36 @@ impl Request {
     }
 }
 
+/// The result of a request. It is held back until the shards have applied the offset that it refers to.
+struct Decision {
+    /// The start of the response timeout.
+    since: Instant,
+    outcome: Outcome,
+}
+
+/// The requests by id. Each moves from `unsent` to `sent` to `decided`, or back to `unsent` for a retry.
 #[derive(Default)]
 pub(super) struct Requests {
     unsent: BTreeMap<u64, Request>,
     sent: BTreeMap<u64, (Route, Request)>,
-    /// Keyed by the offset that the shards must reach, and the id.
-    decided: BTreeMap<(u64, u64), (Instant, Outcome)>,
+    /// Keyed by the offset that the shards must reach (0 for none), and the id.
+    decided: BTreeMap<(u64, u64), Decision>,
     retry_at: Instant,
 }
 
 impl Requests {
     pub(super) fn push(&mut self, now: Instant, id: ProposalId, operation: Operation) {
-        self.unsent.insert(id.0, Request { since: now, operation });
+        assert_ne!(id.0, NO_RESPONSE, "the metadata shard's ids start at 1");
+        let previous = self.unsent.insert(id.0, Request { since: now, operation });
+        assert!(previous.is_none(), "request ids are unique");
     }
 
     pub(super) fn handle_response(&mut self, now: Instant, from: Route, id: u64, outcome: Outcome) {
+        // The request may have timed out, or have been sent again on another route.
         if self.sent.get(&id).is_none_or(|(route, _)| *route != from) {
             return;
         }
+
         let (_, request) = self.sent.remove(&id).expect("checked above");
         let offset = match outcome {
             Outcome::Retry => {
@@ -62,7 +76,7 @@ impl Requests {
             Outcome::Decided { offset, .. } => offset,
             Outcome::Described(_) => 0,
         };
-        self.decided.insert((offset, id), (request.since, outcome));
+        self.decided.insert((offset, id), Decision { since: request.since, outcome });
     }
 
     /// Resends or fails the requests that will get no response, and expires old ones.
@@ -79,17 +93,25 @@ impl Requests {
             if request.is_read_only() {
                 self.unsent.insert(id, request);
             } else {
+                // The controller may have applied it, so repeating it is not safe.
                 unknown.push(id);
             }
         }
-        let is_late = |&(offset, _): &(u64, u64), (since, _): &mut (Instant, Outcome)| {
-            offset > 0 && cx.now >= *since + response_timeout
+
+        let is_late = |&(offset, _): &(u64, u64), decision: &mut Decision| {
+            offset > 0 && cx.now >= decision.since + response_timeout
         };
-        unknown.extend(self.decided.extract_if(.., is_late).map(|((_, id), _)| id));
-        self.decided.extend(unknown.into_iter().map(|id| ((0, id), (cx.now, Outcome::unknown()))));
+        for ((_, id), _) in self.decided.extract_if(.., is_late) {
+            unknown.push(id);
+        }
+        for id in unknown {
+            self.decided.insert((0, id), Decision { since: cx.now, outcome: Outcome::unknown() });
+        }
+
         for (id, _) in self.unsent.extract_if(.., |_, request| cx.now >= request.since + send_timeout) {
             let message = "no active controller accepted the request; a majority of the metadata quorum may be down";
-            self.decided.insert((0, id), (cx.now, Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message)));
+            let outcome = Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, message);
+            self.decided.insert((0, id), Decision { since: cx.now, outcome });
         }
     }
 
@@ -98,7 +120,8 @@ impl Requests {
         while cx.now >= self.retry_at
             && let Some(entry) = self.unsent.first_entry()
         {
-            let (id, operation) = (*entry.key(), entry.get().operation.clone());
+            let id = *entry.key();
+            let operation = entry.get().operation.clone();
             if cx.send(leader, PeerMessage::Request { id, operation }) {
                 self.sent.insert(id, (leader, entry.remove()));
             } else {
@@ -111,20 +134,29 @@ impl Requests {
     pub(super) fn abort(&mut self, now: Instant) {
         let Self { unsent, sent, decided, .. } = core::mem::take(self);
         let ids = unsent.into_keys().chain(sent.into_keys()).chain(decided.into_keys().map(|(_, id)| id));
-        let outcome = || Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, "the broker is shutting down");
-        self.decided = ids.map(|id| ((0, id), (now, outcome()))).collect();
+        for id in ids {
+            let outcome = Outcome::rejected(ErrorCode::REQUEST_TIMED_OUT, "the broker is shutting down");
+            self.decided.insert((0, id), Decision { since: now, outcome });
+        }
     }
 
     /// Returns the next response for the metadata shard, given the offset that all shards have applied.
     pub(super) fn poll_decided(&mut self, applied: u64) -> Option<ControlMessage> {
-        let ((_, id), (_, outcome)) =
-            self.decided.first_entry().filter(|first| first.key().0 <= applied)?.remove_entry();
-        let (error, status) = match outcome {
+        let first = self.decided.first_entry()?;
+        let (offset, id) = *first.key();
+        if offset > applied {
+            return None;
+        }
+
+        let (error, status) = match first.remove().outcome {
             Outcome::Decided { error, .. } => (error, None),
             Outcome::Described(status) => (None, Some(status.into())),
             Outcome::Retry => unreachable!("a request to retry is not decided"),
         };
-        let result = error.map_or(Ok(()), |(code, message)| Err(Rejection { code: ErrorCode(code), message }));
+        let result = match error {
+            Some((code, message)) => Err(Rejection { code: ErrorCode(code), message }),
+            None => Ok(()),
+        };
         Some(ControlMessage::ProposalResult { id: ProposalId(id), result, status })
     }
 }

@@ -39,17 +39,22 @@ impl Session {
 /// A node that asks to join.
 struct Joiner {
     node: NodeImage,
+    /// The time of its first heartbeat.
     since: Instant,
     last_seen: Instant,
 }
 
 /// The response to a heartbeat.
 pub(super) enum Admission {
+    /// The image lists the sender's data directory.
     Registered,
+    /// There is no decision yet. The sender repeats its heartbeat.
     Pending,
+    /// The sender must exit with this message.
     Refused(String),
 }
 
+/// The sessions of the registered nodes, and the nodes that ask to join.
 #[derive(Default)]
 pub(super) struct Sessions {
     sessions: BTreeMap<BrokerId, Session>,
@@ -86,7 +91,10 @@ impl Sessions {
 
     /// Returns the node's latest heartbeat, unless the node is gone.
     pub(super) fn live(&self, cx: &Context<'_>, node: BrokerId) -> Option<&Heartbeat> {
-        self.get(node)?.heartbeat.as_ref().filter(|_| !self.is_gone(cx, node))
+        if self.is_gone(cx, node) {
+            return None;
+        }
+        self.get(node)?.heartbeat.as_ref()
     }
 
     /// Starts sessions for the nodes in the image that have none, and drops those of unregistered nodes.
@@ -96,6 +104,7 @@ impl Sessions {
         for id in image.nodes().keys().chain(image.brokers().keys()) {
             self.sessions.entry(*id).or_insert_with(|| Session::new(cx.now));
         }
+
         self.joiners.retain(|id, joiner| {
             let is_registered = image.nodes().get(id).is_some_and(|it| it.directory_id == joiner.node.directory_id);
             if is_registered {
@@ -106,37 +115,57 @@ impl Sessions {
     }
 
     pub(super) fn handle_heartbeat(&mut self, cx: &Context<'_>, peer: PeerIdentity, heartbeat: Heartbeat) -> Admission {
-        const REMEDY: &str = "to join as a new member, start with an empty data directory";
-        let (image, id, now) = (cx.log.image(), peer.node, cx.now);
         if cx.is_registered(peer) {
-            let session = self.sessions.entry(id).or_insert_with(|| Session::new(now));
-            let is_current =
-                |it: &BrokerImage| it.directory_id == peer.directory_id && it.incarnation.0 == heartbeat.incarnation;
-            let is_broker = heartbeat.registration.is_some() || image.brokers().get(&id).is_some_and(is_current);
-            if heartbeat.is_healthy && is_broker {
-                session.last_healthy = now;
-            }
-            if cx.log.quorum.replicated(id) >= image.offset() {
-                session.last_caught_up = Some(now);
-            }
-            (session.last_seen, session.heartbeat) = (now, Some(heartbeat));
-            return Admission::Registered;
+            self.renew(cx, peer, heartbeat);
+            Admission::Registered
+        } else {
+            self.handle_join(cx, peer, &heartbeat)
         }
+    }
+
+    /// Extends the session of a registered node.
+    fn renew(&mut self, cx: &Context<'_>, peer: PeerIdentity, heartbeat: Heartbeat) {
+        let image = cx.log.image();
+        let session = self.sessions.entry(peer.node).or_insert_with(|| Session::new(cx.now));
+
+        // A node that restarted without the broker role must not keep its old registration unfenced.
+        let is_current =
+            |it: &BrokerImage| it.directory_id == peer.directory_id && it.incarnation.0 == heartbeat.incarnation;
+        let is_broker = heartbeat.registration.is_some() || image.brokers().get(&peer.node).is_some_and(is_current);
+        if heartbeat.is_healthy && is_broker {
+            session.last_healthy = cx.now;
+        }
+
+        if cx.log.quorum.replicated(peer.node) >= image.offset() {
+            session.last_caught_up = Some(cx.now);
+        }
+        session.last_seen = cx.now;
+        session.heartbeat = Some(heartbeat);
+    }
+
+    /// Handles the heartbeat of a data directory that the image does not list.
+    fn handle_join(&mut self, cx: &Context<'_>, peer: PeerIdentity, heartbeat: &Heartbeat) -> Admission {
+        const REMEDY: &str = "to join as a new member, start with an empty data directory";
+        let image = cx.log.image();
+        let id = peer.node;
+        let now = cx.now;
+
+        // The sender knows newer metadata, so this controller may have been deposed.
+        if heartbeat.applied > image.offset().0 {
+            return Admission::Pending;
+        }
+
         let registered = image.nodes().get(&id);
-        match registered {
-            // This controller may have been deposed.
-            _ if heartbeat.applied > image.offset().0 => return Admission::Pending,
-            None if heartbeat.was_member => {
-                return Admission::Refused(format!("node {id} was unregistered from the cluster; {REMEDY}"));
-            }
-            Some(node) if heartbeat.was_member => {
-                return Admission::Refused(format!(
+        if heartbeat.was_member {
+            return Admission::Refused(match registered {
+                None => format!("node {id} was unregistered from the cluster; {REMEDY}"),
+                Some(node) => format!(
                     "stale data directory: node {id} now uses directory id {}, which replaced this one ({}); {REMEDY}",
                     node.directory_id, peer.directory_id
-                ));
-            }
-            _ => {}
+                ),
+            });
         }
+
         let earlier = self.joiners.get(&id).filter(|joiner| joiner.node.directory_id == peer.directory_id);
         let since = earlier.map_or(now, |joiner| joiner.since);
         let duplicate_after = Micros(cx.session_timeout().0 / 3).max(DUPLICATE_AFTER_MIN);
@@ -149,7 +178,8 @@ impl Sessions {
                 node.peer_host, node.peer_port, node.directory_id
             ));
         }
-        self.joiners.insert(id, Joiner { node: node_image(id, peer.directory_id, &heartbeat), since, last_seen: now });
+
+        self.joiners.insert(id, Joiner { node: node_image(id, peer.directory_id, heartbeat), since, last_seen: now });
         Admission::Pending
     }
 
@@ -161,21 +191,14 @@ impl Sessions {
         let mut lines = Vec::new();
         for broker in cx.log.image().brokers().values() {
             let Some(session) = self.get(broker.id) else { continue };
-            let (heartbeat, incarnation) = (session.heartbeat.as_ref(), broker.incarnation.0);
-            let reason = match heartbeat {
-                _ if cx.links.is_down(broker.id) => Some("its process is gone"),
-                Some(it) if it.incarnation == incarnation && it.is_stopping => Some("controlled shutdown"),
-                Some(it) if it.incarnation > incarnation && it.registration.is_none() => Some("it restarted"),
-                _ if cx.now < session.last_healthy + cx.session_timeout() => None,
-                _ if self.is_gone(cx, broker.id) => Some("its session expired"),
-                _ => Some("it makes no progress"),
-            };
+            let heartbeat = session.heartbeat.as_ref();
+            let incarnation = broker.incarnation.0;
             if heartbeat.is_some_and(|it| it.incarnation == incarnation && it.is_healthy) {
                 healthy.push(broker.id);
             }
 
             let has_recovered = |it: &Heartbeat| it.incarnation == incarnation && it.is_fenced && it.is_healthy;
-            match reason {
+            match self.failure(cx, broker, session) {
                 Some(reason) if !broker.is_fenced => failed.push((broker.id, reason)),
                 None if broker.is_fenced && heartbeat.is_some_and(has_recovered) => {
                     lines.push(format!("unfencing broker {}", broker.id));
@@ -192,25 +215,57 @@ impl Sessions {
             records.push(MetadataRecord::FenceBrokers { brokers });
         }
 
-        lines.into_iter().for_each(|line| cx.log(LogLevel::Info, line));
+        for line in lines {
+            cx.log(LogLevel::Info, line);
+        }
         records
+    }
+
+    /// Returns the reason why the broker should be fenced, if there is one.
+    fn failure(&self, cx: &Context<'_>, broker: &BrokerImage, session: &Session) -> Option<&'static str> {
+        if cx.links.is_down(broker.id) {
+            return Some("its process is gone");
+        }
+
+        if let Some(heartbeat) = &session.heartbeat {
+            if heartbeat.incarnation == broker.incarnation.0 && heartbeat.is_stopping {
+                return Some("controlled shutdown");
+            }
+            // If the new process is ready to register, that record replaces the old registration instead.
+            if heartbeat.incarnation > broker.incarnation.0 && heartbeat.registration.is_none() {
+                return Some("it restarted");
+            }
+        }
+
+        if cx.now < session.last_healthy + cx.session_timeout() {
+            None
+        } else if self.is_gone(cx, broker.id) {
+            Some("its session expired")
+        } else {
+            Some("it makes no progress")
+        }
     }
 
     /// Returns the valid broker registrations in heartbeats that the image does not contain.
     pub(super) fn registrations(&self, cx: &Context<'_>) -> Vec<Vec<MetadataRecord>> {
-        let image = cx.log.image();
-        let pending = |node: &NodeImage| {
-            let heartbeat = self.live(cx, node.id)?;
-            let registered = image.brokers().get(&node.id).filter(|it| it.directory_id == node.directory_id);
-            let is_new = registered.is_none_or(|it| it.incarnation.0 < heartbeat.incarnation);
-            let records = encoding::decode(heartbeat.registration.as_ref().filter(|_| is_new)?).ok()?;
-            let MetadataRecord::RegisterBroker { broker_id, directory_id, incarnation, .. } = records.last()? else {
-                return None;
-            };
-            ((*broker_id, *directory_id, incarnation.0) == (node.id, node.directory_id, heartbeat.incarnation))
-                .then_some(records)
+        cx.log.image().nodes().values().filter_map(|node| self.new_registration(cx, node)).collect()
+    }
+
+    fn new_registration(&self, cx: &Context<'_>, node: &NodeImage) -> Option<Vec<MetadataRecord>> {
+        let heartbeat = self.live(cx, node.id)?;
+        let registered = cx.log.image().brokers().get(&node.id).filter(|it| it.directory_id == node.directory_id);
+        if registered.is_some_and(|it| it.incarnation.0 >= heartbeat.incarnation) {
+            return None;
+        }
+
+        // A node may register only its own process.
+        let records = encoding::decode(heartbeat.registration.as_ref()?).ok()?;
+        let MetadataRecord::RegisterBroker { broker_id, directory_id, incarnation, .. } = records.last()? else {
+            return None;
         };
-        image.nodes().values().filter_map(pending).collect()
+        let is_own =
+            *broker_id == node.id && *directory_id == node.directory_id && incarnation.0 == heartbeat.incarnation;
+        if is_own { Some(records) } else { None }
     }
 
     /// Forgets the heartbeat of a data directory that is being replaced.

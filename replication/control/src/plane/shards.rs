@@ -16,6 +16,7 @@ const STALL_TIMEOUT: Micros = Micros::from_secs(10);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
     sequence: Option<u64>,
+    /// The last time at which the journal was idle or had advanced.
     at: Instant,
 }
 
@@ -36,6 +37,7 @@ impl Progress {
 struct ShardState {
     applied: u64,
     progress: Progress,
+    /// Whether a probe is waiting for its response.
     is_probed: bool,
 }
 
@@ -72,7 +74,9 @@ impl Shards {
     }
 
     pub(super) fn broadcast(&mut self, body: impl Fn() -> ControlMessage, actions: &mut Vec<Action>) {
-        (0..self.shards.len() as u16).for_each(|shard| self.outbox.send(ShardId(shard), body(), actions));
+        for shard in 0..self.shards.len() as u16 {
+            self.outbox.send(ShardId(shard), body(), actions);
+        }
     }
 
     /// Asks the shards for their progress, with at most one probe in flight for each.
@@ -81,8 +85,10 @@ impl Shards {
             return;
         }
         self.next_probe = now + PROBE_INTERVAL;
+
         for (id, shard) in (0..).zip(&mut self.shards) {
-            if !core::mem::replace(&mut shard.is_probed, true) {
+            if !shard.is_probed {
+                shard.is_probed = true;
                 self.outbox.send(ShardId(id), ControlMessage::Probe, actions);
             }
         }
