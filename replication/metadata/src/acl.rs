@@ -70,6 +70,7 @@ impl Acls {
     ) -> bool {
         let literals = [name, WILDCARD].into_iter().map(|name| (PatternType::Literal, name));
         let prefixes = self.prefixes(resource_type, name).into_iter().map(|name| (PatternType::Prefixed, name));
+
         let mut has_acls = false;
         for (pattern_type, name) in literals.chain(prefixes) {
             let mut first = lower_bound(resource_type, pattern_type, name);
@@ -77,11 +78,15 @@ impl Acls {
                 continue;
             }
             has_acls = true;
+
             for principal in principals {
                 first.principal.replace_range(.., principal);
-                (self.bindings.range::<AclBinding, _>(&first..))
-                    .take_while(|acl| acl.principal == *principal && acl.has_same_pattern(&first))
-                    .for_each(|acl| visit(acl));
+                for acl in self.bindings.range::<AclBinding, _>(&first..) {
+                    if acl.principal != *principal || !acl.has_same_pattern(&first) {
+                        break;
+                    }
+                    visit(acl);
+                }
             }
         }
         has_acls
@@ -89,7 +94,8 @@ impl Acls {
 
     /// Returns the names of the prefixed patterns that apply to `name`, longest first.
     fn prefixes<'n>(&self, resource_type: ResourceType, name: &'n str) -> Vec<&'n str> {
-        let (mut rest, mut found) = (name, Vec::new());
+        let mut rest = name;
+        let mut found = Vec::new();
         let mut end = lower_bound(resource_type, PatternType::Prefixed, "");
         while !rest.is_empty() {
             // The last pattern that sorts no later than `rest` is its prefix, or bounds the length of any prefix.
@@ -99,6 +105,7 @@ impl Acls {
             let is_prefixed =
                 |acl: &&Arc<AclBinding>| (acl.resource_type, acl.pattern_type) == (resource_type, end.pattern_type);
             let Some(last) = last.filter(is_prefixed) else { break };
+
             let mut common = last.name.bytes().zip(rest.bytes()).take_while(|(a, b)| a == b).count();
             if common == last.name.len() {
                 found.push(&rest[..common]);
@@ -113,8 +120,12 @@ impl Acls {
     pub(crate) fn set(&mut self, acl: &Arc<AclBinding>, is_present: bool) -> bool {
         let was_present =
             if is_present { !self.bindings.insert(Arc::clone(acl)) } else { self.bindings.remove(&**acl) };
-        self.bytes += usize::from(is_present) * Self::size_of(acl);
-        self.bytes -= usize::from(was_present) * Self::size_of(acl);
+        if is_present {
+            self.bytes += Self::size_of(acl);
+        }
+        if was_present {
+            self.bytes -= Self::size_of(acl);
+        }
         was_present
     }
 }
@@ -144,9 +155,14 @@ impl Cidr {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
-        let (address, prefix_bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
+        let address: IpAddr = address.parse().ok()?;
+        let prefix_bits: u32 = bits.parse().ok()?;
+
         let bits_max = if address.is_ipv4() { 32 } else { 128 };
-        (prefix_bits <= bits_max && address == address.to_canonical()).then_some(Self { address, prefix_bits })
+        if prefix_bits > bits_max || address != address.to_canonical() {
+            return None;
+        }
+        Some(Self { address, prefix_bits })
     }
 
     /// Returns whether the range contains `address`. Addresses of the other family are outside it.

@@ -4,10 +4,37 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation};
-use crate::image::check_key;
-use crate::record::{BrokerEndpoint, MetadataRecord};
-use crate::replay::ApplyError;
+
+/// The advertised address of one listener of a broker (KIP-103).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerEndpoint {
+    /// The listener name.
+    pub listener: String,
+    /// The advertised host.
+    pub host: String,
+    /// The advertised port.
+    pub port: u16,
+}
+
+impl BrokerEndpoint {
+    const DEFAULT_LISTENER: &str = "PLAINTEXT";
+
+    /// Returns an endpoint of the default listener, `PLAINTEXT`.
+    #[must_use]
+    pub fn plaintext(host: impl Into<String>, port: u16) -> Self {
+        Self { listener: Self::DEFAULT_LISTENER.into(), host: host.into(), port }
+    }
+
+    /// Returns the default listener's endpoint if it is the only one. Such a registration is stored without names.
+    pub(crate) fn only_default(endpoints: &[Self]) -> Option<&Self> {
+        match endpoints {
+            [only] if only.listener == Self::DEFAULT_LISTENER => Some(only),
+            _ => None,
+        }
+    }
+}
 
 /// A broker registration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,21 +64,6 @@ impl BrokerImage {
         self.endpoints.iter().find(|endpoint| endpoint.listener == listener)
     }
 
-    /// Returns the record that registers this broker. Ignores `epoch` and `is_fenced`.
-    #[must_use]
-    pub fn registration(&self, previous: PreviousShutdown) -> MetadataRecord {
-        let Self { id, incarnation, endpoints, directory_id, rack, shard_count, .. } = self.clone();
-        MetadataRecord::RegisterBroker {
-            broker_id: id,
-            incarnation,
-            endpoints,
-            directory_id,
-            rack,
-            shard_count,
-            previous,
-        }
-    }
-
     pub(crate) fn check(&self) -> Result<(), ApplyError> {
         if self.id.0 < 0 {
             return Err(ApplyError::Malformed("a broker id is negative"));
@@ -59,11 +71,16 @@ impl BrokerImage {
         if self.shard_count == 0 || u16::try_from(self.shard_count - 1).is_err() {
             return Err(ApplyError::Malformed("a shard count is out of range"));
         }
+
         let names: BTreeSet<_> = self.endpoints.iter().map(|endpoint| &endpoint.listener).collect();
         if names.is_empty() || names.len() != self.endpoints.len() {
             return Err(ApplyError::Malformed("a broker has no listeners or duplicate listener names"));
         }
-        self.endpoints.iter().try_for_each(|endpoint| check_key(&endpoint.listener).and(check_key(&endpoint.host)))
+        for endpoint in &self.endpoints {
+            check_key(&endpoint.listener)?;
+            check_key(&endpoint.host)?;
+        }
+        Ok(())
     }
 }
 

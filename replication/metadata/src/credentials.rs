@@ -101,7 +101,9 @@ impl Credentials {
             CredentialRecord::SetScram(user, new) => self.set_scram(user, new.hash, Some(new), undo),
             CredentialRecord::RemoveScram(user, hash) => self.set_scram(user, *hash, None, undo),
             CredentialRecord::InitialUser(user, credentials) if self.scram.is_empty() => {
-                credentials.iter().for_each(|new| self.set_scram(user, new.hash, Some(new), undo));
+                for new in credentials {
+                    self.set_scram(user, new.hash, Some(new), undo);
+                }
             }
             CredentialRecord::InitialUser(..) => {}
             CredentialRecord::DecoyKey(key) => {
@@ -118,9 +120,15 @@ impl Credentials {
     }
 
     pub(crate) fn roll_back(&mut self, undo: CredentialsUndo) {
-        undo.scram.into_iter().for_each(|(key, old)| drop(replace(&mut self.scram, key, old)));
-        undo.tokens.into_iter().for_each(|(id, old)| drop(replace(&mut self.tokens, id, old)));
-        self.decoy_key.take_if(|_| undo.has_set_decoy_key);
+        for (key, old) in undo.scram {
+            replace(&mut self.scram, key, old);
+        }
+        for (id, old) in undo.tokens {
+            replace(&mut self.tokens, id, old);
+        }
+        if undo.has_set_decoy_key {
+            self.decoy_key = None;
+        }
     }
 
     fn set_scram(&mut self, user: &str, hash: ScramHash, new: Option<&ScramCredential>, undo: &mut CredentialsUndo) {
@@ -162,7 +170,9 @@ mod tests {
     }
 
     fn token(id: &str) -> DelegationToken {
-        let (owner, requester, renewers) = ("a".into(), "b".into(), vec!["c".into()]);
+        let owner = "a".into();
+        let requester = "b".into();
+        let renewers = vec!["c".into()];
         DelegationToken { id: id.into(), owner, requester, renewers, issued_ms: 1, expiry_ms: 2, max_ms: 3 }
     }
 
@@ -183,7 +193,8 @@ mod tests {
             SetTokenExpiry("gone".into(), 3),
             SetTokenExpiry("kept".into(), 3),
         ] {
-            let (before, records) = (image.credentials().clone(), [MetadataRecord::Credential(record)]);
+            let before = image.credentials().clone();
+            let records = [MetadataRecord::Credential(record)];
             assert_eq!(encoding::decode(&encoding::encode(&records).unwrap()).unwrap(), records);
             let invalid = [records[0].clone(), MetadataRecord::RemoveTopic { topic_id: TopicId([1; 16]) }];
             image.apply(image.offset().next(), 1, &invalid).unwrap_err();

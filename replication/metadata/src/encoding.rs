@@ -63,13 +63,13 @@ use alloc::vec::Vec;
 
 use corelog_wire::acl::AclBinding;
 
-use crate::broker::{NodeImage, PreviousShutdown};
+use crate::broker::{BrokerEndpoint, NodeImage, PreviousShutdown};
 use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 use crate::limits;
-use crate::partition::PartitionAssignment;
-use crate::record::{BrokerEndpoint, IsrChange, LeaderTransfer, MetadataRecord};
+use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment};
+use crate::record::MetadataRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 
 const FORMAT: u8 = 1;
@@ -169,10 +169,12 @@ pub fn encode(records: &[MetadataRecord]) -> Result<Vec<u8>, EncodeError> {
     if records.len() > limits::RECORDS_PER_ENTRY_MAX {
         return Err(EncodeError::TooManyRecords);
     }
+
     let mut out = Vec::with_capacity(64 * records.len().max(1));
     out.push(FORMAT);
     put_count(&mut out, records.len());
     for record in records {
+        // The length is filled in once it is known.
         let start = out.len();
         out.extend_from_slice(&[0; 4]);
         encode_record(record, &mut out)?;
@@ -200,15 +202,18 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<MetadataRecord>, DecodeError> {
     if bytes.len() > limits::ENTRY_BYTES_MAX {
         return Err(DecodeError::TooLarge);
     }
+
     let mut reader = Reader { bytes };
     let format = reader.u8()?;
     if format != FORMAT {
         return Err(DecodeError::UnknownFormat(format));
     }
+
     let count = reader.count(RECORD_BYTES_MIN)?;
     if count > limits::RECORDS_PER_ENTRY_MAX {
         return Err(DecodeError::TooLarge);
     }
+
     let mut records = Vec::with_capacity(count);
     for _ in 0..count {
         let length = reader.u32()?;
@@ -419,18 +424,25 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
 fn put_acl(out: &mut Vec<u8>, kind: u8, acl: &AclBinding) -> Result<(), EncodeError> {
     out.extend_from_slice(&[kind, VERSION]);
     out.extend_from_slice(&acl.codes().map(i8::cast_unsigned));
-    [&acl.name, &acl.principal, &acl.host].into_iter().try_for_each(|text| put_string(out, text))
+    put_string(out, &acl.name)?;
+    put_string(out, &acl.principal)?;
+    put_string(out, &acl.host)
 }
 
 fn put_partitions(out: &mut Vec<u8>, partitions: &[PartitionAssignment]) -> Result<(), EncodeError> {
     put_count(out, partitions.len());
-    partitions.iter().try_for_each(|partition| put_partition(out, partition))
+    for partition in partitions {
+        put_partition(out, partition)?;
+    }
+    Ok(())
 }
 
 fn put_partition(out: &mut Vec<u8>, partition: &PartitionAssignment) -> Result<(), EncodeError> {
+    // One record can hold many partitions, so the size is checked before it is complete.
     if out.len() > limits::ENTRY_BYTES_MAX {
         return Err(EncodeError::TooLarge);
     }
+
     let PartitionAssignment { index, replicas, leader, leader_epoch, partition_epoch, .. } = partition;
     for number in [index.0, leader.map_or(-1, |id| id.0), leader_epoch.0, partition_epoch.0] {
         out.extend_from_slice(&number.to_le_bytes());
@@ -455,7 +467,9 @@ fn registration_version(
 
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
     put_count(out, items.len());
-    items.iter().for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 fn put_broker(out: &mut Vec<u8>, id: &BrokerId) {
@@ -512,6 +526,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
     ) {
         return Err(DecodeError::UnknownVersion { kind, version });
     }
+
     Ok(match kind {
         TOPIC => {
             let name = fields.string()?;
@@ -569,11 +584,12 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         },
         REASSIGN => {
             let (topic_id, partition) = fields.topic_partition()?;
-            let target = fields.flag()?.then(|| fields.broker_ids()).transpose()?;
+            let target = if fields.flag()? { Some(fields.broker_ids()?) } else { None };
             MetadataRecord::Reassign { topic_id, partition, target }
         }
         RESET_REPLICA => {
-            let (broker_id, (topic_id, partition)) = (fields.broker_id()?, fields.topic_partition()?);
+            let broker_id = fields.broker_id()?;
+            let (topic_id, partition) = fields.topic_partition()?;
             MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at: fields.u64()? }
         }
         CREDENTIAL => MetadataRecord::Credential(credentials::decode(fields)?),
@@ -677,7 +693,7 @@ impl<'a> Reader<'a> {
     }
 
     fn optional(&mut self) -> Result<Option<String>, DecodeError> {
-        self.flag()?.then(|| self.string()).transpose()
+        if self.flag()? { self.string().map(Some) } else { Ok(None) }
     }
 
     fn quota_name(&mut self) -> Result<Option<QuotaName>, DecodeError> {
@@ -728,24 +744,25 @@ impl<'a> Reader<'a> {
     }
 
     fn registration(&mut self, version: u8) -> Result<MetadataRecord, DecodeError> {
-        let (broker_id, incarnation) = (self.broker_id()?, Incarnation(self.u64()?));
+        let broker_id = self.broker_id()?;
+        let incarnation = Incarnation(self.u64()?);
         let endpoints = match version {
             VERSION => [BrokerEndpoint::plaintext(self.string()?, self.u16()?)].into(),
             _ => self.list(ENDPOINT_BYTES_MIN, |it| {
                 Ok(BrokerEndpoint { listener: it.string()?, host: it.string()?, port: it.u16()? })
             })?,
         };
+
         let directory_id = DirectoryId(self.array()?);
-        let (rack, shard_count, previous) = match version {
-            CLUSTER_VERSION => (self.optional()?, self.u32()?, self.u8()?),
-            _ => (None, 0, 0),
-        };
-        let previous = match previous {
-            0 => PreviousShutdown::Clean,
-            1 | 2 => PreviousShutdown::Crash { is_default_durable: previous == 2 },
-            3 => PreviousShutdown::DataLoss,
-            flag => return Err(DecodeError::InvalidFlag(flag)),
-        };
+        let mut rack = None;
+        let mut shard_count = 0;
+        let mut previous = PreviousShutdown::Clean;
+        if version == CLUSTER_VERSION {
+            rack = self.optional()?;
+            shard_count = self.u32()?;
+            previous = self.previous_shutdown()?;
+        }
+
         // Every record has exactly one encoding.
         if version != registration_version(&endpoints, rack.as_deref(), shard_count, previous) {
             return Err(DecodeError::UnknownVersion { kind: REGISTER_BROKER, version });
@@ -759,6 +776,16 @@ impl<'a> Reader<'a> {
             shard_count,
             previous,
         })
+    }
+
+    fn previous_shutdown(&mut self) -> Result<PreviousShutdown, DecodeError> {
+        match self.u8()? {
+            0 => Ok(PreviousShutdown::Clean),
+            1 => Ok(PreviousShutdown::Crash { is_default_durable: false }),
+            2 => Ok(PreviousShutdown::Crash { is_default_durable: true }),
+            3 => Ok(PreviousShutdown::DataLoss),
+            flag => Err(DecodeError::InvalidFlag(flag)),
+        }
     }
 
     fn partitions(&mut self) -> Result<Vec<PartitionAssignment>, DecodeError> {

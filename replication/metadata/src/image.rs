@@ -14,12 +14,12 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use crate::acl::Acls;
-use crate::broker::{BrokerImage, NodeImage};
+use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
 use crate::credentials::Credentials;
+use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 use crate::partition::PartitionAssignment;
-use crate::record::{BrokerEndpoint, MetadataRecord};
-use crate::replay::ApplyError;
+use crate::record::MetadataRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
 use crate::topic_name;
@@ -152,9 +152,13 @@ impl MetadataImage {
     /// The dynamic configs of one broker.
     #[must_use]
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
-        let of_broker = self.per_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
-        let of_broker = of_broker.filter(|((_, key), _)| !LOG_DIR_FACTS.contains(&key.as_str()));
-        of_broker.map(|((_, key), value)| (key.clone(), value.clone())).collect()
+        let mut configs = BTreeMap::new();
+        for ((broker, key), value) in &self.per_broker_configs {
+            if *broker == id && !LOG_DIR_FACTS.contains(&key.as_str()) {
+                configs.insert(key.clone(), value.clone());
+            }
+        }
+        configs
     }
 
     /// The brokers that have registered.
@@ -172,11 +176,13 @@ impl MetadataImage {
     /// Returns whether a broker must not receive new replicas, because all its log directories are cordoned.
     #[must_use]
     pub fn is_cordoned(&self, id: BrokerId) -> bool {
+        let [static_cordon_key, dir_count_key] = LOG_DIR_FACTS;
         let get = |key: &str| self.per_broker_configs.get(&(id, key.to_string()));
-        let Some(dirs) = get(CORDONED_LOG_DIRS).or_else(|| get(LOG_DIR_FACTS[0])) else { return false };
-        let dirs = dirs.split(',').map(str::trim).filter(|dir| !dir.is_empty());
-        let dirs: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
-        dirs.contains("*") || dirs.len() >= get(LOG_DIR_FACTS[1]).and_then(|count| count.parse().ok()).unwrap_or(1)
+        let Some(list) = get(CORDONED_LOG_DIRS).or_else(|| get(static_cordon_key)) else { return false };
+
+        let dirs = list.split(',').map(str::trim).filter(|dir| !dir.is_empty());
+        let cordoned: BTreeSet<_> = dirs.map(|dir| dir.trim_end_matches('/')).collect();
+        cordoned.contains("*") || cordoned.len() >= get(dir_count_key).and_then(|count| count.parse().ok()).unwrap_or(1)
     }
 
     /// Returns the unfenced brokers that have a listener with this name, each with its endpoint, in id order.
@@ -273,6 +279,7 @@ impl MetadataImage {
             features: parts.features.into_iter().collect(),
             ..Self::default()
         };
+
         for topic in parts.topics {
             if image.names.contains_key(&topic.name) {
                 return Err(ApplyError::TopicExists(topic.name.to_string()));
@@ -282,6 +289,7 @@ impl MetadataImage {
             }
             image.insert_topic(topic);
         }
+
         for (resource, key, value) in parts.resource_configs {
             check_key(resource.name())?;
             image.resource_configs.entry(resource).or_default().insert(key, value);
@@ -290,6 +298,7 @@ impl MetadataImage {
             check_quota(&entity, Some(limit))?;
             image.quotas.entry(entity).or_default().insert(key, limit);
         }
+
         for broker in parts.brokers {
             broker.check()?;
             image.brokers.insert(broker.id, broker);
@@ -298,6 +307,7 @@ impl MetadataImage {
             node.check()?;
             image.nodes.insert(node.id, node);
         }
+
         if image.next_producer_id.0 < 0 || image.features.values().any(|level| *level <= 0) {
             return Err(ApplyError::Malformed("a producer id or feature level is out of range"));
         }
@@ -308,6 +318,7 @@ impl MetadataImage {
         if let Some(key) = topic_name::collision_key(&topic.name) {
             self.names_by_collision_key.entry(key).or_default().insert(Arc::clone(&topic.name));
         }
+
         self.partition_count += topic.partitions.len();
         let same_name = self.names.insert(Arc::clone(&topic.name), topic.id);
         let same_id = self.topics.insert(topic.id, topic);
@@ -322,6 +333,7 @@ impl MetadataImage {
         let topic = self.topics.remove(&id)?;
         let named = self.names.remove(&topic.name);
         assert_eq!(named, Some(id), "name index is inconsistent");
+
         self.partition_count -= topic.partitions.len();
         if let Some(key) = topic_name::collision_key(&topic.name) {
             let colliding = self.names_by_collision_key.get_mut(&key).expect("collision index is consistent");
@@ -332,13 +344,6 @@ impl MetadataImage {
         }
         Some(topic)
     }
-}
-
-pub(crate) fn check_key(key: &str) -> Result<(), ApplyError> {
-    if key.is_empty() {
-        return Err(ApplyError::Malformed("a name or key is empty"));
-    }
-    Ok(())
 }
 
 pub(crate) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {

@@ -16,6 +16,7 @@ pub mod controller;
 pub mod credentials;
 pub mod delta;
 pub mod encoding;
+mod error;
 pub mod ids;
 pub mod image;
 pub mod limits;
@@ -31,13 +32,13 @@ pub mod topic;
 pub mod topic_name;
 
 pub use acl::{Acls, Cidr};
-pub use broker::{BrokerImage, NodeImage, PreviousShutdown};
+pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
+pub use error::ApplyError;
 pub use image::{CORDONED_LOG_DIRS, LOG_DIR_FACTS, MIN_INSYNC_REPLICAS, MetadataImage};
-pub use partition::{BrokerList, PartitionAssignment};
-pub use record::{BrokerEndpoint, IsrChange, LeaderTransfer, MetadataRecord};
-pub use replay::ApplyError;
+pub use partition::{BrokerList, IsrChange, LeaderTransfer, PartitionAssignment};
+pub use record::MetadataRecord;
 pub use resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 pub use topic::TopicImage;
 

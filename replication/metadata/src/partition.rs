@@ -7,14 +7,14 @@
 //! - The ELR is empty unless the ISR is below the minimum, in which case the high watermark does not advance.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use smallvec::SmallVec;
 
 use crate::broker::BrokerImage;
-use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
+use crate::error::ApplyError;
+use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId};
 use crate::limits;
-use crate::record::{IsrChange, LeaderTransfer};
-use crate::replay::ApplyError;
 
 /// Distinct broker ids. Short lists are stored inline.
 pub type BrokerList = SmallVec<[BrokerId; 4]>;
@@ -102,6 +102,7 @@ impl PartitionAssignment {
     /// Checks the invariants that do not depend on the rest of the image.
     pub(crate) fn check(&self) -> Result<(), ApplyError> {
         check_replicas(&self.replicas, limits::REPLICAS_WHILE_REASSIGNING_MAX)?;
+
         let is_subset = |list: &[BrokerId]| list.iter().all(|id| self.replicas.contains(id)) && is_distinct(list);
         let assigned: BrokerList = self.assigned.iter().map(|(id, _)| *id).collect();
         let lists = [&self.isr, &self.elr, &self.last_known_elr, &self.adding, &self.removing, &assigned];
@@ -111,6 +112,7 @@ impl PartitionAssignment {
         {
             return Err(ApplyError::Malformed("inconsistent replica state"));
         }
+
         if !self.leader.map_or(self.isr.is_empty(), |leader| self.isr.contains(&leader)) {
             return Err(ApplyError::Malformed("a leader is not among the in-sync replicas"));
         }
@@ -133,6 +135,34 @@ pub(crate) fn check_replicas(replicas: &[BrokerId], count_max: usize) -> Result<
 
 fn is_distinct(ids: &[BrokerId]) -> bool {
     ids.iter().enumerate().all(|(at, id)| !ids[..at].contains(id))
+}
+
+/// A leader's request to change the ISR of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IsrChange {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch that the change is based on.
+    pub partition_epoch: PartitionEpoch,
+    /// The replicas to add, each with the broker epoch in which it caught up (KIP-903).
+    pub add: Vec<(BrokerId, BrokerEpoch)>,
+    /// The followers to remove.
+    pub remove: Vec<BrokerId>,
+}
+
+/// A leader's request to hand one partition over to a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderTransfer {
+    /// The topic.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The epoch in which the requesting broker leads.
+    pub leader_epoch: LeaderEpoch,
+    /// The next leader.
+    pub successor: BrokerId,
 }
 
 /// The records that a replica may have lost in a restart.
@@ -210,6 +240,7 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// Removes a replica from the candidates.
     fn disqualify(&mut self, id: BrokerId) {
         remove(&mut self.new.isr, id);
         remove(&mut self.new.elr, id);
@@ -233,13 +264,17 @@ impl<'a> Transition<'a> {
 
     /// Handles the registration of a new process of a replica's broker.
     pub(crate) fn restart(&mut self, id: BrokerId, loss: Loss) {
+        // The new process must not append in the epoch of the old one, whose last records it may have lost.
         let is_sole = self.new.replicas.len() == 1;
         if self.new.leader == Some(id) && !(is_sole && loss == Loss::None) {
             self.bump_leader_epoch();
         }
+
         let has_other_candidate = self.new.isr.iter().chain(&self.new.elr).any(|other| *other != id);
         match loss {
             _ if is_sole => {}
+
+            // The last candidate stays one: no other replica is known to have more records.
             Loss::Unsynced if has_other_candidate => self.disqualify(id),
             Loss::None | Loss::Uncommitted | Loss::Unsynced => {}
             Loss::Unbounded => {
@@ -248,6 +283,7 @@ impl<'a> Transition<'a> {
                 if has_other_candidate {
                     self.assign(id);
                 } else if was_last_candidate {
+                    // No replica is known to be complete. An unclean election should prefer any of the others.
                     self.new.last_known_elr = self.new.replicas.clone();
                 }
                 remove(&mut self.new.last_known_elr, id);
@@ -255,16 +291,19 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// Applies a leader's ISR change, unless it is based on an older partition epoch.
     pub(crate) fn alter_isr(&mut self, leader: BrokerId, change: &IsrChange) {
         if self.old.leader != Some(leader) || self.old.partition_epoch != change.partition_epoch {
             return;
         }
         // The new epoch tells the leader that this change is decided, even if it has no other effect.
+
         self.bumps_partition_epoch = true;
         for id in change.remove.iter().filter(|id| **id != leader) {
             self.shrink_isr(*id);
         }
         for (id, epoch) in &change.add {
+            // A broker that has restarted since it caught up may have lost records (KIP-903).
             let is_current = self.brokers.get(id).is_some_and(|broker| !broker.is_fenced && broker.epoch == *epoch);
             if is_current && self.new.replicas.contains(id) {
                 self.expand_isr(*id);
@@ -288,14 +327,20 @@ impl<'a> Transition<'a> {
 
     /// Elects any unfenced replica if there is no leader. Committed records may be lost.
     pub(crate) fn elect_unclean(&mut self) {
+        if self.new.leader.is_some() {
+            return;
+        }
+
+        // Prefer the last known ELR, and then the replicas that predate a reassignment.
         let unfenced = self.new.replicas.iter().copied().filter(|id| self.is_unfenced(*id));
         let best = unfenced.min_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
-        if let (None, Some(id)) = (self.new.leader, best) {
+        if let Some(id) = best {
             self.new.elr.clear();
             self.expand_isr(id);
         }
     }
 
+    /// Empties a replica, if it still has the identity `assigned_at` and can fetch from another one.
     pub(crate) fn reset_replica(&mut self, id: BrokerId, assigned_at: u64) {
         let has_source = self.new.isr.iter().any(|other| *other != id);
         if has_source && self.new.replicas.contains(&id) && self.new.assigned_at(id) == assigned_at {
@@ -308,6 +353,8 @@ impl<'a> Transition<'a> {
     /// Starts a reassignment, or replaces the target of the current one.
     pub(crate) fn reassign(&mut self, target: &[BrokerId]) -> Result<(), ApplyError> {
         let old = self.old;
+
+        // Replicas that only the previous target needed go at once, unless they have become candidates.
         for id in old.adding.iter().filter(|id| !target.contains(id) && !old.is_candidate(**id)) {
             self.remove_replica(*id);
         }
@@ -315,11 +362,13 @@ impl<'a> Transition<'a> {
             self.new.adding.push(*id);
             self.assign(*id);
         }
+
         let new = &mut self.new;
         new.removing = new.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
         new.removing.sort_unstable();
         new.adding.sort_unstable();
         new.replicas = target.iter().chain(&new.removing).copied().collect();
+
         if new.replicas.len() > limits::REPLICAS_WHILE_REASSIGNING_MAX {
             return Err(ApplyError::InvalidReassignment(old.index, "it would have too many replicas"));
         }
@@ -333,7 +382,9 @@ impl<'a> Transition<'a> {
         }
         self.bumps_leader_epoch = old.is_reassigning();
         self.new.removing.clear();
-        old.adding.iter().for_each(|id| self.remove_replica(*id));
+        for id in &old.adding {
+            self.remove_replica(*id);
+        }
         Ok(())
     }
 
@@ -345,7 +396,9 @@ impl<'a> Transition<'a> {
         let is_awaited = |id: &BrokerId| is_shrinking || new.adding.contains(id);
         let is_in_sync = |id| new.isr.contains(&id);
         if new.is_reassigning() && new.target().filter(is_awaited).all(is_in_sync) && new.target().any(is_in_sync) {
-            new.removing.clone().into_iter().for_each(|id| self.remove_replica(id));
+            for id in new.removing.clone() {
+                self.remove_replica(id);
+            }
             self.new.adding.clear();
         }
     }
@@ -361,23 +414,35 @@ impl<'a> Transition<'a> {
         while let Some(id) = self.new.isr.iter().copied().find(|id| !self.is_unfenced(*id)) {
             self.shrink_isr(id);
         }
+
+        // Without an ISR, an unfenced ELR member takes over. That loses no committed record.
         let is_eligible = |id: &BrokerId| self.new.elr.contains(id) && self.is_unfenced(*id);
         if self.new.isr.is_empty()
             && let Some(id) = self.new.replicas.iter().copied().find(is_eligible)
         {
             self.expand_isr(id);
         }
+
         self.complete_reassignment();
+
         let new = &mut self.new;
         if !new.leader.is_some_and(|leader| new.isr.contains(&leader)) {
             new.leader = new.replicas.iter().copied().find(|id| new.isr.contains(id));
         }
+
+        // The high watermark can advance again, so the ELR members would miss committed records.
         if new.isr.len() >= self.min_isr.min(new.replication_factor()) {
             new.elr.clear();
         }
         match new.leader {
             Some(_) => new.last_known_elr.clear(),
-            None => new.last_known_elr.extend(self.old.leader.filter(|last| new.elr.contains(last))),
+            None => {
+                if let Some(last_leader) = self.old.leader
+                    && new.elr.contains(&last_leader)
+                {
+                    new.last_known_elr.push(last_leader);
+                }
+            }
         }
     }
 
@@ -388,6 +453,7 @@ impl<'a> Transition<'a> {
         if self.bumps_leader_epoch || new.leader != self.old.leader {
             new.leader_epoch = new.leader_epoch.next().ok_or(EpochOverflow)?;
         }
+
         if !self.bumps_partition_epoch && new == *self.old {
             return Ok(None);
         }
@@ -398,5 +464,7 @@ impl<'a> Transition<'a> {
 
 /// Removes `id` and returns whether it was present.
 fn remove(list: &mut BrokerList, id: BrokerId) -> bool {
-    list.iter().position(|other| *other == id).map(|at| list.remove(at)).is_some()
+    let Some(position) = list.iter().position(|other| *other == id) else { return false };
+    list.remove(position);
+    true
 }

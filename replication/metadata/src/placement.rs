@@ -39,7 +39,10 @@ impl Placement {
         for broker in image.brokers().values() {
             by_rack.entry(broker.rack.as_deref()).or_default().push(broker.id);
         }
-        let (mut ring, mut fenced, mut racks) = (Vec::new(), Vec::new(), BTreeMap::new());
+
+        let mut ring = Vec::new();
+        let mut fenced = Vec::new();
+        let mut racks = BTreeMap::new();
         for (rack, ids) in by_rack.into_values().enumerate() {
             racks.extend(ids.iter().map(|id| (*id, rack)));
             let usable = ids.into_iter().filter(|id| !image.is_cordoned(*id)).map(|id| Candidate { id, rack });
@@ -49,6 +52,7 @@ impl Placement {
             ring.extend(up.iter().enumerate().map(|(at, broker)| (position(at), *broker)));
             fenced.extend(down);
         }
+
         ring.sort_by_key(|(position, _)| *position);
         let shards = ring.iter().map(|(_, broker)| image.brokers()[&broker.id].shard_count as usize).max();
         let ring = ring.into_iter().map(|(_, broker)| broker).collect();
@@ -68,17 +72,23 @@ impl Placement {
     #[must_use]
     pub fn place(&self, topic: TopicId, partition: usize, factor: usize) -> BrokerList {
         assert!((1..=self.capacity()).contains(&factor), "the replication factor cannot be placed");
+
         let brokers = self.ring.len();
         let (start, distance) = seeds(topic);
         let leader = (start + partition + partition / lcm(brokers, self.shards)) % brokers;
+
         // The distance to the followers changes only when all shards have been used equally.
         let distance = distance + partition / (brokers * self.shards);
         let others = (0..brokers - 1).map(|step| (leader + 1 + (distance + step) % (brokers - 1)) % brokers);
         let fenced = rotated(&self.fenced, start + partition);
+
         let mut replicas = BrokerList::from_slice(&[self.ring[leader].id]);
         self.fill(&mut replicas, factor, others.map(|at| self.ring[at]).chain(fenced));
+
         // In between, vary the first follower, so that the leaders of a failed broker do not all move to the same one.
         replicas[1..].rotate_left(partition / brokers % self.shards % (factor - 1).max(1));
+
+        // Fenced brokers go last. The sort is stable.
         replicas.sort_by_key(|id| self.fenced.iter().any(|broker| broker.id == *id));
         replicas
     }
@@ -115,9 +125,12 @@ fn rotated(brokers: &[Candidate], steps: usize) -> impl Iterator<Item = Candidat
 }
 
 fn lcm(a: usize, b: usize) -> usize {
-    let (mut divisor, mut rest) = (a, b);
+    let mut divisor = a;
+    let mut rest = b;
     while rest != 0 {
-        (divisor, rest) = (rest, divisor % rest);
+        let remainder = divisor % rest;
+        divisor = rest;
+        rest = remainder;
     }
     a / divisor * b
 }
@@ -146,7 +159,8 @@ mod tests {
         for (brokers, shards, racks) in [(1, 4, 1), (3, 1, 1), (3, 3, 3), (4, 4, 1), (4, 6, 2), (6, 8, 3), (5, 2, 1)] {
             let names: Vec<_> = (0..brokers).map(|at| ["a", "b", "c"][at % racks]).collect();
             let cluster = Cluster::with_racks(&names, shards as u32);
-            let (cores, factor) = (brokers * shards, brokers.min(3));
+            let cores = brokers * shards;
+            let factor = brokers.min(3);
             for (seed, cycles) in [(1, 1), (2, 1), (3, 2), (4, 5)] {
                 let placed = place(&cluster, seed, cycles * cores, factor);
                 let on_shards = |count: usize| {

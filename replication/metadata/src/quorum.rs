@@ -14,6 +14,7 @@
 //!
 //! The crate's README lists the calls of an event loop iteration. Consecutive proposals are batched into one [`Ready`].
 
+mod error;
 mod log;
 mod membership;
 mod message;
@@ -32,6 +33,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, Entry, EntryType, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 
+pub use self::error::{ProposeError, RecoverError};
 use self::log::Log;
 pub use self::membership::{Membership, MembershipChange, MembershipError, Role};
 use self::message::{Body, Chunk, Message};
@@ -39,11 +41,8 @@ pub use self::message::{MessageError, Transmit, is_response};
 use self::outbox::Outbox;
 pub use self::persisted::{HardState, LogEntry, PersistedError};
 use self::timer::{FIRST_RESPONSE_TICKS, HEARTBEAT_TICKS, Timer};
-pub use self::transfer::Snapshot;
 use self::transfer::{Download, Upload};
-pub use self::types::{
-    Committed, ProposalId, ProposeError, QuorumConfig, Ready, ReadyNumber, RecoverError, Recovered, SnapshotMeta,
-};
+pub use self::types::{Committed, ProposalId, QuorumConfig, Ready, ReadyNumber, Recovered, Snapshot, SnapshotMeta};
 use crate::encoding::{self, DecodeError};
 use crate::ids::{BrokerId, ClusterId, MetadataOffset};
 use crate::record::MetadataRecord;
@@ -73,6 +72,7 @@ pub struct Quorum {
     download: Option<Download>,
     /// A received snapshot that is not yet applied.
     installing: Option<(Snapshot, MetadataImage)>,
+    /// Proposals for [`Quorum::take_abandoned`].
     abandoned: Vec<ProposalId>,
     /// Uncommitted local proposals, in offset order.
     proposals: VecDeque<PendingProposal>,
@@ -89,7 +89,9 @@ pub struct Quorum {
     term_write: ReadyNumber,
     /// The last write that replaced entries.
     truncating_write: ReadyNumber,
+    /// Whether the next write must include the hard state.
     hard_state_changed: bool,
+    /// Entries for [`Quorum::take_committed`].
     committed: VecDeque<Entry>,
 }
 
@@ -136,6 +138,7 @@ impl Quorum {
         let config = raft_config(raft_id(node_id), log.snapshot().offset.0, timer.base_ticks);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config, log, &logger).expect("the configuration is valid and the log was checked");
+
         let mut quorum = Self {
             raft,
             cluster_id,
@@ -159,6 +162,7 @@ impl Quorum {
             hard_state_changed: false,
             committed: VecDeque::new(),
         };
+
         if may_campaign && quorum.is_sole_voter() {
             quorum.raft.campaign().expect("a follower can campaign");
         }
@@ -182,7 +186,7 @@ impl Quorum {
     #[must_use]
     pub fn leader(&self) -> Option<BrokerId> {
         let leader = self.raft.raft.leader_id;
-        (leader != raft::INVALID_ID).then(|| node_id(leader))
+        if leader == raft::INVALID_ID { None } else { Some(node_id(leader)) }
     }
 
     /// The membership at [`Quorum::applied`]. Store it with each snapshot.
@@ -219,7 +223,7 @@ impl Quorum {
     #[must_use]
     pub fn vote(&self) -> Option<BrokerId> {
         let vote = self.raft.raft.vote;
-        (vote != raft::INVALID_ID).then(|| node_id(vote))
+        if vote == raft::INVALID_ID { None } else { Some(node_id(vote)) }
     }
 
     /// Returns whether this node is asking for votes or pre-votes.
@@ -263,6 +267,7 @@ impl Quorum {
         if self.leader() != Some(node) || self.is_leader() {
             return;
         }
+
         let rank = self.membership.with_role(Role::Voter).filter(|id| *id != node && *id < self.node_id()).count();
         self.raft.raft.leader_id = raft::INVALID_ID;
         self.raft.raft.election_elapsed = self.timer.election_timeout().saturating_sub(2 + rank * HEARTBEAT_TICKS);
@@ -293,14 +298,17 @@ impl Quorum {
         if !self.raft.raft.apply_to_current_term() || self.raft.raft.has_pending_conf() {
             return Err(MembershipError::ChangeInProgress);
         }
+
         let next = self.membership.changed(change)?;
         if let MembershipChange::Promote(node) = change
             && self.replicated(node) < self.applied()
         {
             return Err(MembershipError::Lagging(node));
         }
+
         // `propose_conf_change` would require a protobuf payload.
-        let (offset, raft) = (self.last().next().0, &mut self.raft.raft);
+        let offset = self.last().next().0;
+        let raft = &mut self.raft.raft;
         if !raft.append_entry(&mut [raft_entry(offset, raft.term, next.to_bytes().into())]) {
             return Err(ProposeError::Overloaded.into());
         }
@@ -335,6 +343,7 @@ impl Quorum {
         if self.unpersisted.front().is_some_and(|oldest| self.produced.0 - oldest.0 >= UNPERSISTED_STEPS_MAX) {
             return Err(MessageError::Overloaded);
         }
+
         match body {
             Body::Raft(message) => self.handle_raft(message)?,
             Body::SnapshotChunk(_) | Body::SnapshotAck { .. } if term != self.term() => {}
@@ -410,7 +419,11 @@ impl Quorum {
     /// Returns the newly committed entries in order. The caller must apply all of them.
     pub fn take_committed(&mut self) -> Vec<Committed> {
         self.step();
-        let Some(last) = self.committed.back().filter(|_| self.installing.is_none()) else { return Vec::new() };
+        if self.installing.is_some() {
+            return Vec::new();
+        }
+        let Some(last) = self.committed.back() else { return Vec::new() };
+
         self.raft.advance_apply_to(last.index);
         let entries = mem::take(&mut self.committed);
         entries.into_iter().map(|entry| self.apply(&entry)).collect()
@@ -479,7 +492,8 @@ impl Quorum {
     /// Assigns an id to the entry just appended.
     fn track_proposal(&mut self) -> ProposalId {
         self.last_proposal += 1;
-        let (id, offset) = (ProposalId(self.last_proposal), self.last().0);
+        let id = ProposalId(self.last_proposal);
+        let offset = self.last().0;
         assert!(self.proposals.back().is_none_or(|last| last.offset < offset), "proposal offsets must increase");
         self.proposals.push_back(PendingProposal { offset, term: self.term(), id });
         id
@@ -499,7 +513,13 @@ impl Quorum {
         if self.leader().is_some() {
             self.timer.leaderless_terms = 0;
         }
+
         self.step();
+        self.tick_transfers();
+    }
+
+    /// Repeats unacknowledged snapshot chunks, and drops the transfers that have stalled or are no longer needed.
+    fn tick_transfers(&mut self) {
         let mut uploads = mem::take(&mut self.uploads);
         uploads.retain(|&node, upload| {
             upload.idle_ticks += 1;
@@ -514,18 +534,22 @@ impl Quorum {
             active
         });
         self.uploads = uploads;
+
         self.download.take_if(|download| download.meta.offset.0 <= self.raft.raft.raft_log.committed);
     }
 
     /// Checks a message against the local state and passes it to Raft.
     fn handle_raft(&mut self, mut message: eraftpb::Message) -> Result<(), MessageError> {
-        let (term, last, log) = (self.term(), self.last(), self.raft.store());
+        let term = self.term();
+        let last = self.last();
+        let log = self.raft.store();
         let within_log = |offset| {
             let expected = MetadataOffset(offset);
             if expected <= last { Ok(()) } else { Err(MessageError::LogTooShort { expected, last }) }
         };
         // A full log that cannot be compacted must still grow, or a new leader could never commit it.
         let needs_snapshot = log.is_full() && log.hard_state().commit > log.snapshot().offset.0;
+
         match message.msg_type {
             MessageType::MsgHeartbeat if message.term >= term => within_log(message.commit)?,
             MessageType::MsgAppendResponse if message.term == term && self.is_leader() => within_log(message.index)?,
@@ -552,18 +576,21 @@ impl Quorum {
         Ok(())
     }
 
+    /// Adds a chunk to the download, and acknowledges the position that the leader should send next.
     fn handle_chunk(&mut self, from: BrokerId, chunk: Chunk) -> Result<(), MessageError> {
         let Chunk { meta, size, membership, .. } = chunk;
+
+        // If the snapshot is not needed, acknowledging all of it ends the transfer.
         let mut position = size;
         if meta.offset.0 > self.raft.raft.raft_log.committed {
             if self.leader() != Some(from) || self.installing.is_some() {
                 return Ok(());
             }
-            let mut data = self
-                .download
-                .take()
-                .filter(|download| download.meta == meta)
-                .map_or(Vec::new(), |download| download.data);
+
+            let mut data = match self.download.take() {
+                Some(download) if download.meta == meta => download.data,
+                _ => Vec::new(),
+            };
             if chunk.position == data.len() as u64 {
                 data.extend_from_slice(&chunk.data);
             }
@@ -582,6 +609,7 @@ impl Quorum {
         let image = snapshot::from_bytes(&received.data)?;
         let meta = SnapshotMeta { offset: image.offset(), term: image.term() };
         message::require(meta == received.meta, "the snapshot has a different offset or term")?;
+
         let mut message = eraftpb::Message {
             msg_type: MessageType::MsgSnapshot,
             from: raft_id(from),
@@ -590,6 +618,7 @@ impl Quorum {
         };
         message.set_snapshot(received.to_raft());
         self.raft.step(message).expect("a follower accepts snapshots");
+
         // Raft skips the snapshot if the log already contains its last entry.
         if self.raft.snap().is_some() {
             self.committed.clear();
@@ -607,7 +636,13 @@ impl Quorum {
         if position >= upload.snapshot.data.len() {
             self.uploads.remove(&from);
             self.raft.report_snapshot(raft_id(from), SnapshotStatus::Finish);
-        } else if mem::replace(&mut upload.position, position) < position {
+            return;
+        }
+
+        // A repeated acknowledgement does not trigger another chunk. The next tick retransmits.
+        let has_advanced = position > upload.position;
+        upload.position = position;
+        if has_advanced {
             upload.idle_ticks = 0;
             let chunk = upload.chunk();
             self.send(from, self.term(), chunk);
@@ -619,9 +654,13 @@ impl Quorum {
         let is_heartbeat = matches!(&body, Body::Raft(raft) if raft.msg_type == MessageType::MsgHeartbeatResponse);
         let transmit = Message { from: self.node_id(), to, term, body }.encode(self.cluster_id);
         if is_heartbeat && self.unpersisted.front().is_none_or(|oldest| *oldest > self.term_write) {
-            return self.outbox.push_front(transmit);
+            self.outbox.push_front(transmit);
+            return;
         }
-        self.outbox.push(if self.is_leader() { self.term_write } else { self.produced }, transmit);
+
+        // A leader replicates entries while it writes them. Any other message may promise all that was produced.
+        let required_write = if self.is_leader() { self.term_write } else { self.produced };
+        self.outbox.push(required_write, transmit);
     }
 
     /// Drains Raft's pending output, and starts an election if one is due.
@@ -648,24 +687,30 @@ impl Quorum {
         self.raft.has_ready()
     }
 
+    /// Takes one step of Raft's output: updates the in-memory log, and queues the write and the messages.
     fn process_ready(&mut self) {
         let mut ready = self.raft.ready();
-        let (number, must_persist) = (ReadyNumber(ready.number()), ready.must_sync());
+        let number = ReadyNumber(ready.number());
+        let must_persist = ready.must_sync();
         self.produced = number;
         self.committed.extend(ready.take_committed_entries());
         let messages = [ready.take_messages(), ready.take_persisted_messages()];
 
         let log = self.raft.mut_store();
-        let snapshot =
-            self.installing.as_ref().filter(|_| !ready.snapshot().is_empty()).map(|(snapshot, _)| snapshot.clone());
+        let snapshot = match &self.installing {
+            Some((snapshot, _)) if !ready.snapshot().is_empty() => Some(snapshot.clone()),
+            _ => None,
+        };
         if let Some(snapshot) = &snapshot {
             log.reset(snapshot.meta);
         }
+
         let entries: Vec<_> = ready.entries().iter().map(to_log_entry).collect();
         if entries.first().is_some_and(|first| first.offset.0 <= log.last_offset()) {
             self.truncating_write = number;
         }
         log.append(ready.take_entries());
+
         if let Some(hard_state) = ready.hs() {
             if hard_state.term != log.hard_state().term {
                 self.term_write = number;
@@ -681,8 +726,10 @@ impl Quorum {
         if must_persist {
             // A change to only the commit offset is deferred to the next write. If it is lost, the same entries
             // commit again after restart.
-            let (changed, durable) = (mem::take(&mut self.hard_state_changed), self.raft.raft.raft_log.persisted);
-            let hard_state = changed.then(|| HardState::of(self.raft.store().hard_state(), durable));
+            let mut hard_state = None;
+            if mem::take(&mut self.hard_state_changed) {
+                hard_state = Some(HardState::of(self.raft.store().hard_state(), self.raft.raft.raft_log.persisted));
+            }
             self.unpersisted.push_back(number);
             self.readies.push_back(Ready { number, hard_state, snapshot, entries });
         } else if self.unpersisted.is_empty() {
@@ -690,24 +737,35 @@ impl Quorum {
         }
 
         for message in messages.into_iter().flatten() {
-            let to = node_id(message.to);
-            if message.msg_type == MessageType::MsgSnapshot {
-                let snapshot = self.raft.store().provided.clone().expect("Raft sends only provided snapshots");
-                let upload = Upload { snapshot, position: 0, idle_ticks: 0 };
-                self.send(to, message.term, upload.chunk());
-                self.uploads.insert(to, upload);
-            } else {
-                self.send(to, message.term, Body::Raft(message));
-            }
+            self.send_raft(message);
         }
+
         if !self.is_leader() {
             self.uploads.clear();
-            let log = &self.raft.raft.raft_log;
-            let committed = self.proposals.partition_point(|pending| {
-                pending.offset <= log.committed && log.match_term(pending.offset, pending.term)
-            });
-            self.abandoned.extend(self.proposals.drain(committed..).map(|pending| pending.id));
+            self.abandon_uncommitted_proposals();
         }
+    }
+
+    /// Queues a message from Raft. A snapshot message starts a chunked transfer instead.
+    fn send_raft(&mut self, message: eraftpb::Message) {
+        let to = node_id(message.to);
+        if message.msg_type == MessageType::MsgSnapshot {
+            let snapshot = self.raft.store().provided.clone().expect("Raft sends only provided snapshots");
+            let upload = Upload { snapshot, position: 0, idle_ticks: 0 };
+            self.send(to, message.term, upload.chunk());
+            self.uploads.insert(to, upload);
+        } else {
+            self.send(to, message.term, Body::Raft(message));
+        }
+    }
+
+    /// Gives up on the proposals that the next leader may overwrite.
+    fn abandon_uncommitted_proposals(&mut self) {
+        let log = &self.raft.raft.raft_log;
+        let committed = self
+            .proposals
+            .partition_point(|pending| pending.offset <= log.committed && log.match_term(pending.offset, pending.term));
+        self.abandoned.extend(self.proposals.drain(committed..).map(|pending| pending.id));
     }
 
     fn apply_membership(&mut self, next: Membership) {
@@ -730,6 +788,7 @@ impl Quorum {
                 Membership::from_bytes(&entry.data).expect("entries are validated before they are appended"),
             );
         }
+
         let records = decode_payload(&entry.data).expect("entries are validated before they are appended");
         let proposal = self.proposals.pop_front_if(|oldest| oldest.offset == entry.index).map(|pending| {
             assert_eq!(pending.term, entry.term, "overwritten proposals are abandoned");

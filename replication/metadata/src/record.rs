@@ -8,67 +8,11 @@ use alloc::vec::Vec;
 
 use corelog_wire::acl::AclBinding;
 
-use crate::broker::{NodeImage, PreviousShutdown};
+use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 use crate::credentials::CredentialRecord;
-use crate::ids::{
-    BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
-};
-use crate::partition::PartitionAssignment;
+use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, Incarnation, PartitionIndex, ProducerId, TopicId};
+use crate::partition::{IsrChange, LeaderTransfer, PartitionAssignment};
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
-
-/// A leader's request to change the ISR of one partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IsrChange {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch that the change is based on.
-    pub partition_epoch: PartitionEpoch,
-    /// The replicas to add, each with the broker epoch in which it caught up (KIP-903).
-    pub add: Vec<(BrokerId, BrokerEpoch)>,
-    /// The followers to remove.
-    pub remove: Vec<BrokerId>,
-}
-
-/// A leader's request to hand one partition over to a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderTransfer {
-    /// The topic.
-    pub topic_id: TopicId,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The epoch in which the requesting broker leads.
-    pub leader_epoch: LeaderEpoch,
-    /// The next leader.
-    pub successor: BrokerId,
-}
-
-/// The advertised address of one listener of a broker (KIP-103).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BrokerEndpoint {
-    /// The listener name.
-    pub listener: String,
-    /// The advertised host.
-    pub host: String,
-    /// The advertised port.
-    pub port: u16,
-}
-
-impl BrokerEndpoint {
-    const DEFAULT_LISTENER: &str = "PLAINTEXT";
-
-    /// Returns an endpoint of the default listener, `PLAINTEXT`.
-    #[must_use]
-    pub fn plaintext(host: impl Into<String>, port: u16) -> Self {
-        Self { listener: Self::DEFAULT_LISTENER.into(), host: host.into(), port }
-    }
-
-    /// Returns the default listener's endpoint if it is the only one. Such a registration is stored without names.
-    pub(crate) fn only_default(endpoints: &[Self]) -> Option<&Self> {
-        endpoints.first().filter(|first| endpoints.len() == 1 && first.listener == Self::DEFAULT_LISTENER)
-    }
-}
 
 /// A metadata change. The records of one log entry apply atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -261,4 +205,21 @@ pub enum MetadataRecord {
     Acl(Arc<AclBinding>),
     /// Removes an ACL, if it exists.
     RemoveAcl(Arc<AclBinding>),
+}
+
+impl BrokerImage {
+    /// Returns the record that registers this broker. Ignores `epoch` and `is_fenced`.
+    #[must_use]
+    pub fn registration(&self, previous: PreviousShutdown) -> MetadataRecord {
+        let Self { id, incarnation, endpoints, directory_id, rack, shard_count, .. } = self.clone();
+        MetadataRecord::RegisterBroker {
+            broker_id: id,
+            incarnation,
+            endpoints,
+            directory_id,
+            rack,
+            shard_count,
+            previous,
+        }
+    }
 }

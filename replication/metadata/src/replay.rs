@@ -8,53 +8,19 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
-use core::num::TryFromIntError;
 
 use corelog_wire::acl::AclBinding;
 
 use crate::broker::{BrokerImage, NodeImage};
 use crate::credentials::CredentialsUndo;
 use crate::delta::{MetadataChange, MetadataDelta};
+use crate::error::{ApplyError, check_key};
 use crate::ids::{BrokerEpoch, BrokerId, DirectoryId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
-use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_key, check_quota};
+use crate::image::{MIN_INSYNC_REPLICAS, MetadataImage, check_quota};
 use crate::partition::PartitionAssignment;
 use crate::record::MetadataRecord;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use crate::topic::TopicImage;
-
-/// The reason an entry was rejected. The image is unchanged except for its offset and term.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum ApplyError {
-    #[error("Topic '{0}' already exists.")]
-    TopicExists(String),
-    #[error("Topic '{0}' collides with existing topic: {1}")]
-    TopicNameCollision(String, String),
-    #[error("Topic ID {0} already exists.")]
-    TopicIdExists(TopicId),
-    #[error("This server does not host this topic ID: {0}")]
-    UnknownTopicId(TopicId),
-    #[error("Partition {1} is not the next partition of topic ID {0}.")]
-    UnexpectedPartitionIndex(TopicId, PartitionIndex),
-    #[error("Broker ID {0} is not registered.")]
-    UnknownBroker(BrokerId),
-    #[error("A newer incarnation of broker {0} is registered.")]
-    StaleIncarnation(BrokerId),
-    #[error("The producer ID block is empty or does not start at the next free ID.")]
-    ProducerIdConflict,
-    #[error("Epoch overflow in partition {1} of topic ID {0}.")]
-    EpochExhausted(TopicId, PartitionIndex),
-    #[error("Cannot change the assignment of partition {0}: {1}.")]
-    InvalidReassignment(PartitionIndex, &'static str),
-    #[error("Malformed metadata: {0}")]
-    Malformed(&'static str),
-}
-
-impl From<TryFromIntError> for ApplyError {
-    fn from(_: TryFromIntError) -> Self {
-        Self::Malformed("a number is out of range")
-    }
-}
 
 /// The previous value of everything an entry modifies, saved on first modification. Used for rollback and for the
 /// delta.
@@ -83,6 +49,8 @@ impl UndoLog {
     fn save_topic(&mut self, topic: &Arc<TopicImage>) {
         self.topics.entry(topic.id).or_insert_with(|| {
             let mut old = Arc::clone(topic);
+
+            // Earlier records of this entry may have changed partitions in place.
             for partition in self.partitions.remove(&topic.id).unwrap_or_default().into_values() {
                 Arc::make_mut(&mut old).replace_partition(partition);
             }
@@ -220,19 +188,23 @@ impl MetadataImage {
                 undo.nodes.entry(*node_id).or_insert(self.nodes.remove(node_id));
                 Ok(())
             }
-            MetadataRecord::AlterIsr { leader, changes } => changes.iter().try_for_each(|change| {
-                self.update_partition(change.topic_id, change.partition, undo, |it| it.alter_isr(*leader, change))
-            }),
-            MetadataRecord::ElectLeaders { is_unclean, partitions } => partitions.iter().try_for_each(|(id, index)| {
-                self.update_partition(*id, *index, undo, |it| {
-                    if *is_unclean { it.elect_unclean() } else { it.elect_preferred() }
-                })
-            }),
-            MetadataRecord::TransferLeaders { leader, transfers } => transfers.iter().try_for_each(|transfer| {
-                self.update_partition(transfer.topic_id, transfer.partition, undo, |it| {
-                    it.transfer_leader(*leader, transfer)
-                })
-            }),
+            MetadataRecord::AlterIsr { leader, changes } => {
+                for change in changes {
+                    self.update_partition(change.topic_id, change.partition, undo, |it| it.alter_isr(*leader, change))?;
+                }
+                Ok(())
+            }
+            MetadataRecord::ElectLeaders { is_unclean, partitions } => {
+                self.elect_leaders(partitions, *is_unclean, undo)
+            }
+            MetadataRecord::TransferLeaders { leader, transfers } => {
+                for transfer in transfers {
+                    self.update_partition(transfer.topic_id, transfer.partition, undo, |it| {
+                        it.transfer_leader(*leader, transfer)
+                    })?;
+                }
+                Ok(())
+            }
             MetadataRecord::Reassign { topic_id, partition, target } => {
                 self.reassign(*topic_id, *partition, target.as_deref(), undo)
             }
@@ -247,7 +219,8 @@ impl MetadataImage {
                 if *level < 0 {
                     return Err(ApplyError::Malformed("a feature level is negative"));
                 }
-                let old = set_or_remove(&mut self.features, name.as_str(), (*level != 0).then_some(*level));
+                let enabled_level = if *level == 0 { None } else { Some(*level) };
+                let old = set_or_remove(&mut self.features, name.as_str(), enabled_level);
                 undo.features.entry(name.clone()).or_insert(old);
                 Ok(())
             }
@@ -296,6 +269,7 @@ impl MetadataImage {
         if self.topics.contains_key(&id) || undo.topics.contains_key(&id) {
             return Err(ApplyError::TopicIdExists(id));
         }
+
         let partitions = self.new_partitions(partitions, self.default_min_isr().unwrap_or(1))?;
         let topic = TopicImage::new(name, id, partitions, BTreeMap::new())?;
         undo.topics.entry(id).or_insert(None);
@@ -322,6 +296,7 @@ impl MetadataImage {
         if first != self.next_producer_id || next <= first {
             return Err(ApplyError::ProducerIdConflict);
         }
+
         undo.next_producer_id.get_or_insert(self.next_producer_id);
         self.next_producer_id = next;
         Ok(())
@@ -329,11 +304,18 @@ impl MetadataImage {
 
     fn set_broker_config(&mut self, key: &str, value: Option<String>, undo: &mut UndoLog) -> Result<(), ApplyError> {
         check_key(key)?;
-        let affected = self.topics.values().filter(|_| key == MIN_INSYNC_REPLICAS);
-        let affected: Vec<_> = affected.map(|topic| (topic.id, self.configured_min_isr(topic))).collect();
+
+        let mut old_min_isrs = Vec::new();
+        if key == MIN_INSYNC_REPLICAS {
+            old_min_isrs.extend(self.topics.values().map(|topic| (topic.id, self.configured_min_isr(topic))));
+        }
+
         let old = set_or_remove(&mut self.broker_configs, key, value);
         undo.broker_configs.entry(key.to_string()).or_insert(old);
-        affected.into_iter().try_for_each(|(id, old)| self.min_isr_changed(id, old, undo))
+        for (id, old_min_isr) in old_min_isrs {
+            self.min_isr_changed(id, old_min_isr, undo)?;
+        }
+        Ok(())
     }
 
     fn min_isr_of(&self, id: TopicId) -> Result<usize, ApplyError> {
@@ -355,6 +337,7 @@ impl MetadataImage {
         for topic in undo.topics.into_values().flatten() {
             self.insert_topic(topic);
         }
+
         for (key, old) in undo.broker_configs {
             set_or_remove(&mut self.broker_configs, key.as_str(), old);
         }
@@ -367,6 +350,7 @@ impl MetadataImage {
                 topic.replace_partition(partition);
             }
         }
+
         for (id, old) in undo.brokers {
             set_or_remove(&mut self.brokers, &id, old);
         }
@@ -376,14 +360,15 @@ impl MetadataImage {
         for (id, old) in undo.nodes {
             set_or_remove(&mut self.nodes, &id, old);
         }
+
         for (name, old) in undo.features {
             set_or_remove(&mut self.features, name.as_str(), old);
         }
         for (resource, old) in undo.resource_configs {
-            set_or_remove(&mut self.resource_configs, &resource, (!old.is_empty()).then_some(old));
+            set_or_remove(&mut self.resource_configs, &resource, non_empty(old));
         }
         for (entity, old) in undo.quotas {
-            set_or_remove(&mut self.quotas, &entity, (!old.is_empty()).then_some(old));
+            set_or_remove(&mut self.quotas, &entity, non_empty(old));
         }
         for (acl, was_present) in undo.acls {
             self.acls.set(&acl, was_present);
@@ -394,6 +379,7 @@ impl MetadataImage {
         }
     }
 
+    /// Returns the differences between the saved values and the current ones.
     fn changes_since(&self, undo: UndoLog) -> Vec<MetadataChange> {
         let mut deletions = Vec::new();
         let mut changes = Vec::new();
@@ -410,6 +396,7 @@ impl MetadataImage {
             let (partitions, previous) = old.into_iter().unzip();
             changes.push(MetadataChange::PartitionsChanged { topic, partitions, previous });
         }
+
         for (key, old) in undo.broker_configs {
             let value = self.broker_configs.get(&key).cloned();
             if value != old {
@@ -423,6 +410,7 @@ impl MetadataImage {
                 changes.push(MetadataChange::PerBrokerConfigChanged { broker_id, key: config_key.1, value });
             }
         }
+
         for (id, old) in undo.brokers {
             match self.brokers.get(&id) {
                 new if new == old.as_ref() => {}
@@ -433,6 +421,7 @@ impl MetadataImage {
         if undo.nodes.iter().any(|(id, old)| self.nodes.get(id) != old.as_ref()) {
             changes.push(MetadataChange::NodesChanged);
         }
+
         for (name, old) in undo.features {
             let level = self.features.get(&name).copied();
             if level != old {
@@ -457,6 +446,7 @@ impl MetadataImage {
         if undo.next_producer_id.is_some() {
             changes.push(MetadataChange::NextProducerIdRaised(self.next_producer_id));
         }
+
         deletions.append(&mut changes);
         deletions
     }
@@ -478,16 +468,21 @@ fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mu
     if !keys.is_empty() {
         changes.push(MetadataChange::TopicConfigChanged { topic: Arc::clone(new), keys });
     }
+
     if new.partitions.len() > old.partitions.len() {
         let first = new.partitions[old.partitions.len()].index;
         changes.push(MetadataChange::PartitionsAdded { topic: Arc::clone(new), first });
     }
+
     if !Arc::ptr_eq(&old.partitions, &new.partitions) {
-        let pairs = old.partitions.iter().zip(new.partitions.iter());
-        let (partitions, previous): (Vec<_>, _) = pairs
-            .filter(|(old, new)| old.partition_epoch != new.partition_epoch)
-            .map(|(old, _)| (old.index, old.clone()))
-            .unzip();
+        let mut partitions = Vec::new();
+        let mut previous = Vec::new();
+        for (before, after) in old.partitions.iter().zip(new.partitions.iter()) {
+            if before.partition_epoch != after.partition_epoch {
+                partitions.push(before.index);
+                previous.push(before.clone());
+            }
+        }
         if !partitions.is_empty() {
             changes.push(MetadataChange::PartitionsChanged { topic: Arc::clone(new), partitions, previous });
         }
@@ -510,6 +505,11 @@ fn set_nested<K: Ord + Clone, V: Clone>(
     old
 }
 
+fn non_empty<V>(map: BTreeMap<String, V>) -> Option<BTreeMap<String, V>> {
+    if map.is_empty() { None } else { Some(map) }
+}
+
+/// Inserts `value`, or removes the key if it is `None`. Returns the previous value.
 fn set_or_remove<K: Ord + Borrow<Q>, Q: Ord + ToOwned<Owned = K> + ?Sized, V>(
     map: &mut BTreeMap<K, V>,
     key: &Q,

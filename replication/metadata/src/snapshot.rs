@@ -17,15 +17,14 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::broker::{BrokerImage, NodeImage};
+use crate::broker::{BrokerEndpoint, BrokerImage, NodeImage};
+use crate::error::ApplyError;
 use crate::ids::{
     BrokerEpoch, BrokerId, DirectoryId, Incarnation, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex,
     ProducerId, TopicId,
 };
 use crate::image::{MetadataImage, SnapshotParts};
 use crate::partition::{BrokerList, PartitionAssignment};
-use crate::record::BrokerEndpoint;
-use crate::replay::ApplyError;
 use crate::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
 use crate::topic::TopicImage;
 use crate::{encoding, limits};
@@ -155,14 +154,19 @@ type ReplicaStates = BTreeMap<([u8; 16], i32), StoredReplicaState>;
 /// Serializes the image deterministically.
 #[must_use]
 pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
-    let (snapshot, cluster, records) = (Snapshot::of(image), ClusterState::of(image), image.replayed_records());
+    let snapshot = Snapshot::of(image);
+    let cluster = ClusterState::of(image);
+    let records = image.replayed_records();
     let encode = |batch| encoding::encode(batch).expect("each record came from an entry");
     let batches: Vec<Vec<u8>> = encoding::split(&records).into_iter().map(encode).collect();
-    let (format, archive) = match batches.is_empty() {
-        true => (CLUSTER_FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&(snapshot, cluster))),
-        false => (FORMAT, rkyv::to_bytes(&(snapshot, cluster, batches))),
+
+    let (format, archive) = if batches.is_empty() {
+        (CLUSTER_FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&(snapshot, cluster)))
+    } else {
+        (FORMAT, rkyv::to_bytes(&(snapshot, cluster, batches)))
     };
     let archive = archive.expect("image is smaller than 2 GiB");
+
     let mut bytes = Vec::with_capacity(HEADER_BYTES + archive.len());
     bytes.extend_from_slice(&format.to_le_bytes());
     bytes.resize(HEADER_BYTES, 0);
@@ -181,28 +185,13 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     if zeros.iter().any(|byte| *byte != 0) {
         return Err(SnapshotError::Corrupt);
     }
+
     // rkyv validates the archive in place, which requires alignment.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
-    let mut batches = Vec::new();
-    let parts = match format {
-        OLDEST_FORMAT => {
-            rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned).map(|it| (it, ClusterState::default()))
-        }
-        ENDPOINTS_FORMAT => {
-            rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), _>(&aligned).map(|(it, brokers)| {
-                let upgrade =
-                    |broker| StoredRegistration { broker, rack: None, shard_count: 1, epoch: 0, is_fenced: false };
-                (it, ClusterState { brokers: brokers.into_iter().map(upgrade).collect(), ..ClusterState::default() })
-            })
-        }
-        CLUSTER_FORMAT => rkyv::from_bytes::<(Snapshot, ClusterState), _>(&aligned),
-        _ => rkyv::from_bytes::<(Snapshot, ClusterState, Vec<Vec<u8>>), _>(&aligned).map(|(it, cluster, records)| {
-            batches = records;
-            (it, cluster)
-        }),
-    };
-    let (snapshot, cluster) = parts.map_err(|_| SnapshotError::Corrupt)?;
+    let Contents { snapshot, cluster, batches } =
+        Contents::decode(format, &aligned).map_err(|_| SnapshotError::Corrupt)?;
+
     let mut image = snapshot.into_image(cluster).map_err(SnapshotError::Inconsistent)?;
     for batch in batches {
         let records = encoding::decode(&batch).map_err(|_| SnapshotError::Corrupt)?;
@@ -211,12 +200,53 @@ pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     Ok(image)
 }
 
+/// The contents of an archive in any supported format.
+struct Contents {
+    snapshot: Snapshot,
+    cluster: ClusterState,
+    /// Encoded records, which are replayed into the image.
+    batches: Vec<Vec<u8>>,
+}
+
+impl Contents {
+    fn decode(format: u32, archive: &[u8]) -> Result<Self, rkyv::rancor::Error> {
+        use rkyv::rancor::Error;
+
+        match format {
+            OLDEST_FORMAT => {
+                let snapshot = rkyv::from_bytes::<Snapshot, Error>(archive)?;
+                Ok(Self { snapshot, cluster: ClusterState::default(), batches: Vec::new() })
+            }
+            ENDPOINTS_FORMAT => {
+                let (snapshot, brokers) =
+                    rkyv::from_bytes::<(Snapshot, Vec<StoredBrokerWithEndpoints>), Error>(archive)?;
+                let upgrade =
+                    |broker| StoredRegistration { broker, rack: None, shard_count: 1, epoch: 0, is_fenced: false };
+                let brokers = brokers.into_iter().map(upgrade).collect();
+                Ok(Self { snapshot, cluster: ClusterState { brokers, ..ClusterState::default() }, batches: Vec::new() })
+            }
+            CLUSTER_FORMAT => {
+                let (snapshot, cluster) = rkyv::from_bytes::<(Snapshot, ClusterState), Error>(archive)?;
+                Ok(Self { snapshot, cluster, batches: Vec::new() })
+            }
+            _ => {
+                let (snapshot, cluster, batches) =
+                    rkyv::from_bytes::<(Snapshot, ClusterState, Vec<Vec<u8>>), Error>(archive)?;
+                Ok(Self { snapshot, cluster, batches })
+            }
+        }
+    }
+}
+
 impl ClusterState {
     fn of(image: &MetadataImage) -> Self {
         let mut replica_states = Vec::new();
         for topic in image.topics() {
-            let state = |it: &PartitionAssignment| Some((topic.id().0, it.index.0, StoredReplicaState::of(it)?));
-            replica_states.extend(topic.partitions().iter().filter_map(state));
+            for partition in topic.partitions() {
+                if let Some(state) = StoredReplicaState::of(partition) {
+                    replica_states.push((topic.id().0, partition.index.0, state));
+                }
+            }
         }
         Self {
             brokers: image.brokers().values().map(StoredRegistration::of).collect(),
@@ -244,6 +274,7 @@ impl Snapshot {
             client_metrics_configs: Vec::new(),
             quotas: Vec::new(),
         };
+
         for (resource, configs) in image.resource_configs() {
             let of_kind = match resource {
                 ConfigResource::Group(_) => &mut snapshot.group_configs,
@@ -266,9 +297,11 @@ impl Snapshot {
         if self.offset > limits::LOG_NUMBER_MAX || self.term > limits::LOG_NUMBER_MAX {
             return Err(ApplyError::Malformed("the offset or term is out of range"));
         }
+
         let mut states = cluster.replica_states.into_iter().map(|(id, index, state)| ((id, index), state)).collect();
         let topics = self.topics.into_iter().map(|topic| topic.into_image(&mut states)).collect::<Result<_, _>>()?;
         let brokers = cluster.brokers.into_iter().map(StoredRegistration::into_image);
+
         MetadataImage::from_parts(SnapshotParts {
             offset: MetadataOffset(self.offset),
             term: self.term,
@@ -358,11 +391,16 @@ impl StoredPartition {
 }
 
 impl StoredReplicaState {
+    /// Returns `None` if the state is that of a new partition.
     fn of(partition: &PartitionAssignment) -> Option<Self> {
         // With a full ISR there is a leader, so both kinds of ELR are empty.
         let is_default =
             partition.isr == partition.replicas && !partition.is_reassigning() && partition.assigned.is_empty();
-        (!is_default).then(|| Self {
+        if is_default {
+            return None;
+        }
+
+        Some(Self {
             isr: store_ids(&partition.isr),
             elr: store_ids(&partition.elr),
             last_known_elr: store_ids(&partition.last_known_elr),
@@ -444,7 +482,8 @@ impl StoredNode {
 
     fn into_image(self) -> NodeImage {
         let Self { id, directory_id, peer_host, peer_port, is_controller, is_voter_excluded, peer_version } = self;
-        let (id, directory_id) = (BrokerId(id), DirectoryId(directory_id));
+        let id = BrokerId(id);
+        let directory_id = DirectoryId(directory_id);
         NodeImage { id, directory_id, peer_host, peer_port, is_controller, is_voter_excluded, peer_version }
     }
 }

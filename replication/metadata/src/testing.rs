@@ -92,7 +92,8 @@ impl Cluster {
     }
 
     pub(crate) fn cordon(&mut self, id: i32) {
-        let (key, value) = (CORDONED_LOG_DIRS.into(), Some("*".into()));
+        let key = CORDONED_LOG_DIRS.into();
+        let value = Some("*".into());
         self.apply(&[MetadataRecord::PerBrokerConfig { broker_id: BrokerId(id), key, value }]);
     }
 

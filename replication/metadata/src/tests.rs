@@ -98,7 +98,8 @@ impl Model {
                 (known.incarnation <= incarnation).then_some(())?;
                 known.endpoints = endpoints;
                 if known.incarnation < incarnation {
-                    (known.incarnation, known.epoch) = (incarnation, BrokerEpoch(offset.0));
+                    known.incarnation = incarnation;
+                    known.epoch = BrokerEpoch(offset.0);
                     self.apply(&MetadataRecord::RaiseLeaderEpochs { broker_id }, offset, freed)?;
                 }
             }

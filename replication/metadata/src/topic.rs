@@ -7,9 +7,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::error::ApplyError;
 use crate::ids::{PartitionIndex, TopicId};
 use crate::partition::PartitionAssignment;
-use crate::replay::ApplyError;
 use crate::{limits, topic_name};
 
 /// A topic's partitions and config overrides.
@@ -93,7 +93,10 @@ fn check_partitions(present: usize, partitions: &[PartitionAssignment]) -> Resul
     if partitions.is_empty() || present.saturating_add(partitions.len()) > limits::PARTITIONS_PER_TOPIC_MAX {
         return Err(ApplyError::Malformed("invalid partition count"));
     }
-    (present..).zip(partitions).try_for_each(|(position, partition)| check_partition(position, partition))
+    for (position, partition) in (present..).zip(partitions) {
+        check_partition(position, partition)?;
+    }
+    Ok(())
 }
 
 fn check_partition(position: usize, partition: &PartitionAssignment) -> Result<(), ApplyError> {

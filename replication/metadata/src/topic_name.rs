@@ -39,7 +39,7 @@ pub fn validate(name: &str) -> Result<(), TopicNameError> {
 /// contains neither character and so cannot collide.
 #[must_use]
 pub fn collision_key(name: &str) -> Option<String> {
-    name.contains(['.', '_']).then(|| name.replace('.', "_"))
+    if name.contains(['.', '_']) { Some(name.replace('.', "_")) } else { None }
 }
 
 #[cfg(test)]

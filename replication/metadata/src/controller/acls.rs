@@ -26,8 +26,9 @@ pub struct AlteredAcls {
 
 /// Validates new ACLs; `None` stands for an entry with an invalid code. An ACL that exists is not an error.
 pub fn create_acls(acls: &Acls, creations: impl Iterator<Item = Option<AclBinding>>) -> AlteredAcls {
-    let (mut new, mut bytes) = (BTreeSet::new(), acls.bytes());
-    let results = creations.map(|acl| {
+    let mut new = BTreeSet::new();
+    let mut bytes = acls.bytes();
+    let create = |acl: Option<AclBinding>| {
         let acl = Arc::new(acl.ok_or_else(invalid_code)?);
         check(&acl)?;
         if acls.contains(&acl) {
@@ -42,15 +43,20 @@ pub fn create_acls(acls: &Acls, creations: impl Iterator<Item = Option<AclBindin
             new.insert(Arc::clone(&acl));
         }
         Ok([acl].into())
-    });
-    AlteredAcls { results: results.collect(), records: records(new, Permission::Deny, MetadataRecord::Acl) }
+    };
+
+    let results = creations.map(create).collect();
+    AlteredAcls { results, records: records(new, Permission::Deny, MetadataRecord::Acl) }
 }
 
 /// Finds the ACLs to delete; `None` stands for a filter with an invalid code. Overlapping filters each report an ACL.
 pub fn delete_acls<'a>(acls: &Acls, filters: impl Iterator<Item = Option<AclFilter<'a>>>) -> AlteredAcls {
-    let (mut removed, mut scanned, mut bytes) = (BTreeSet::new(), 0, 0);
-    let results = filters.map(|filter| {
-        let (filter, mut matching) = (filter.ok_or_else(invalid_code)?, Vec::new());
+    let mut removed = BTreeSet::new();
+    let mut scanned = 0;
+    let mut bytes = 0;
+    let delete = |filter: Option<AclFilter<'a>>| {
+        let filter = filter.ok_or_else(invalid_code)?;
+        let mut matching = Vec::new();
         for acl in acls.candidates(&filter) {
             scanned += 1;
             if filter.matches(acl) {
@@ -63,10 +69,13 @@ pub fn delete_acls<'a>(acls: &Acls, filters: impl Iterator<Item = Option<AclFilt
         }
         removed.extend(matching.iter().cloned());
         Ok(matching)
-    });
-    AlteredAcls { results: results.collect(), records: records(removed, Permission::Allow, MetadataRecord::RemoveAcl) }
+    };
+
+    let results = filters.map(delete).collect();
+    AlteredAcls { results, records: records(removed, Permission::Allow, MetadataRecord::RemoveAcl) }
 }
 
+/// Returns a record for each ACL, starting with those that have the permission `first`.
 fn records(
     acls: BTreeSet<Arc<AclBinding>>,
     first: Permission,

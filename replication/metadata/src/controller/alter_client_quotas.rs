@@ -104,6 +104,7 @@ pub fn alter_client_quotas(
             }
         }
     }
+
     let keys: BTreeSet<&String> = before.keys().chain(limits.keys()).collect();
     let changed = keys.into_iter().filter(|key| before.get(*key) != limits.get(*key));
     let record = |key: &String| MetadataRecord::ClientQuota {
@@ -112,6 +113,7 @@ pub fn alter_client_quotas(
         value: limits.get(key).copied(),
     };
     let records: Vec<_> = changed.map(record).collect();
+
     if before.is_empty() && !limits.is_empty() && entities >= limits::QUOTA_ENTITIES_MAX {
         let message = format!("The limit of {} quota entities is reached.", limits::QUOTA_ENTITIES_MAX);
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
@@ -121,6 +123,7 @@ pub fn alter_client_quotas(
         let message = format!("The quota entity's names are too long ({name_bytes} bytes).");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
+
     if !records.is_empty() {
         encoding::encode(&records)?;
     }

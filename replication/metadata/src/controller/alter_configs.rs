@@ -105,14 +105,17 @@ pub fn alter_topic_configs(
     let none = BTreeMap::new();
     let before = current.map_or(&none, |(_, configs)| configs);
     let configs = change.apply_to(before, rules)?;
+
     if name.is_empty() {
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Default topic resources are not allowed."));
     }
     topic_name::validate(name)?;
     rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
     let (topic_id, _) = current.ok_or_else(|| Rejection::unknown_topic(name))?;
+
     let records = diff_records(before, &configs, |key, value| MetadataRecord::TopicConfig { topic_id, key, value });
     if !records.is_empty() {
+        // Rejects a change that does not fit into a log entry.
         encoding::encode(&records)?;
     }
     Ok(AlteredConfigs { records, topic_id, configs })
@@ -139,8 +142,10 @@ pub fn alter_broker_configs(
     rules: &dyn ConfigRules,
 ) -> Result<AlteredBrokerConfigs, Rejection> {
     change.check_keys()?;
+
     let configs = change.apply_to(before, rules)?;
     rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_REQUEST, error.to_string()))?;
+
     let records = diff_records(before, &configs, |key, value| match broker {
         Some(broker_id) => MetadataRecord::PerBrokerConfig { broker_id, key, value },
         None => MetadataRecord::BrokerConfig { key, value },
@@ -173,14 +178,17 @@ pub fn alter_resource_configs(
         };
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
+
     let configs = change.apply_to(before, rules)?;
     rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
+
     let is_new = before.is_empty() && !configs.is_empty();
     if is_new && image.resource_configs().len() + added >= limits::CONFIG_RESOURCES_MAX {
         let max = limits::CONFIG_RESOURCES_MAX;
         let message = format!("The limit of {max} group and client metrics resources is reached.");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
+
     let name = resource.name();
     let bytes: usize = configs.iter().map(|(key, value)| name.len() + key.len() + value.len()).sum();
     if bytes > limits::RESOURCE_CONFIG_BYTES_MAX {
@@ -188,6 +196,7 @@ pub fn alter_resource_configs(
             format!("The config size {bytes} exceeds the limit of {} bytes.", limits::RESOURCE_CONFIG_BYTES_MAX);
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
+
     let records = diff_records(before, &configs, |key, value| MetadataRecord::ResourceConfig {
         resource: resource.clone(),
         key,
@@ -241,6 +250,7 @@ fn split(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|element| !element.is_empty())
 }
 
+/// Returns a record for each key that is set or changed, followed by one for each key that is removed.
 fn diff_records(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,

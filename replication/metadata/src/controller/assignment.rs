@@ -53,10 +53,10 @@ pub(super) fn check_new_replicas(
     broker_ids: &[i32],
 ) -> Result<BrokerList, Rejection> {
     let replicas = check_replicas(image, partition, broker_ids)?;
-    match replicas.iter().any(|id| image.is_unfenced(*id)) {
-        true => Ok(replicas),
-        false => Err(invalid_assignment(partition, "includes only fenced brokers")),
+    if !replicas.iter().any(|id| image.is_unfenced(*id)) {
+        return Err(invalid_assignment(partition, "includes only fenced brokers"));
     }
+    Ok(replicas)
 }
 
 /// Checks that a manually assigned partition has the topic's replication factor.

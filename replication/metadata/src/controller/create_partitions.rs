@@ -47,10 +47,12 @@ pub fn create_partitions(
     for topic in topics {
         *occurrences.entry(topic.name).or_insert(0) += 1;
     }
+
     let mut request = Request { image, placement: Placement::new(image), partitions_max, added: 0 };
     let mut results = Vec::with_capacity(occurrences.len());
     for topic in topics {
         let outcome = match occurrences.remove(topic.name) {
+            // The first occurrence of the name has produced the result.
             None => continue,
             Some(1) => request.add(topic),
             Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
@@ -81,19 +83,24 @@ impl Request<'_> {
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
+
         if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| assignments.len() != additional)
         {
             let message = format!("Got {} assignment(s) for {additional} additional partition(s).", assignments.len());
             return Err(Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
+
         self.check_bounds(existing, additional)?;
         let replicas = match &requested.assignments {
             Some(assignments) => self.validate_assignments(topic, assignments)?,
             None => place(&self.placement, topic.id(), existing..existing + additional, replication_factor(topic))?,
         };
+
         let first = i32::try_from(existing).expect("a topic's partitions are bounded");
         let partitions = new_partitions(first, replicas);
         let records = vec![MetadataRecord::AddPartitions { topic_id: topic.id(), partitions }];
+
+        // Rejects a change that does not fit into a log entry.
         encoding::encode(&records)?;
         self.added += additional;
         Ok(records)

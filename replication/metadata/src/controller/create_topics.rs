@@ -113,6 +113,7 @@ pub fn create_topics(
     let mut results = Vec::with_capacity(occurrences.len());
     for topic in topics {
         let outcome = match occurrences.remove(topic.name) {
+            // The first occurrence of the name has produced the result.
             None => continue,
             Some(1) if too_many => Err(Rejection::new(
                 ErrorCode::POLICY_VIOLATION,
@@ -174,6 +175,8 @@ impl Request<'_> {
         let num_partitions = i32::try_from(partitions).expect("bounded by the request limit");
         let replication_factor = i16::try_from(replicas[0].len()).expect("bounded by the replica limit");
         let records = records(topic.name, topic_id, replicas, &configs);
+
+        // Rejects a topic that does not fit into a log entry.
         encoding::encode(&records)?;
 
         self.partitions += partitions;
@@ -207,10 +210,13 @@ impl Request<'_> {
 
     fn check_configs<'c>(&self, configs: &BTreeMap<&'c str, Option<&'c str>>) -> Result<(), Rejection> {
         let rejected = |message| Rejection::new(ErrorCode::INVALID_CONFIG, message);
-        let non_null = |(key, value): (&&'c str, &Option<&'c str>)| {
-            Ok((*key, value.ok_or_else(|| rejected(format!("Null value not supported for topic configs: {key}")))?))
-        };
-        let non_null = configs.iter().map(non_null).collect::<Result<_, Rejection>>()?;
+        let mut non_null = BTreeMap::new();
+        for (key, value) in configs {
+            let Some(value) = value else {
+                return Err(rejected(format!("Null value not supported for topic configs: {key}")));
+            };
+            non_null.insert(*key, *value);
+        }
         (self.check_configs)(&non_null).map_err(|error| rejected(error.to_string()))
     }
 
@@ -255,6 +261,7 @@ impl Request<'_> {
             let message = "A manual partition assignment requires replication factor and numPartitions set to -1.";
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
         }
+
         let reject = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let mut by_index = BTreeMap::new();
         for NewAssignment { partition_index, broker_ids } in &topic.assignments {
@@ -265,6 +272,7 @@ impl Request<'_> {
                 )));
             }
         }
+
         if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
             return Err(reject("partitions must form a consecutive 0-based integer sequence".to_string()));
         }
@@ -290,8 +298,11 @@ fn records(
     let partitions = new_partitions(0, replicas);
     records.push(MetadataRecord::Topic { name: name.to_string(), topic_id, partitions });
     for (key, value) in configs {
-        let (key, value) = (key.to_string(), value.map(ToString::to_string));
-        records.push(MetadataRecord::TopicConfig { topic_id, key, value });
+        records.push(MetadataRecord::TopicConfig {
+            topic_id,
+            key: key.to_string(),
+            value: value.map(ToString::to_string),
+        });
     }
     records
 }

@@ -46,25 +46,34 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec
             None => {}
         }
     }
+
     let mut names = BTreeSet::new();
     let mut ids = BTreeSet::new();
     let mut results = Vec::with_capacity(topics.len());
     for topic in topics {
-        results.extend(match topic.topic_ref() {
-            Some(TopicRef::Name(name)) => names.insert(name).then(|| request.by_name(image, name)),
-            Some(TopicRef::Id(id)) => ids.insert(id).then(|| request.by_id(image, id)).flatten(),
+        match topic.topic_ref() {
+            Some(TopicRef::Name(name)) => {
+                if names.insert(name) {
+                    results.push(request.by_name(image, name));
+                }
+            }
+            Some(TopicRef::Id(id)) => {
+                if ids.insert(id) {
+                    results.extend(request.by_id(image, id));
+                }
+            }
             None => {
                 let message = match topic.name {
                     Some(_) => "Cannot specify both topic name and topic id.",
                     None => "Neither topic name nor id was specified.",
                 };
-                Some(DeletionResult {
+                results.push(DeletionResult {
                     name: topic.name.map(ToString::to_string),
                     topic_id: topic.topic_id,
                     outcome: Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)),
-                })
+                });
             }
-        });
+        }
     }
     results
 }

@@ -62,17 +62,23 @@ pub fn reassign(
         }
         return Ok(Some(record(None)));
     };
+
     let target = check_replicas(image, index, target)?;
     let factor = partition.target().count();
     if !allow_factor_change && target.len() != factor {
         let message = format!("The replication factor is changed from {factor} to {}", target.len());
         return Err(Rejection::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
     }
+
     let added = target.iter().filter(|id| !partition.replicas.contains(id)).count();
     if partition.replicas.len() + added > limits::REPLICAS_WHILE_REASSIGNING_MAX {
         return Err(invalid_assignment(index, "adds too many replicas to the reassignment in progress"));
     }
-    Ok((!partition.target().eq(target.iter().copied())).then(|| record(Some(target.into_vec()))))
+
+    if partition.target().eq(target.iter().copied()) {
+        return Ok(None);
+    }
+    Ok(Some(record(Some(target.into_vec()))))
 }
 
 fn find<'a>(
@@ -82,6 +88,8 @@ fn find<'a>(
 ) -> Result<(TopicId, &'a PartitionAssignment), Rejection> {
     let unknown = |message| Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
     let topic = image.topic_by_name(topic).ok_or_else(|| unknown("Unable to find a topic with this name.".into()))?;
-    let partition = topic.partition(PartitionIndex(index));
-    Ok((topic.id(), partition.ok_or_else(|| unknown(format!("Unable to find partition {index}.")))?))
+    let Some(partition) = topic.partition(PartitionIndex(index)) else {
+        return Err(unknown(format!("Unable to find partition {index}.")));
+    };
+    Ok((topic.id(), partition))
 }

@@ -1,5 +1,6 @@
 //! The active controller's periodic tasks. Each returns the records of one log entry, or none if there is nothing to do.
 
+use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::ids::{BrokerId, PartitionIndex, TopicId};
@@ -11,7 +12,10 @@ const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 /// Makes `configured`, the active controller's static `min.insync.replicas`, the cluster default if there is none.
 #[must_use]
 pub fn default_min_isr(image: &MetadataImage, configured: u32) -> Vec<MetadataRecord> {
-    image.default_min_isr().is_none().then_some(MetadataRecord::DefaultMinIsr(configured)).into_iter().collect()
+    if image.default_min_isr().is_some() {
+        return Vec::new();
+    }
+    vec![MetadataRecord::DefaultMinIsr(configured)]
 }
 
 /// Moves leadership to preferred replicas that are in sync (`auto.leader.rebalance.enable`), except to `excluded`
@@ -44,24 +48,26 @@ pub fn elect_unclean_leaders(image: &MetadataImage, enabled_by_default: bool) ->
 /// available. Also spreads their preferred leaders.
 #[must_use]
 pub fn grow_internal_topic(image: &MetadataImage, name: &str, factor: usize) -> Vec<MetadataRecord> {
+    let Some(topic) = image.topic_by_name(name) else { return Vec::new() };
     let factor = factor.min(limits::REPLICAS_PER_PARTITION_MAX);
     let placement = Placement::new(image);
+
     let mut records = Vec::new();
-    if let Some(topic) = image.topic_by_name(name) {
-        for (index, partition) in topic.partitions().iter().enumerate() {
-            let is_stable = partition.leader.is_some() && !partition.is_reassigning();
-            if !is_stable || !partition.replicas.iter().all(|id| image.brokers().contains_key(id)) {
-                continue;
-            }
-            let mut target = partition.replicas.clone();
-            placement.grow(index, &mut target, factor);
-            let count = target.len();
-            if count > partition.replicas.len() {
-                target.sort_unstable();
-                target.rotate_left(index % count);
-                let (topic_id, partition) = (topic.id(), partition.index);
-                records.push(MetadataRecord::Reassign { topic_id, partition, target: Some(target.into_vec()) });
-            }
+    for (index, partition) in topic.partitions().iter().enumerate() {
+        let is_stable = partition.leader.is_some() && !partition.is_reassigning();
+        // Replay rejects a target with an unregistered broker, and with it the whole entry.
+        if !is_stable || !partition.replicas.iter().all(|id| image.brokers().contains_key(id)) {
+            continue;
+        }
+
+        let mut target = partition.replicas.clone();
+        placement.grow(index, &mut target, factor);
+        let count = target.len();
+        if count > partition.replicas.len() {
+            target.sort_unstable();
+            target.rotate_left(index % count);
+            let target = Some(target.into_vec());
+            records.push(MetadataRecord::Reassign { topic_id: topic.id(), partition: partition.index, target });
         }
     }
     records.truncate(limits::PARTITION_CHANGES_PER_ENTRY_MAX);
@@ -77,5 +83,8 @@ fn select(
 
 fn elect(is_unclean: bool, partitions: impl Iterator<Item = (TopicId, PartitionIndex)>) -> Vec<MetadataRecord> {
     let partitions: Vec<_> = partitions.take(limits::PARTITION_CHANGES_PER_ENTRY_MAX).collect();
-    (!partitions.is_empty()).then_some(MetadataRecord::ElectLeaders { is_unclean, partitions }).into_iter().collect()
+    if partitions.is_empty() {
+        return Vec::new();
+    }
+    vec![MetadataRecord::ElectLeaders { is_unclean, partitions }]
 }

@@ -389,7 +389,8 @@ fn validate_only_produces_no_records() {
     let real = create_topics(&image, &request, &DEFAULTS, &mut ids_from(1), &any_config, false);
     let tried = create_topics(&image, &request, &DEFAULTS, &mut ids_from(1), &any_config, true);
     assert_eq!(tried[1], real[1]);
-    let (tried, real) = (tried[0].outcome.as_ref().unwrap(), real[0].outcome.as_ref().unwrap());
+    let tried = tried[0].outcome.as_ref().unwrap();
+    let real = real[0].outcome.as_ref().unwrap();
     assert_eq!(*tried, CreatedTopic { records: Vec::new(), ..real.clone() });
 }
 

@@ -41,7 +41,9 @@ pub(super) fn encode(record: &CredentialRecord, out: &mut Vec<u8>) -> Result<(),
         CredentialRecord::InitialUser(user, credentials) => {
             begin(3, user)?;
             put_count(out, credentials.len());
-            credentials.iter().try_for_each(|credential| put_credential(out, credential))?;
+            for credential in credentials {
+                put_credential(out, credential)?;
+            }
         }
         CredentialRecord::DecoyKey(key) => {
             out.push(4);
@@ -52,7 +54,9 @@ pub(super) fn encode(record: &CredentialRecord, out: &mut Vec<u8>) -> Result<(),
             put_string(out, &token.owner)?;
             put_string(out, &token.requester)?;
             put_count(out, token.renewers.len());
-            token.renewers.iter().try_for_each(|renewer| put_string(out, renewer))?;
+            for renewer in &token.renewers {
+                put_string(out, renewer)?;
+            }
             out.extend([token.issued_ms, token.expiry_ms, token.max_ms].into_iter().flat_map(i64::to_le_bytes));
         }
         CredentialRecord::SetTokenExpiry(id, expiry_ms) => {
@@ -68,7 +72,9 @@ fn put_credential(out: &mut Vec<u8>, credential: &ScramCredential) -> Result<(),
     let ScramCredential { hash, iterations, salt, stored_key, server_key } = credential;
     out.push(*hash as u8);
     out.extend_from_slice(&iterations.to_le_bytes());
-    [salt, stored_key, server_key].into_iter().try_for_each(|secret| put_secret(out, secret))
+    put_secret(out, salt)?;
+    put_secret(out, stored_key)?;
+    put_secret(out, server_key)
 }
 
 fn put_secret(out: &mut Vec<u8>, secret: &SecretBytes) -> Result<(), EncodeError> {

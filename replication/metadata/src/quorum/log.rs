@@ -41,6 +41,7 @@ impl Log {
         if hard_state.term > limits::LOG_NUMBER_MAX {
             return Err(RecoverError::TermOutOfRange(hard_state.term));
         }
+
         let snapshot = snapshot.unwrap_or(SnapshotMeta { offset: MetadataOffset(0), term: 0 });
         let mut log = Self {
             hard_state: HardState::default(),
@@ -57,10 +58,12 @@ impl Log {
         if hard_state.term < newest_term {
             return Err(RecoverError::HardStateStale { term: hard_state.term, newer: newest_term });
         }
-        let (committed, last) = (hard_state.committed, MetadataOffset(log.last_offset()));
+        let committed = hard_state.committed;
+        let last = MetadataOffset(log.last_offset());
         if committed > last {
             return Err(RecoverError::CommittedEntriesMissing { committed, last });
         }
+
         // A membership change is proposed only after the previous one has committed. The stored commit offset may be
         // older, and a node that campaigned two changes behind could win with a disjoint majority.
         let mut changes = log.entries.iter().filter(|entry| entry.entry_type == EntryType::EntryConfChange);
@@ -79,17 +82,21 @@ impl Log {
         let SnapshotMeta { offset: snapshot_offset, term: snapshot_term } = self.snapshot;
         let mut previous: Option<(MetadataOffset, u64)> = None;
         for entry in entries {
-            let (offset, term) = (entry.offset, entry.term);
+            let LogEntry { offset, term, .. } = entry;
+
+            // The first entry may lie within the snapshot, but must leave no gap after it.
             let expected = previous.map_or(offset.min(snapshot_offset.next()), |(previous, _)| previous.next());
             if offset != expected || offset.0 == 0 {
                 return Err(RecoverError::Gap(expected));
             }
+
             let term_before = previous.map_or(0, |(_, term)| term);
             let at_snapshot = offset == snapshot_offset && term != snapshot_term;
             let after_snapshot = offset > snapshot_offset && term < snapshot_term;
             if term == 0 || term < term_before || at_snapshot || after_snapshot {
                 return Err(RecoverError::TermMismatch(offset));
             }
+
             previous = Some((offset, term));
             if offset > snapshot_offset {
                 decode_payload(&entry.payload).map_err(|error| RecoverError::Undecodable(offset, error))?;
@@ -205,7 +212,8 @@ impl Storage for Log {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let (low, high) = (self.position(low)?, self.position(high)?);
+        let low = self.position(low)?;
+        let high = self.position(high)?;
         if high > self.entries.len() {
             return Err(StorageError::Unavailable.into());
         }

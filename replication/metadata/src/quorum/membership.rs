@@ -14,7 +14,8 @@ use alloc::vec::Vec;
 
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 
-use super::{ProposeError, raft_id};
+use super::error::ProposeError;
+use super::raft_id;
 use crate::encoding::DecodeError;
 use crate::ids::BrokerId;
 use crate::limits;
@@ -123,7 +124,9 @@ impl Membership {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let invalid = Err(DecodeError::InvalidMembership);
         let Some((members, [])) = bytes.strip_prefix(&[FORMAT]).map(<[u8]>::as_chunks::<5>) else { return invalid };
-        let (mut decoded, mut previous) = (Self::default(), -1);
+
+        let mut decoded = Self::default();
+        let mut previous = -1;
         for &[id @ .., role] in members {
             let id = i32::from_le_bytes(id);
             if id <= previous || role > 1 || decoded.0.len() == limits::QUORUM_MEMBERS_MAX {
@@ -144,6 +147,7 @@ impl Membership {
         use MembershipChange::{AddLearner, Demote, Promote, Remove};
         let (AddLearner(id) | Promote(id) | Demote(id) | Remove(id)) = change;
         let mut next = self.clone();
+
         match (change, self.role(id)) {
             _ if id.0 < 0 => return Err(MembershipError::InvalidId(id)),
             (AddLearner(_), None) | (Demote(_), Some(Role::Voter)) => next.0.insert(id, Role::Learner),
@@ -154,6 +158,7 @@ impl Membership {
             (Demote(_), Some(Role::Learner)) => return Err(MembershipError::NotVoter(id)),
             (Promote(_) | Demote(_) | Remove(_), None) => return Err(MembershipError::NotMember(id)),
         };
+
         if next.0.len() > limits::QUORUM_MEMBERS_MAX {
             return Err(MembershipError::TooManyMembers);
         }

@@ -38,6 +38,7 @@ const RAFT_KINDS: [MessageType; 9] = [
     MessageType::MsgRequestVoteResponse,
     MessageType::MsgTimeoutNow,
 ];
+/// The byte position of the kind in a message.
 const KIND_POSITION: usize = 33;
 const SNAPSHOT_CHUNK: u8 = 64;
 const SNAPSHOT_ACK: u8 = 65;
@@ -150,13 +151,16 @@ impl Message {
         if cluster != cluster_id || cluster.is_zero() {
             return Err(MessageError::ForeignCluster(cluster));
         }
-        let [from, to] = [reader.array()?, reader.array()?].map(|id| BrokerId(i32::from_le_bytes(id)));
+
+        let from = BrokerId(i32::from_le_bytes(reader.array()?));
+        let to = BrokerId(i32::from_le_bytes(reader.array()?));
         if to != node {
             return Err(MessageError::WrongReceiver(to));
         }
         if from == node {
             return Err(MessageError::DuplicateNodeId(from));
         }
+
         let term = reader.number()?;
         require(from.0 >= 0 && term > 0, "invalid sender or term")?;
         let body = match reader.array()? {
@@ -176,6 +180,7 @@ impl Message {
 /// If node ids are reused, send all other messages only to, and accept responses only from, the current holder of an id.
 #[must_use]
 pub fn is_response(bytes: &[u8]) -> bool {
+    // The odd kinds are the four responses in `RAFT_KINDS`.
     matches!(bytes.get(KIND_POSITION), Some(&(1 | 3 | 5 | 7 | SNAPSHOT_ACK)))
 }
 
@@ -184,7 +189,9 @@ pub(super) fn require(condition: bool, problem: &'static str) -> Result<(), Mess
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {
-    numbers.iter().for_each(|number| out.put_u64_le(*number));
+    for number in numbers {
+        out.put_u64_le(*number);
+    }
 }
 
 fn put_blob(out: &mut Vec<u8>, blob: &[u8]) {
@@ -203,7 +210,8 @@ impl Reader<'_> {
 
     fn number(&mut self) -> Result<u64, MessageError> {
         let number = u64::from_le_bytes(self.array()?);
-        require(number <= limits::LOG_NUMBER_MAX, "number out of range").map(|()| number)
+        require(number <= limits::LOG_NUMBER_MAX, "number out of range")?;
+        Ok(number)
     }
 
     fn blob(&mut self) -> Result<Bytes, MessageError> {
@@ -224,20 +232,24 @@ impl Reader<'_> {
             reject_hint: self.number()?,
             ..eraftpb::Message::default()
         };
+
         require(flag <= 1 && raft.log_term <= term, "invalid flag or log term")?;
         if flag == 1 && msg_type == MessageType::MsgRequestVote {
             raft.context = Bytes::from_static(raft::CAMPAIGN_TRANSFER);
         } else {
             raft.reject = flag == 1;
         }
+
         if msg_type == MessageType::MsgAppend {
             require((raft.index == 0) == (raft.log_term == 0), "invalid previous entry")?;
-            let (mut offset, mut term_min) = (raft.index, raft.log_term.max(1));
+            let mut offset = raft.index;
+            let mut term_min = raft.log_term.max(1);
             while !self.0.is_empty() {
                 let entry = raft_entry(offset + 1, self.number()?, self.blob()?);
                 require((term_min..=term).contains(&entry.term), "entry term out of order")?;
                 decode_payload(&entry.data)?;
-                (offset, term_min) = (entry.index, entry.term);
+                offset = entry.index;
+                term_min = entry.term;
                 raft.entries.push(entry);
             }
         }
@@ -246,8 +258,11 @@ impl Reader<'_> {
 
     fn chunk(&mut self, term: u64, receiver: BrokerId) -> Result<Chunk, MessageError> {
         let meta = SnapshotMeta { offset: MetadataOffset(self.number()?), term: self.number()? };
-        let (size, position) = (self.number()?, self.number()?);
-        let (membership, data) = (Membership::from_bytes(&self.blob()?)?, self.blob()?);
+        let size = self.number()?;
+        let position = self.number()?;
+        let membership = Membership::from_bytes(&self.blob()?)?;
+        let data = self.blob()?;
+
         require((1..=term).contains(&meta.term), "invalid snapshot term")?;
         require(size <= limits::SNAPSHOT_BYTES_MAX && position + data.len() as u64 <= size, "invalid snapshot size")?;
         require(membership.role(receiver).is_some(), "the snapshot does not include the receiver")?;
@@ -263,20 +278,21 @@ mod tests {
 
     #[test]
     fn released_encodings_are_unchanged() {
-        let (cluster, from, to, offset) =
-            (ClusterId(*b"0123456789abcdef"), BrokerId(1), BrokerId(2), MetadataOffset(3));
+        let cluster = ClusterId(*b"0123456789abcdef");
+        let from = BrokerId(1);
+        let to = BrokerId(2);
+        let offset = MetadataOffset(3);
         let membership = Membership::from_voters([from, to]).with_sole_voter(from);
         let mut samples = Vec::new();
         for (msg_type, reject) in RAFT_KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
-            let (index, log_term, commit, commit_term, reject_hint) = (3, 4, 5, 6, 7);
             let mut raft = eraftpb::Message {
                 msg_type,
-                index,
-                log_term,
-                commit,
-                commit_term,
+                index: 3,
+                log_term: 4,
+                commit: 5,
+                commit_term: 6,
                 reject,
-                reject_hint,
+                reject_hint: 7,
                 ..Default::default()
             };
             if msg_type == MessageType::MsgAppend {
@@ -285,7 +301,8 @@ mod tests {
             }
             samples.push((format!("{msg_type:?}, flag {reject}"), Body::Raft(raft)));
         }
-        let (meta, data) = (SnapshotMeta { offset, term: 4 }, Bytes::from_static(b"abc"));
+        let meta = SnapshotMeta { offset, term: 4 };
+        let data = Bytes::from_static(b"abc");
         samples.push((
             "snapshot chunk".into(),
             Body::SnapshotChunk(Chunk { meta, size: 50, position: 6, membership, data }),

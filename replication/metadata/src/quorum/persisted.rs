@@ -80,6 +80,7 @@ impl HardState {
         })
     }
 
+    /// Converts Raft's hard state, and caps its commit offset at `durable`.
     pub(super) fn of(hard_state: &eraftpb::HardState, durable: u64) -> Self {
         Self { term: hard_state.term, vote: hard_state.vote, committed: MetadataOffset(hard_state.commit.min(durable)) }
     }

@@ -62,12 +62,17 @@ impl Disk {
     /// Performs only the first `writes` writes: the hard state, the snapshot, then one per entry.
     fn write_part(&mut self, ready: &Ready, writes: usize) {
         let mut left = writes;
-        if let Some(hard_state) = ready.hard_state.filter(|_| left > 0) {
+        if left > 0
+            && let Some(hard_state) = ready.hard_state
+        {
             self.hard_state = Some(hard_state.to_bytes().to_vec());
             left -= 1;
         }
-        if let Some(snapshot) = ready.snapshot.as_ref().filter(|_| left > 0) {
-            (self.snapshot, self.membership) = (Some(snapshot.data.to_vec()), snapshot.membership.to_bytes());
+        if left > 0
+            && let Some(snapshot) = &ready.snapshot
+        {
+            self.snapshot = Some(snapshot.data.to_vec());
+            self.membership = snapshot.membership.to_bytes();
             self.entries.clear();
             left -= 1;
         }
@@ -144,7 +149,9 @@ fn commits_only_after_persist() {
 
 #[test]
 fn batches_proposals_into_one_ready() {
-    let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let mut quorum = fresh();
+    let mut disk = Disk::default();
+    let mut image = MetadataImage::default();
     run_until_idle(&mut quorum, &mut disk, &mut image);
     let proposals: Vec<ProposalId> =
         (0..5).map(|number| quorum.propose(&config(number)).expect("proposal is accepted")).collect();
@@ -195,7 +202,9 @@ fn persisting_twice_panics() {
 
 #[test]
 fn idle_ticks_cause_no_writes() {
-    let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let mut quorum = fresh();
+    let mut disk = Disk::default();
+    let mut image = MetadataImage::default();
     run_until_idle(&mut quorum, &mut disk, &mut image);
     for _ in 0..1000 {
         quorum.tick();
@@ -207,7 +216,9 @@ fn idle_ticks_cause_no_writes() {
 
 #[test]
 fn limits_uncommitted_bytes() {
-    let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let mut quorum = fresh();
+    let mut disk = Disk::default();
+    let mut image = MetadataImage::default();
     run_until_idle(&mut quorum, &mut disk, &mut image);
     let value = Some("v".repeat(limits::STRING_BYTES_MAX));
     let large = vec![MetadataRecord::BrokerConfig { key: "k".to_string(), value }; 31];
@@ -233,7 +244,9 @@ fn limits_uncommitted_bytes() {
 
 #[test]
 fn recovers_after_restart() {
-    let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let mut quorum = fresh();
+    let mut disk = Disk::default();
+    let mut image = MetadataImage::default();
     for number in 0..20 {
         quorum.propose(&config(number)).expect("proposal is accepted");
         run_until_idle(&mut quorum, &mut disk, &mut image);
@@ -261,7 +274,9 @@ fn recovers_after_restart() {
 
 #[test]
 fn handles_ten_thousand_topics() {
-    let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
+    let mut quorum = fresh();
+    let mut disk = Disk::default();
+    let mut image = MetadataImage::default();
     let endpoints = vec![BrokerEndpoint::plaintext("localhost", 9092)];
     let broker = BrokerImage { id: NODE, endpoints, ..BrokerImage::default() };
     quorum.propose(&crate::controller::start_broker(&broker, true)).expect("proposal is accepted");

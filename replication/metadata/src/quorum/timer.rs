@@ -18,6 +18,7 @@ pub(super) struct Timer {
     pub(super) next_tick: Duration,
     /// The election timeout and check-quorum interval. Each election adds jitter of up to the same amount.
     pub(super) base_ticks: usize,
+    /// `base_ticks` with the current jitter.
     election_ticks: usize,
     /// Ticks since this node became the leader.
     pub(super) leader_ticks: usize,
@@ -39,6 +40,7 @@ impl Timer {
         timer
     }
 
+    /// Draws new jitter for the election timeout.
     pub(super) fn redraw(&mut self) {
         self.election_ticks = self.base_ticks + self.random.next_u32() as usize % self.base_ticks;
     }

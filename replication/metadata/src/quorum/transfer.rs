@@ -4,36 +4,11 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-use raft::eraftpb;
-
 use super::message::{Body, Chunk};
-use super::{Membership, SnapshotMeta};
+use super::types::{Snapshot, SnapshotMeta};
 
 /// Tests use small chunks, so that every transfer has several.
 const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
-
-/// A serialized metadata image and the membership at the same offset.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
-    /// The last entry included.
-    pub meta: SnapshotMeta,
-    /// The membership after that entry.
-    pub membership: Membership,
-    /// The output of [`crate::snapshot::to_bytes`].
-    pub data: Bytes,
-}
-
-impl Snapshot {
-    /// Converts the position and membership. The data does not pass through Raft.
-    pub(super) fn to_raft(&self) -> eraftpb::Snapshot {
-        let mut snapshot = eraftpb::Snapshot::default();
-        let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (self.meta.offset.0, self.meta.term);
-        metadata.set_conf_state(self.membership.conf_state());
-        snapshot
-    }
-}
 
 /// The leader's side of a transfer.
 pub(super) struct Upload {
@@ -46,7 +21,8 @@ pub(super) struct Upload {
 impl Upload {
     pub(super) fn chunk(&self) -> Body {
         let Snapshot { meta, membership, data } = self.snapshot.clone();
-        let (size, position) = (data.len() as u64, self.position as u64);
+        let size = data.len() as u64;
+        let position = self.position as u64;
         let data = data.slice(self.position..data.len().min(self.position + CHUNK_BYTES));
         Body::SnapshotChunk(Chunk { meta, size, position, membership, data })
     }

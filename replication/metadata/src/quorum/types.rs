@@ -1,14 +1,17 @@
-//! Inputs, outputs and errors of the quorum.
+//! Inputs and outputs of the quorum.
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{HardState, LogEntry, Membership, Snapshot};
-use crate::encoding::{DecodeError, EncodeError};
+use bytes::Bytes;
+use raft::eraftpb;
+
+use super::membership::Membership;
+use super::persisted::{HardState, LogEntry};
 use crate::ids::{BrokerId, ClusterId, MetadataOffset};
-use crate::record::MetadataRecord;
 #[cfg(doc)]
-use crate::{limits, quorum::Quorum};
+use crate::quorum::Quorum;
+use crate::record::MetadataRecord;
 
 /// Identifies a pending proposal. Restarts at 1 with each process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +28,29 @@ pub struct SnapshotMeta {
     pub offset: MetadataOffset,
     /// The last entry's term.
     pub term: u64,
+}
+
+/// A serialized metadata image and the membership at the same offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The last entry included.
+    pub meta: SnapshotMeta,
+    /// The membership after that entry.
+    pub membership: Membership,
+    /// The output of [`crate::snapshot::to_bytes`].
+    pub data: Bytes,
+}
+
+impl Snapshot {
+    /// Converts the position and membership. The data does not pass through Raft.
+    pub(super) fn to_raft(&self) -> eraftpb::Snapshot {
+        let mut snapshot = eraftpb::Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        metadata.index = self.meta.offset.0;
+        metadata.term = self.meta.term;
+        metadata.set_conf_state(self.membership.conf_state());
+        snapshot
+    }
 }
 
 /// The identity and initial membership of a node.
@@ -82,39 +108,4 @@ pub struct Committed {
     pub records: Vec<MetadataRecord>,
     /// The proposal id, if this process proposed the entry.
     pub proposal: Option<ProposalId>,
-}
-
-/// The reason a proposal was not appended to the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum ProposeError {
-    #[error("this node is not the active controller")]
-    NotLeader,
-    /// Retriable. See [`limits::UNCOMMITTED_BYTES_MAX`] and [`limits::LOG_BYTES_MAX`].
-    #[error("too many uncommitted metadata changes")]
-    Overloaded,
-    #[error("the metadata change is too large: {0}")]
-    Unencodable(EncodeError),
-}
-
-/// An inconsistency in the recovered state, which indicates lost or corrupt metadata.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
-pub enum RecoverError {
-    #[error("the metadata log has entries but no hard state")]
-    HardStateMissing,
-    #[error("the metadata hard state (term {term}) is older than the log (term {newer})")]
-    HardStateStale { term: u64, newer: u64 },
-    #[error("the metadata log ends at {last}, but was committed up to {committed}")]
-    CommittedEntriesMissing { committed: MetadataOffset, last: MetadataOffset },
-    #[error("metadata log entry {0} is missing")]
-    Gap(MetadataOffset),
-    #[error("metadata log entry {0} has an inconsistent term")]
-    TermMismatch(MetadataOffset),
-    #[error("cannot decode metadata log entry {0}: {1}")]
-    Undecodable(MetadataOffset, DecodeError),
-    #[error("the metadata hard state has a vote for unknown Raft node {0}")]
-    ForeignVote(u64),
-    #[error("the metadata hard state term {0} is out of range")]
-    TermOutOfRange(u64),
 }

@@ -6,13 +6,16 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::{ApplyError, UndoLog};
+use super::UndoLog;
+use crate::error::ApplyError;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionIndex, TopicId};
 use crate::partition::{Loss, Transition, check_replicas};
 use crate::{BrokerImage, CORDONED_LOG_DIRS, MetadataImage, PartitionAssignment, PreviousShutdown, TopicImage, limits};
 
-/// The topic config that selects when records are acknowledged, and its value for acknowledging after a sync.
-const DURABILITY: (&str, &str) = ("corelog.durability", "fsync");
+/// The topic config that selects when records are acknowledged.
+const DURABILITY_KEY: &str = "corelog.durability";
+/// Its value for acknowledging after a sync.
+const DURABILITY_FSYNC: &str = "fsync";
 
 impl MetadataImage {
     pub(super) fn register_broker(
@@ -23,6 +26,7 @@ impl MetadataImage {
     ) -> Result<(), ApplyError> {
         let id = broker.id;
         broker.check()?;
+
         let known = self.brokers.get(&id);
         let directory = known.map(|known| known.directory_id).or(self.unregistered.get(&id).copied());
         if directory.is_some_and(|directory| directory != broker.directory_id) {
@@ -35,6 +39,7 @@ impl MetadataImage {
             undo.brokers.entry(id).or_insert(self.brokers.insert(id, broker));
             return self.update_partitions(undo, |partition| partition.elr.contains(&id), |_, _| {});
         }
+
         undo.brokers.entry(id).or_insert(self.brokers.insert(id, broker));
         undo.unregistered.entry(id).or_insert(self.unregistered.remove(&id));
         let restart =
@@ -62,10 +67,12 @@ impl MetadataImage {
             undo.unregistered.entry(id).or_insert(self.unregistered.insert(id, broker.directory_id));
         }
         undo.brokers.entry(id).or_insert(Some(broker));
+
         // A node that joins under this id later must not inherit the cordon of a drain.
         let cordon = (id, CORDONED_LOG_DIRS.into());
         let previous = self.per_broker_configs.remove(&cordon);
         undo.per_broker_configs.entry(cordon).or_insert(previous);
+
         self.update_partitions(undo, |partition| partition.isr.contains(&id), |_, _| {})
     }
 
@@ -88,10 +95,30 @@ impl MetadataImage {
         if changed.is_empty() {
             return Ok(());
         }
+
+        // Fencing shrinks ISRs. Unfencing can only elect an ELR member.
         let is_affected = |partition: &PartitionAssignment| {
-            (if is_fenced { &partition.isr } else { &partition.elr }).iter().any(|id| changed.contains(id))
+            let members = if is_fenced { &partition.isr } else { &partition.elr };
+            members.iter().any(|id| changed.contains(id))
         };
         self.update_partitions(undo, is_affected, |_, _| {})
+    }
+
+    pub(super) fn elect_leaders(
+        &mut self,
+        partitions: &[(TopicId, PartitionIndex)],
+        is_unclean: bool,
+        undo: &mut UndoLog,
+    ) -> Result<(), ApplyError> {
+        for &(id, index) in partitions {
+            self.update_partition(
+                id,
+                index,
+                undo,
+                |it| if is_unclean { it.elect_unclean() } else { it.elect_preferred() },
+            )?;
+        }
+        Ok(())
     }
 
     pub(super) fn reassign(
@@ -104,6 +131,7 @@ impl MetadataImage {
         let Some(target) = target else {
             return self.try_update_partition(id, index, undo, |_, transition| transition.cancel_reassignment());
         };
+
         check_replicas(target, limits::REPLICAS_PER_PARTITION_MAX)?;
         if !target.iter().all(|id| self.brokers.contains_key(id)) {
             return Err(ApplyError::InvalidReassignment(index, "a target broker is not registered"));
@@ -135,12 +163,17 @@ impl MetadataImage {
         if new == old {
             return Ok(());
         }
+
         let is_affected = |it: &&PartitionAssignment| !it.elr.is_empty() && old.min(new) < it.replication_factor();
         let affected: Vec<_> = topic.partitions.iter().filter(is_affected).map(|partition| partition.index).collect();
-        affected.into_iter().try_for_each(|index| self.update_partition(id, index, undo, |it| it.clear_elr()))
+        for index in affected {
+            self.update_partition(id, index, undo, |it| it.clear_elr())?;
+        }
+        Ok(())
     }
 
-    /// Scans all partitions and changes the selected ones.
+    /// Scans all partitions and changes the selected ones. Even an empty `change` restores their invariants, for example
+    /// by removing a fenced broker from the ISR.
     pub(super) fn update_partitions(
         &mut self,
         undo: &mut UndoLog,
@@ -151,12 +184,14 @@ impl MetadataImage {
         for topic in self.topics.values() {
             selected.extend(topic.partitions.iter().filter(|it| is_selected(it)).map(|it| (topic.id, it.index)));
         }
-        selected.into_iter().try_for_each(|(id, index)| {
+
+        for (id, index) in selected {
             self.try_update_partition(id, index, undo, |topic, transition| {
                 change(topic, transition);
                 Ok(())
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 
     /// Changes one partition, if it exists.
@@ -183,9 +218,11 @@ impl MetadataImage {
     ) -> Result<(), ApplyError> {
         let Some(topic) = self.topics.get(&id) else { return Ok(()) };
         let Some(old) = topic.partition(index) else { return Ok(()) };
+
         let mut transition = Transition::new(old, &self.brokers, self.configured_min_isr(topic), self.offset.0);
         change(topic, &mut transition)?;
         let Some(new) = transition.finish().map_err(|_| ApplyError::EpochExhausted(id, index))? else { return Ok(()) };
+
         let old = Arc::make_mut(self.topics.get_mut(&id).expect("topic exists")).replace_partition(new);
         if !undo.topics.contains_key(&id) {
             undo.partitions.entry(id).or_default().entry(index).or_insert(old);
@@ -194,12 +231,13 @@ impl MetadataImage {
     }
 }
 
+/// Returns the records of `topic` that a broker may have lost, given how its previous process ended.
 fn loss(topic: &TopicImage, previous: PreviousShutdown) -> Loss {
     match previous {
         PreviousShutdown::Clean => Loss::None,
         PreviousShutdown::Crash { is_default_durable } => {
-            let (key, durable) = DURABILITY;
-            let configured = topic.configs.get(key).map(|level| level.trim().eq_ignore_ascii_case(durable));
+            let configured =
+                topic.configs.get(DURABILITY_KEY).map(|level| level.trim().eq_ignore_ascii_case(DURABILITY_FSYNC));
             if configured.unwrap_or(is_default_durable) { Loss::Uncommitted } else { Loss::Unsynced }
         }
         PreviousShutdown::DataLoss => Loss::Unbounded,

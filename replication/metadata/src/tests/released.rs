@@ -23,7 +23,10 @@ fn released_encodings_are_unchanged() {
         })
     };
     let scram = |hash| ScramCredential::new(hash, b"password", b"salt", 4096);
-    let (id, owner, requester, renewers) = ("id".into(), "a".into(), "b".into(), vec!["c".into()]);
+    let id = "id".into();
+    let owner = "a".into();
+    let requester = "b".into();
+    let renewers = vec!["c".into()];
     let token = DelegationToken { id, owner, requester, renewers, issued_ms: 1, expiry_ms: 2, max_ms: 4 };
     let records = [
         ("replicas lost", ReplicasLost { broker_id: BrokerId(2), partitions: vec![(TOPIC, PartitionIndex(0))] }),

@@ -79,7 +79,8 @@ fn brokers_fenced_together_all_stay_eligible() {
 #[test]
 fn records_with_stale_broker_epochs_are_skipped() {
     let mut cluster = cluster(&[1, 2], 1);
-    let (fencing, epoch) = (cluster.fencing(&[2]), cluster.broker(2).epoch);
+    let fencing = cluster.fencing(&[2]);
+    let epoch = cluster.broker(2).epoch;
     cluster.alter_isr(0, &[], &[2]);
     let mut change = cluster.isr_change(0, &[2], &[]);
     cluster.restart(2, PreviousShutdown::Clean);

@@ -39,7 +39,8 @@ impl World {
         let mut cluster = Cluster::new(BROKERS as usize);
         cluster.create("t", &[&[1, 2, 3], &[4, 2], &[5]]);
         cluster.configure(MIN_INSYNC_REPLICAS, "2");
-        let (rng, processes) = (Rng::with_seed(seed), cluster.image.brokers().clone());
+        let rng = Rng::with_seed(seed);
+        let processes = cluster.image.brokers().clone();
         Self { rng, cluster, processes, proposed: Vec::new(), logs: Default::default(), reached: BTreeSet::new() }
     }
 
@@ -55,8 +56,11 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (at, brokers) = (self.rng.usize(..self.logs.len()), self.some_brokers(3));
-        let (state, broker_id, topic_id) = (self.cluster.partitions()[at].clone(), brokers[0], TOPIC);
+        let at = self.rng.usize(..self.logs.len());
+        let brokers = self.some_brokers(3);
+        let state = self.cluster.partitions()[at].clone();
+        let broker_id = brokers[0];
+        let topic_id = TOPIC;
         let partition = state.index;
         let record = match (self.rng.u8(..24), state.leader) {
             (0..2, _) => return self.restart(broker_id),
@@ -84,8 +88,8 @@ impl World {
                 assigned_at: state.assigned_at(broker_id),
             },
             (14, _) => {
-                let (key, value) =
-                    (MIN_INSYNC_REPLICAS.into(), Some(self.rng.u8(..4)).filter(|it| *it > 0).map(|it| it.to_string()));
+                let key = MIN_INSYNC_REPLICAS.into();
+                let value = Some(self.rng.u8(..4)).filter(|it| *it > 0).map(|it| it.to_string());
                 match self.rng.bool() {
                     true => MetadataRecord::TopicConfig { topic_id, key, value },
                     false => MetadataRecord::BrokerConfig { key, value },
@@ -95,7 +99,8 @@ impl World {
                 let Logs { high_watermark, ends, .. } = &mut self.logs[at];
                 ends.extend(brokers.iter().filter(|id| state.replicas.contains(id)).map(|id| (*id, *high_watermark)));
                 let remove = if self.rng.u8(..3) == 0 { self.some_brokers(2) } else { Vec::new() };
-                let (add, partition_epoch) = (self.with_epochs(&brokers), state.partition_epoch);
+                let add = self.with_epochs(&brokers);
+                let partition_epoch = state.partition_epoch;
                 MetadataRecord::AlterIsr {
                     leader,
                     changes: vec![IsrChange { topic_id, partition, partition_epoch, add, remove }],
@@ -124,11 +129,13 @@ impl World {
         if kind == 4 {
             process.directory_id.0[0] += 1;
         }
-        for (logs, state) in self.logs.iter_mut().zip(self.cluster.partitions()).filter(|_| kind >= 2) {
-            logs.ends.remove(&id);
-            let is_last_candidate = state.isr.iter().chain(&state.elr).eq([&id]);
-            if *state.replicas == [id] || (kind == 2 && is_last_candidate) {
-                logs.high_watermark = 0;
+        if kind >= 2 {
+            for (logs, state) in self.logs.iter_mut().zip(self.cluster.partitions()) {
+                logs.ends.remove(&id);
+                let is_last_candidate = state.isr.iter().chain(&state.elr).eq([&id]);
+                if *state.replicas == [id] || (kind == 2 && is_last_candidate) {
+                    logs.high_watermark = 0;
+                }
             }
         }
         let record = process.registration(previous);
@@ -178,7 +185,8 @@ impl World {
     }
 
     fn check_rollback(&mut self, record: &MetadataRecord) {
-        let (mut rejected, mut unchanged) = (self.cluster.clone(), self.cluster.clone());
+        let mut rejected = self.cluster.clone();
+        let mut unchanged = self.cluster.clone();
         let remove = MetadataRecord::RemoveTopic { topic_id: if self.rng.bool() { TOPIC } else { topic_id(0) } };
         assert!(rejected.try_apply(&[record.clone(), remove.clone(), remove]).is_err());
         unchanged.apply(&[]);
@@ -186,7 +194,8 @@ impl World {
     }
 
     fn check_partition(&mut self, at: usize, old: &PartitionAssignment, record: &MetadataRecord) {
-        let (image, logs) = (&self.cluster.image, &mut self.logs[at]);
+        let image = &self.cluster.image;
+        let logs = &mut self.logs[at];
         let topic = image.topic_by_id(TOPIC).unwrap();
         let new = &topic.partitions()[at];
         let context = || alloc::format!("{record:?} turned {old:?} into {new:?}");

@@ -34,7 +34,8 @@ fn work_per_fail_over_does_not_grow_with_the_cluster() {
         [3, 10, 30, 100].map(|brokers| (brokers, LEADERS_PER_BROKER)).into_iter().chain([(3, 3333)])
     {
         let mut cluster = Cluster::with_racks(&vec!["rack"; brokers], 4);
-        let (count, replicas) = (brokers * leaders, leaders * FACTOR);
+        let count = brokers * leaders;
+        let replicas = leaders * FACTOR;
         let placement = Placement::new(&cluster.image);
         let place =
             |at: usize| PartitionAssignment::new(PartitionIndex(at as i32), &placement.place(TOPIC, at, FACTOR));
@@ -61,7 +62,8 @@ fn work_per_fail_over_does_not_grow_with_the_cluster() {
             leaders.min(limits::PARTITION_CHANGES_PER_ENTRY_MAX)
         );
 
-        let (leader, follower) = (cluster.partitions()[0].leader.unwrap(), cluster.partitions()[0].replicas[2]);
+        let leader = cluster.partitions()[0].leader.unwrap();
+        let follower = cluster.partitions()[0].replicas[2];
         let changes = vec![cluster.isr_change(0, &[], &[follower.0])];
         assert_eq!(measure(&mut cluster, "shrink one ISR", &[MetadataRecord::AlterIsr { leader, changes }]).1, 1);
         println!("  {:<16}{:>8} bytes", "snapshot", snapshot::to_bytes(&cluster.image).len());

@@ -50,7 +50,8 @@ impl Node {
             may_campaign: true,
         };
         let quorum = Quorum::open(config, recovered).expect("a crash leaves a valid log");
-        let (clock, clock_step) = (Duration::from_micros(seed >> 20), timer::TICK);
+        let clock = Duration::from_micros(seed >> 20);
+        let clock_step = timer::TICK;
         Self {
             quorum,
             image,
@@ -113,7 +114,8 @@ impl Cluster {
     pub(super) fn new(seed: u64, voters: usize, size: usize) -> Self {
         let mut rng = Rng::with_seed(seed);
         let start = |index| {
-            let membership = Membership::from_voters((0..voters).filter(|_| index < voters).map(id)).to_bytes();
+            let known_voters = if index < voters { voters } else { 0 };
+            let membership = Membership::from_voters((0..known_voters).map(id)).to_bytes();
             Node::start(index, rng.u64(..), Disk { membership, ..Disk::default() })
         };
         Self {
@@ -170,7 +172,8 @@ impl Cluster {
     pub(super) fn partition(&mut self, side: &[usize]) {
         for other in (0..self.nodes.len()).filter(|other| !side.contains(other)) {
             for &index in side {
-                (self.links[index][other].loss, self.links[other][index].loss) = (100, 100);
+                self.links[index][other].loss = 100;
+                self.links[other][index].loss = 100;
             }
         }
     }
@@ -260,7 +263,8 @@ impl Cluster {
 
     fn apply(&mut self, index: usize) {
         let Node { quorum, image, waiting, .. } = &mut self.nodes[index];
-        let (unchecked, before) = (self.corruption > 0, image.offset());
+        let unchecked = self.corruption > 0;
+        let before = image.offset();
         if let Some(received) = quorum.take_image() {
             assert!(unchecked || received == self.history[&received.offset()].image, "snapshots disagree");
             *image = received;
@@ -284,7 +288,8 @@ impl Cluster {
             self.counts.abandoned += 1;
         }
         if quorum.snapshot_requested() {
-            let (membership, data) = (quorum.membership().clone(), snapshot::to_bytes(image).into());
+            let membership = quorum.membership().clone();
+            let data = snapshot::to_bytes(image).into();
             quorum.provide_snapshot(Snapshot { meta: meta(image), membership, data });
         }
     }

@@ -34,7 +34,9 @@ fn encode(msg_type: MessageType, term: u64, edit: impl FnOnce(&mut eraftpb::Mess
 /// Encodes an append of committed entries of term 1 after offset `index`.
 fn append(index: u64, payloads: &[Vec<u8>]) -> Vec<u8> {
     encode(MessageType::MsgAppend, 1, |raft| {
-        (raft.index, raft.log_term, raft.commit) = (index, index.min(1), index + payloads.len() as u64);
+        raft.index = index;
+        raft.log_term = index.min(1);
+        raft.commit = index + payloads.len() as u64;
         raft.entries = payloads.iter().map(|payload| raft_entry(0, 1, payload.clone().into())).collect();
     })
 }
@@ -294,7 +296,8 @@ fn full_log_rejects_appends_until_compacted() {
 
 #[test]
 fn stalled_disk_and_transport_use_bounded_memory() {
-    let (mut quorum, heartbeat) = (follower().quorum, encode(MessageType::MsgHeartbeat, 1, |_| ()));
+    let mut quorum = follower().quorum;
+    let heartbeat = encode(MessageType::MsgHeartbeat, 1, |_| ());
     (0..=UNPERSISTED_STEPS_MAX).for_each(|_| quorum.handle_message(&heartbeat).unwrap());
     assert_eq!(quorum.handle_message(&heartbeat), Err(MessageError::Overloaded));
     run_until_idle(&mut quorum, &mut Disk::default(), &mut MetadataImage::default());

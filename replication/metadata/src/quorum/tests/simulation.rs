@@ -26,8 +26,12 @@ fn run_with_faults(seed: u64, corruption: u32) -> Cluster {
     let action_range = rng.u32(70..200);
     for _ in 0..800 {
         cluster.run(1);
-        let (any, other) = (rng.usize(..size), rng.usize(..size));
-        let leader = cluster.leader().filter(|_| rng.u32(..8) > 0).unwrap_or(other);
+        let any = rng.usize(..size);
+        let other = rng.usize(..size);
+        let leader = match cluster.leader() {
+            Some(leader) if rng.u32(..8) > 0 => leader,
+            _ => other,
+        };
         let victim = if rng.u32(..3) == 0 { leader } else { any };
         match rng.u32(..action_range) {
             0..16 => (0..rng.u32(1..3)).for_each(|_| _ = cluster.propose(leader)),
@@ -42,7 +46,8 @@ fn run_with_faults(seed: u64, corruption: u32) -> Cluster {
             }
             26..31 => cluster.nodes[victim].compact(rng.bool()),
             31..37 => {
-                let (loss, delay_steps) = (rng.choice([0, 10, 40, 100]).unwrap(), rng.choice([1, 4, 50]).unwrap());
+                let loss = rng.choice([0, 10, 40, 100]).unwrap();
+                let delay_steps = rng.choice([1, 4, 50]).unwrap();
                 cluster.links[victim][other] = Link { loss, duplication: rng.u32(..30), delay_steps, latency_steps: 0 };
             }
             37..43 => cluster.nodes[victim].disk_stall = rng.u32(30..100),
