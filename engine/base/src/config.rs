@@ -5,40 +5,54 @@
 //!
 //! Names are unique within a table, and every default is valid. Keys can be set in any order;
 //! [`BrokerConfig::validate`] checks cross-key constraints afterwards.
+//!
+//! # Direction of imports
+//!
+//! Each module imports only from the rows below its own:
+//!
+//! | Modules | Contents |
+//! |---|---|
+//! | `description` | DescribeConfigs entries of all resource types |
+//! | `overrides` | Applies the overrides of a topic or group, within the broker's bounds |
+//! | `broker` | [`BrokerConfig`]: static and dynamic values, and the defaults of topics and groups |
+//! | `groups` | The settings of the group coordinator |
+//! | `topic`, `group`, `client_metrics` | The keys and effective values of one resource |
+//! | `key`, `memory`, `loggers` | Key definitions and value parsing; the memory budget; log levels |
+//! | `error` | Errors, with suggestions from `nearest` |
 
 mod broker;
+mod client_metrics;
 mod description;
-mod dynamic;
 mod error;
+mod group;
 mod groups;
-mod ignored;
 mod key;
 mod loggers;
 mod memory;
 mod nearest;
-mod resource;
+mod overrides;
 mod topic;
-mod undocumented;
 
 pub use broker::{
     AuthorizerConfig, BROKER_KEYS, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds, Endpoint,
     JAAS_FILE_KEY, JournalConfig, Listeners, NamedEndpoint, OAuthConfig, ReplicationConfig, SaslConfig, SaslListener,
     ScrubConfig, Secret, SecurityProtocol, SegmentReads, ShareConfig, TlsRole, TlsSettings, TransactionsConfig,
+    broker_list_default, is_ignored, is_tls_store_key, tolerates_unknown,
 };
-pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
-pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
+pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
+pub use description::{
+    ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,
+    describe_topic,
+};
 pub use error::{ConfigError, ConfigErrorKind, Hint};
+pub use group::{GroupConfig, MembershipConfig, ShareOffsetReset, group_list_default, is_ignored_for_groups};
 pub use groups::{ConsumerAssignor, GroupsConfig};
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
 pub use loggers::{LOG_LEVELS, LOGGERS, Loggers};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
-pub use resource::{
-    ClientMetricsConfig, GroupConfig, MatchField, MembershipConfig, ShareOffsetReset, check_group,
-    client_metrics_list_default, describe_client_metrics, describe_group, group_list_default, is_ignored_for_groups,
-};
+pub use overrides::check_group;
 pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, ThrottledReplicas, TopicBounds, TopicConfig};
-pub use undocumented::tolerates_unknown;
 
 #[cfg(test)]
 mod tests;

@@ -39,18 +39,21 @@ impl Ids {
     }
 
     /// Allocates an operation id for the allocator's owner.
+    #[inline]
     pub fn op(&mut self) -> OpId {
         self.ops += 1;
         OpId::new(self.shard, self.ops, self.owner)
     }
 
     /// Allocates an operation id for a task of the log store.
+    #[inline]
     pub fn op_for(&mut self, task: StorageTask) -> OpId {
         self.ops += 1;
         OpId::new(self.shard, self.ops, OpOwner::Storage(task))
     }
 
     /// Allocates a file id.
+    #[inline]
     pub fn file(&mut self) -> FileId {
         self.files += 1;
         FileId(self.files)
@@ -60,7 +63,8 @@ impl Ids {
 /// Generates a random id and advances `state`, the seed of the next id.
 pub fn random_topic_id(state: &mut u64) -> TopicId {
     let mut rng = SplitMix64::seed_from_u64(*state);
-    let (high, low) = (rng.next_u64(), rng.next_u64());
+    let high = rng.next_u64();
+    let low = rng.next_u64();
     // Skip the two outputs: SplitMix64 is a counter with this step, and does not expose its state.
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(2));
     TopicId((u128::from(high) << 64 | u128::from(low)).to_be_bytes())

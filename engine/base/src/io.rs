@@ -38,16 +38,19 @@ pub struct OpId(pub u64);
 
 impl OpId {
     /// Packs the shard (16 bits), a wrapping sequence number (44 bits) and the owner (4 bits).
+    #[inline]
     pub fn new(shard: ShardId, sequence: u64, owner: OpOwner) -> Self {
         Self(u64::from(shard.0) << 48 | (sequence & ((1 << 44) - 1)) << 4 | owner.tag())
     }
 
     /// Returns the component that handles the completion.
+    #[inline]
     pub fn owner(self) -> OpOwner {
         OpOwner::BY_TAG[(self.0 & 0xf) as usize]
     }
 
     /// Returns the shard that started the operation.
+    #[inline]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
@@ -56,27 +59,39 @@ impl OpId {
 /// The component of a shard that started an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpOwner {
+    /// A task of the log store.
     Storage(StorageTask),
+    /// The metadata log.
     Metadata,
+    /// The superblock or, in the control plane, a marker file in the data directory.
     Superblock,
 }
 
 /// The task of the log store that started an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageTask {
+    /// Journal commits, and the preparation of journal files.
     Journal,
+    /// Writing the tail cache to segments, and checkpoints.
     WriteBack,
+    /// Reads from segment files.
     Read,
+    /// Log compaction.
     Compaction,
+    /// Rebuilding the index files of a segment.
     IndexRepair,
+    /// Deleting the files of segments and partitions.
     Removal,
+    /// Removing the end of a log.
     Truncation,
+    /// Background verification of stored data.
     Scrub,
     /// Closing files; the result is ignored.
     Close,
 }
 
 impl OpOwner {
+    /// The inverse of [`Self::tag`].
     pub(crate) const BY_TAG: [Self; 11] = [
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::WriteBack),
@@ -91,6 +106,8 @@ impl OpOwner {
         Self::Superblock,
     ];
 
+    /// Returns the 4-bit number that represents the owner in an id.
+    #[inline]
     pub(crate) const fn tag(self) -> u64 {
         match self {
             Self::Metadata => 9,
@@ -109,6 +126,7 @@ pub struct FileId(pub u64);
 
 impl FileId {
     /// Returns the shard that owns the file.
+    #[inline]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
@@ -302,6 +320,7 @@ pub enum Event<M> {
 
 impl<M> Event<M> {
     /// Converts the message that the event carries, if any.
+    #[inline]
     pub fn map_message<N>(self, convert: impl FnOnce(M) -> N) -> Event<N> {
         match self {
             Self::Message { from, message } => Event::Message { from, message: convert(message) },
@@ -339,18 +358,21 @@ impl<M> Default for Outbox<M> {
 
 impl<M> Outbox<M> {
     /// Sends a message to another state machine of the node.
+    #[inline]
     pub fn send(&mut self, to: ShardId, message: impl Into<M>, actions: &mut Vec<Action>) {
         self.0.push_back(message.into());
         actions.push(Action::Send { to });
     }
 
     /// Moves a connection to another shard, which receives `state` with it.
+    #[inline]
     pub fn move_connection(&mut self, connection: ConnectionId, to: ShardId, state: M, actions: &mut Vec<Action>) {
         self.0.push_back(state);
         actions.push(Action::Move { connection, to });
     }
 
     /// Removes the payload of the oldest action.
+    #[inline]
     pub fn pop(&mut self) -> Option<M> {
         self.0.pop_front()
     }
@@ -459,6 +481,7 @@ pub enum Piece {
 }
 
 impl From<Bytes> for Piece {
+    #[inline]
     fn from(bytes: Bytes) -> Self {
         Self::Memory(bytes)
     }
@@ -466,6 +489,7 @@ impl From<Bytes> for Piece {
 
 impl Piece {
     /// Returns the memory held, in bytes.
+    #[inline]
     pub fn memory(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -494,16 +518,19 @@ impl SharedFile {
     }
 
     /// Returns the id with which its shard reads it.
+    #[inline]
     pub fn id(&self) -> FileId {
         self.0.id
     }
 
     /// Returns the path at which it was opened.
+    #[inline]
     pub fn path(&self) -> &str {
         &self.0.path
     }
 
     /// Returns the result of the [`Step::Share`].
+    #[inline]
     pub fn lease(&self) -> &[u8] {
         &self.0.lease
     }
@@ -514,12 +541,14 @@ impl SharedFile {
     }
 
     /// Returns whether [`Self::set_failed`] was called.
+    #[inline]
     pub fn has_failed(&self) -> bool {
         self.0.has_failed.load(Ordering::Relaxed)
     }
 }
 
 impl PartialEq for SharedFile {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.id() == other.id()
     }
@@ -735,6 +764,7 @@ pub const ENOSPC: i32 = 28;
 pub const EDQUOT: i32 = 122;
 
 /// Returns whether the error is transient: out of disk space, file descriptors or memory.
+#[inline]
 pub fn is_transient(error: &IoError) -> bool {
     const OUT_OF_MEMORY: i32 = 12;
     const TOO_MANY_FILES: [i32; 2] = [23, 24];
@@ -749,6 +779,7 @@ pub fn is_data_error(error: &IoError) -> bool {
 }
 
 /// Returns whether the device is full or the disk quota is exceeded.
+#[inline]
 pub fn is_full(error: &IoError) -> bool {
     [ENOSPC, EDQUOT].contains(&error.errno)
 }

@@ -68,6 +68,7 @@ impl PartitionCounts {
     }
 
     /// Records a segment read of `len` bytes, or a failed one if `None`.
+    #[inline]
     pub fn record_fetch(&mut self, len: Option<usize>) {
         self.failed_fetch_requests += u64::from(len.is_none());
         self.bytes_out += len.unwrap_or(0) as u64;

@@ -15,8 +15,10 @@ use crate::limits;
 /// An error from [`Pattern::new`].
 #[derive(Debug, Error)]
 pub enum PatternError {
+    /// The pattern is longer than [`limits::PATTERN_BYTES_MAX`].
     #[error("pattern exceeds {} bytes", limits::PATTERN_BYTES_MAX)]
     TooLong,
+    /// The pattern has a syntax error or an unsupported construct, or is too large once compiled.
     #[error("{0}")]
     Invalid(regex::Error),
 }
@@ -26,17 +28,25 @@ pub enum PatternError {
 pub struct Pattern(Regex);
 
 impl Pattern {
+    /// Compiles a pattern in Java's syntax.
+    ///
+    /// # Errors
+    /// If the pattern is too large, invalid or unsupported.
     pub fn new(pattern: &str) -> Result<Self, PatternError> {
         if pattern.len() > limits::PATTERN_BYTES_MAX {
             return Err(PatternError::TooLong);
         }
+
         let pattern = &unquote(pattern);
         let build = |pattern: &str| {
             let mut builder = RegexBuilder::new(pattern);
             builder.unicode(false).size_limit(limits::PATTERN_COMPILED_BYTES_MAX).build()
         };
+
         // Compile it alone first: the wrapping group could balance unmatched parentheses.
-        build(pattern).and_then(|_| build(&format!(r"\A(?:{pattern})\z"))).map(Self).map_err(PatternError::Invalid)
+        build(pattern).map_err(PatternError::Invalid)?;
+        let anchored = build(&format!(r"\A(?:{pattern})\z")).map_err(PatternError::Invalid)?;
+        Ok(Self(anchored))
     }
 
     /// Returns `true` if all of `text` matches.
@@ -48,22 +58,22 @@ impl Pattern {
 /// Escapes the literals in `\Q...\E`, which Java's `Pattern.quote` produces, and the hyphen in `[\w-.]`, which Java and
 /// RE2 take literally.
 fn unquote(pattern: &str) -> String {
-    let (mut result, mut chars) = (String::new(), pattern.chars());
+    let mut result = String::new();
+    let mut chars = pattern.chars();
     while let Some(char) = chars.next() {
-        match chars.as_str().strip_prefix('Q').filter(|_| char == '\\') {
-            Some(quoted) => {
-                let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
-                result.push_str(&regex::escape(literal));
-                chars = rest.chars();
+        if char != '\\' {
+            result.push(char);
+        } else if let Some(quoted) = chars.as_str().strip_prefix('Q') {
+            let (literal, rest) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+            result.push_str(&regex::escape(literal));
+            chars = rest.chars();
+        } else {
+            let escaped = chars.next();
+            result.push(char);
+            result.extend(escaped);
+            if escaped.is_some_and(|class| "dDsSwW".contains(class)) && chars.as_str().starts_with('-') {
+                result.push('\\');
             }
-            None if char == '\\' => {
-                let escaped = chars.next();
-                result.extend([char].into_iter().chain(escaped));
-                if escaped.is_some_and(|class| "dDsSwW".contains(class)) && chars.as_str().starts_with('-') {
-                    result.push('\\');
-                }
-            }
-            None => result.push(char),
         }
     }
     result

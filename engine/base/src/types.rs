@@ -41,16 +41,19 @@ impl ShardTopology {
     }
 
     /// Whether the local shard hosts the metadata log.
+    #[inline]
     pub fn is_metadata_shard(self) -> bool {
         self.shard_id == METADATA_SHARD
     }
 
     /// Returns the mesh endpoint of the control plane, which exists only in cluster mode.
+    #[inline]
     pub fn control_id(self) -> ShardId {
         ShardId(self.shard_count as u16)
     }
 
     /// Returns the other shards of the node.
+    #[inline]
     pub fn others(self) -> impl Iterator<Item = ShardId> {
         (0..self.shard_count as u16).map(ShardId).filter(move |shard| *shard != self.shard_id)
     }
@@ -59,6 +62,7 @@ impl ShardTopology {
     ///
     /// Partitions are assigned round-robin, starting at a hash of the topic id. The on-disk layout depends on this
     /// function, so it must not change.
+    #[inline]
     pub fn owner(self, topic: TopicId, partition: i32) -> ShardId {
         if self.shard_count == 1 {
             return METADATA_SHARD;
@@ -72,11 +76,13 @@ impl ShardTopology {
     }
 
     /// Whether the local shard owns a partition.
+    #[inline]
     pub fn owns(self, topic: TopicId, partition: i32) -> bool {
         self.owner(topic, partition) == self.shard_id
     }
 
     /// Whether the local shard serves a connection.
+    #[inline]
     pub fn owns_connection(self, connection: ConnectionId) -> bool {
         connection.shard() == self.shard_id
     }
@@ -177,6 +183,7 @@ pub struct ConnectionId(pub u64);
 
 impl ConnectionId {
     /// Returns the shard that serves the connection.
+    #[inline]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
@@ -261,6 +268,7 @@ impl Session {
 /// Identifies an in-flight request within the node. Ordered by connection, then by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
+    /// The connection on which it arrived.
     pub connection: ConnectionId,
     /// Zero-based sequence number on the connection.
     pub number: u64,
@@ -274,8 +282,11 @@ pub type IdMap<K, V> = hashbrown::HashMap<K, V, BuildHasherDefault<IdHasher>>;
 pub struct IdHasher(u64);
 
 impl Hasher for IdHasher {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
     }
 
     #[inline]

@@ -2,7 +2,9 @@
 
 mod authorizer;
 mod cluster;
+mod dynamic;
 mod groups;
+mod ignored;
 mod keys;
 mod listeners;
 mod log_dirs;
@@ -12,6 +14,7 @@ mod share;
 mod timeouts;
 mod tls;
 mod transactions;
+mod undocumented;
 mod values;
 
 use alloc::borrow::ToOwned;
@@ -26,7 +29,10 @@ use core::net::IpAddr;
 use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
-pub use cluster::{ClusterConfig, ReplicationConfig, Secret};
+pub use cluster::{ClusterConfig, Secret};
+use dynamic::Dynamic;
+pub(super) use dynamic::{Values, is_dynamic};
+pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
 pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
@@ -36,22 +42,22 @@ use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, OAuthConfig, SaslConfig, SaslListener};
 use share::SHARE_KEYS;
 pub use share::ShareConfig;
-use timeouts::TIMEOUT_KEYS;
+use timeouts::{TIMEOUT_KEYS, TimeoutKeys};
 use tls::TLS_KEYS;
 pub(super) use tls::is_reloadable;
 pub use tls::{TlsRole, TlsSettings};
 use transactions::TRANSACTION_KEYS;
 pub use transactions::TransactionsConfig;
+pub(super) use undocumented::is_broker_key;
+pub use undocumented::tolerates_unknown;
 
-use super::dynamic::{Dynamic, Values};
 use super::error::{ConfigError, ConfigErrorKind, Hint};
+use super::group::GroupConfig;
 use super::groups::GroupsConfig;
 use super::key::{ConfigKey, Effect, Value, find, set_defaults};
 use super::loggers::Loggers;
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
-use super::resource::GroupConfig;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
-use super::{ignored, undocumented};
 use crate::limits;
 use crate::types::{Micros, SHARDS_MAX};
 
@@ -92,11 +98,42 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
+}
+
+/// Replication and fail-over settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationConfig {
+    /// `broker.rack`.
+    pub rack: Option<String>,
+    /// `broker.heartbeat.interval.ms`. See [`Self::heartbeat_interval`] for the value in effect.
+    pub heartbeat_interval_ms: u64,
+    /// `broker.session.timeout.ms`. See [`Self::session_timeout`] for the value in effect.
+    pub session_timeout_ms: u64,
+    timeouts: TimeoutKeys,
+    /// `replica.lag.time.max.ms`.
+    pub replica_lag_time_max_ms: u64,
+    /// `controlled.shutdown.enable`.
+    pub controlled_shutdown: bool,
+    /// `auto.leader.rebalance.enable`.
+    pub auto_leader_rebalance: bool,
+    /// `leader.imbalance.check.interval.seconds`, in milliseconds.
+    pub leader_imbalance_check_ms: u64,
+    /// `unclean.leader.election.enable`: the default for topics without an override.
+    pub unclean_election_default: bool,
+    /// `offsets.topic.replication.factor`: the replica count that internal topics grow to.
+    pub internal_replication_factor: usize,
+    /// Whether `replica.selector.class` directs consumers to a replica in their rack (KIP-392).
+    pub is_rack_aware_selector: bool,
+    /// `leader.replication.throttled.rate`, in bytes per second for the whole node.
+    pub leader_throttle: Option<u64>,
+    /// `follower.replication.throttled.rate`, in bytes per second for the whole node.
+    pub follower_throttle: Option<u64>,
 }
 
 /// Journal sizing. File sizes are fixed when the data directory is created.
@@ -331,6 +368,7 @@ impl Default for BrokerConfig {
             dynamic: Dynamic::default(),
             unused: BTreeSet::new(),
         };
+
         set_defaults(BROKER_KEYS, &mut config);
         set_defaults(AUTHORIZER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
@@ -340,6 +378,13 @@ impl Default for BrokerConfig {
         set_defaults(SHARE_KEYS, &mut config);
         config.derive();
         config
+    }
+}
+
+impl Default for TopicConfig {
+    /// Returns the configuration of a topic without overrides on a broker with the default configuration.
+    fn default() -> Self {
+        BrokerConfig::default().topic_defaults
     }
 }
 
@@ -357,6 +402,7 @@ impl BrokerConfig {
             }
             return Ok(());
         }
+
         let Some(row) = row(name) else {
             if !undocumented::is_accepted(name) {
                 return Err(unknown(name));
@@ -364,6 +410,7 @@ impl BrokerConfig {
             self.unused.insert(name.to_owned());
             return Ok(());
         };
+
         self.explicit.insert(row.name, row.parse(text)?);
         if has_no_effect(row) {
             self.unused.insert(name.to_owned());
@@ -392,6 +439,7 @@ impl BrokerConfig {
             let message = "0 would delete all records immediately; use -1 for unlimited retention";
             return Err(ConfigError::new("log.retention.ms", message));
         }
+
         for (key, step) in [
             ("corelog.journal.file.bytes", self.journal.file_bytes),
             ("corelog.metadata.journal.file.bytes", self.journal.metadata_file_bytes),
@@ -400,11 +448,13 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, format!("{step} is not a multiple of {JOURNAL_FILE_BYTES_STEP}")));
             }
         }
+
         groups::check_defaults(&self.groups.defaults)?;
         if self.cleaner.offset_map_bytes <= OFFSET_MAP_BYTES_MIN {
             let message = "must be greater than 1 MiB";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
         }
+
         let ConnectionBounds { total_max, rate_max, .. } = self.connections;
         for (key, max) in [("max.connections", total_max), ("max.connection.creation.rate", rate_max)] {
             if max == 0 {
@@ -415,15 +465,17 @@ impl BrokerConfig {
             let message = "can be 0 only if max.connections.per.ip.overrides is set";
             return Err(ConfigError::new("max.connections.per.ip", message));
         }
+
         if self.is_set("inter.broker.listener.name") && self.is_set("security.inter.broker.protocol") {
             let message = "conflicts with security.inter.broker.protocol; set only one of them";
             return Err(ConfigError::new("inter.broker.listener.name", message));
         }
+
         // A dedicated controller serves no clients.
-        match self.has_role("broker") {
-            true => self.listeners.check(&self.inter_broker_name()),
-            false => Ok(()),
+        if self.has_role("broker") {
+            self.listeners.check(&self.inter_broker_name())?;
         }
+        Ok(())
     }
 
     fn inter_broker_name(&self) -> String {
@@ -449,6 +501,7 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, format!("invalid file size {bytes} in the superblock")));
             }
         }
+
         self.journal.file_bytes = file_bytes;
         self.journal.metadata_file_bytes = metadata_file_bytes;
         self.derive();
@@ -461,7 +514,10 @@ impl BrokerConfig {
         if self.memory.total >= needed {
             return Ok(());
         }
-        let (available, per_shard, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
+
+        let available = self.memory.total >> 20;
+        let per_shard = MEMORY_BYTES_MIN >> 20;
+        let needed = needed >> 20;
         let message = format!(
             "{available} MiB are not enough for {shards} shards at {per_shard} MiB each; raise --memory to \
              {needed} MiB or lower --cores"
@@ -511,10 +567,10 @@ impl BrokerConfig {
     /// Like [`Self::explicit`], but treats `node.id` and `broker.id` as aliases.
     pub(super) fn static_value(&self, name: &str) -> Option<String> {
         let is_id = |name: &str| matches!(name, "node.id" | "broker.id");
-        match is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
-            true => Some(self.node_id.to_string()),
-            false => self.explicit(name),
+        if is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
+            return Some(self.node_id.to_string());
         }
+        self.explicit(name)
     }
 
     /// Returns the highest-precedence value set for a key, not counting its default.
@@ -544,15 +600,20 @@ impl BrokerConfig {
         }
     }
 
+    /// Returns the value that a topic inherits for a key: that of the first synonym that is set, or else the default.
+    pub(super) fn topic_default(&self, row: &ConfigKey<TopicConfig>) -> Option<String> {
+        for synonym in row.synonyms {
+            if let Some(value) = self.effective_value(synonym.name) {
+                return Some(row.kind.normalize(&value.scaled(synonym.factor)).to_string());
+            }
+        }
+        row.default.map(ToString::to_string)
+    }
+
     /// Recomputes the topic defaults that have `name` as a synonym.
     fn set_topic_default(&mut self, name: &str) -> Result<(), ConfigError> {
         for row in TOPIC_KEYS.iter().filter(|row| row.synonyms.iter().any(|synonym| synonym.name == name)) {
-            let set = |synonym: &super::Synonym| {
-                Some(row.kind.normalize(&self.effective_value(synonym.name)?.scaled(synonym.factor)).to_string())
-            };
-            let Some(text) = row.synonyms.iter().find_map(set).or_else(|| row.default.map(ToString::to_string)) else {
-                continue;
-            };
+            let Some(text) = self.topic_default(row) else { continue };
             // The topic key's range may differ from the broker key's.
             let value = row.parse(&text).map_err(|error| ConfigError::new(name, error.kind))?;
             self.topic_defaults.apply(row, &value).map_err(|error| ConfigError::new(name, error.kind))?;
@@ -562,14 +623,18 @@ impl BrokerConfig {
 
     /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
-        [self.replication.leader_throttle, self.replication.follower_throttle] =
-            ["leader.replication.throttled.rate", "follower.replication.throttled.rate"]
-                .map(|key| self.effective_value(key).map(Value::unsigned));
+        self.replication.leader_throttle =
+            self.effective_value("leader.replication.throttled.rate").map(Value::unsigned);
+        self.replication.follower_throttle =
+            self.effective_value("follower.replication.throttled.rate").map(Value::unsigned);
+
         let files =
             (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
-        self.groups.defaults = GroupConfig::new(self);
+
+        self.groups.defaults = GroupConfig::from_synonyms(|name| self.effective_value(name));
+
         let memory_limit = (self.memory.total / limits::REQUEST_MEMORY_DIVISOR).min(limits::BATCH_BYTES_MAX as u64);
         self.request_bytes_max = self.socket_request_bytes_max.min(memory_limit as usize);
         self.topic_defaults.bounds = TopicBounds {
@@ -623,6 +688,7 @@ fn with_broker_key(error: ConfigError) -> ConfigError {
     ConfigError::new(key, error.kind)
 }
 
+/// Returns the error for an unknown broker key, with the most useful hint.
 fn unknown(name: &str) -> ConfigError {
     if let Some(key) = undocumented::replacement(name) {
         return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", Hint::Similar(key)));

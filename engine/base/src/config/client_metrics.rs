@@ -2,11 +2,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{split_list, unknown};
-use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Effect, Kind};
+use super::error::{ConfigError, ConfigErrorKind};
+use super::key::{ConfigKey, Effect, Kind, find, set_defaults, unknown};
 use crate::limits::CLIENT_METRICS_MATCHES_MAX;
 use crate::pattern::Pattern;
 
@@ -96,9 +96,20 @@ impl MatchField {
     }
 }
 
+/// Returns the default of a list-valued client metrics key, or `None` for other keys.
+#[must_use]
+pub fn client_metrics_list_default(name: &str) -> Option<&'static str> {
+    find(CLIENT_METRICS_KEYS, name)?.list_default()
+}
+
+/// Splits a comma-separated list into trimmed, non-empty elements.
+fn split_list(text: &str) -> impl Iterator<Item = String> {
+    text.split(',').map(|word| word.trim().to_string()).filter(|word| !word.is_empty())
+}
+
 fn parse_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
-    let mut parts = text.split('=');
-    let (Some(name), Some(pattern), None) = (parts.next(), parts.next(), parts.next()) else {
+    let parts: Vec<&str> = text.splitn(3, '=').collect();
+    let [name, pattern] = parts[..] else {
         return Err(format!("Illegal client matching pattern: \"{text}\" is not SELECTOR=PATTERN").into());
     };
     let field = MatchField::parse(name.trim())
@@ -112,12 +123,11 @@ impl ClientMetricsConfig {
     /// Parses a subscription. Fails on the first invalid key.
     pub fn parse(configs: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let mut config = Self { metrics: Vec::new(), interval_ms: 0, matches: Vec::new() };
-        super::super::key::set_defaults(CLIENT_METRICS_KEYS, &mut config);
+        set_defaults(CLIENT_METRICS_KEYS, &mut config);
         for (name, text) in configs {
-            let row = CLIENT_METRICS_KEYS
-                .iter()
-                .find(|row| row.name == name)
-                .ok_or_else(|| unknown(name, CLIENT_METRICS_KEYS, "client metrics"))?;
+            let Some(row) = find(CLIENT_METRICS_KEYS, name) else {
+                return Err(unknown(name, CLIENT_METRICS_KEYS, "client metrics"));
+            };
             let value = row.parse(text)?;
             if let Effect::Field(set) = &row.effect {
                 set(&mut config, &value).map_err(|kind| ConfigError::new(name, kind))?;
@@ -136,7 +146,6 @@ impl ClientMetricsConfig {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString;
     use alloc::vec;
 
     use super::*;

@@ -12,11 +12,13 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_wire::api::describe_configs::{
-    DEFAULT_SOURCE, DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, TOPIC_SOURCE,
+    CLIENT_METRICS_SOURCE, DEFAULT_SOURCE, DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, GROUP_SOURCE,
+    STATIC_BROKER_SOURCE, TOPIC_SOURCE,
 };
 
-use super::broker::{BrokerConfig, ListenerKey, is_reloadable, row, rows};
-use super::dynamic::{Values, is_dynamic};
+use super::broker::{BrokerConfig, ListenerKey, Values, is_dynamic, is_reloadable, row, rows};
+use super::client_metrics::CLIENT_METRICS_KEYS;
+use super::group::GROUP_KEYS;
 use super::key::{ConfigKey, Effect, Kind, Value};
 use super::topic::{TOPIC_KEYS, TopicConfig};
 
@@ -72,21 +74,23 @@ pub fn describe_topic(
     is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
     let (_, ignored) = broker.topic_defaults.with_stored(overrides);
-    let valid_override = |name: &str| overrides.get(name).filter(|_| !ignored.iter().any(|error| error.key == name));
     let describe = |row: &'static ConfigKey<TopicConfig>| {
         let mut synonyms = Vec::new();
-        if let Some(text) = valid_override(row.name) {
+        let is_valid = !ignored.iter().any(|error| error.key == row.name);
+        if is_valid && let Some(text) = overrides.get(row.name) {
             let value = row.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
             synonyms.push(ConfigSynonym { name: row.name.into(), value: Some(value), source: TOPIC_SOURCE });
         }
         let own_value = synonyms.first().and_then(|synonym| synonym.value.clone());
+
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
         if let Some(first) = names.first() {
             synonyms.extend(broker_synonyms(broker, &names, first));
         }
+
         ConfigDescription {
             name: row.name.into(),
-            value: own_value.or_else(|| topic_default(broker, row)),
+            value: own_value.or_else(|| broker.topic_default(row)),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
@@ -98,8 +102,26 @@ pub fn describe_topic(
     TOPIC_KEYS.iter().filter(|row| is_requested(row.name)).map(describe).collect()
 }
 
+/// Describes the requested keys of a group with the given overrides.
+pub fn describe_group(
+    broker: &BrokerConfig,
+    overrides: &BTreeMap<String, String>,
+    is_requested: impl Fn(&str) -> bool,
+) -> Vec<ConfigDescription> {
+    describe_resource(broker, GROUP_KEYS, overrides, GROUP_SOURCE, is_requested)
+}
+
+/// Describes the requested keys of a client metrics subscription.
+pub fn describe_client_metrics(
+    broker: &BrokerConfig,
+    overrides: &BTreeMap<String, String>,
+    is_requested: impl Fn(&str) -> bool,
+) -> Vec<ConfigDescription> {
+    describe_resource(broker, CLIENT_METRICS_KEYS, overrides, CLIENT_METRICS_SOURCE, is_requested)
+}
+
 /// Describes the requested keys of a group or client metrics subscription.
-pub(super) fn describe_resource<C>(
+fn describe_resource<C>(
     broker: &BrokerConfig,
     table: &'static [ConfigKey<C>],
     overrides: &BTreeMap<String, String>,
@@ -110,15 +132,15 @@ pub(super) fn describe_resource<C>(
         let own_value =
             overrides.get(row.name).map(|text| row.parse(text).map_or(text.clone(), |value| value.to_string()));
         let mut synonyms: Vec<ConfigSynonym> = Vec::new();
-        synonyms.extend(own_value.clone().map(|value| ConfigSynonym {
-            name: row.name.into(),
-            value: Some(value),
-            source: own_source,
-        }));
+        if own_value.is_some() {
+            synonyms.push(ConfigSynonym { name: row.name.into(), value: own_value.clone(), source: own_source });
+        }
+
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
         if let Some(first) = names.first() {
             synonyms.extend(broker_synonyms(broker, &names, first));
         }
+
         let broker_value = names.iter().find_map(|name| broker.effective_value(name)).map(ToString::to_string);
         ConfigDescription {
             name: row.name.into(),
@@ -171,6 +193,7 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
             synonyms,
         }
     };
+
     let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
     let prefixed: BTreeSet<_> = broker.dynamic.per_listener.keys().chain(broker.per_listener.keys()).collect();
     let prefixed = prefixed.into_iter().filter(|name| is_requested(name)).map(|name| describe_prefixed(broker, name));
@@ -185,9 +208,11 @@ fn describe_prefixed(broker: &BrokerConfig, name: &str) -> ConfigDescription {
         let value = visible_value(row.kind, Some(values.get(&name)?.to_string()));
         Some(ConfigSynonym { name: name.clone().into(), value, source })
     });
+
     let synonyms: Vec<_> = own.chain(broker_synonyms(broker, &[row.name], row.name)).collect();
     let ConfigSynonym { name, value, source } = synonyms[0].clone();
-    let (doc, read_only) = (documentation(row), !is_reloadable(row.name));
+    let doc = documentation(row);
+    let read_only = !is_reloadable(row.name);
     ConfigDescription { name, value, source, kind: row.kind, doc, read_only, synonyms }
 }
 
@@ -219,7 +244,7 @@ fn documentation<C>(row: &ConfigKey<C>) -> Cow<'static, str> {
 }
 
 fn visible_value(kind: Kind, value: Option<String>) -> Option<String> {
-    value.filter(|_| kind != Kind::Password)
+    if kind == Kind::Password { None } else { value }
 }
 
 /// Returns all broker synonyms of `name`, highest precedence first.
@@ -231,27 +256,20 @@ fn names_of(name: &'static str) -> Vec<&'static str> {
     }
 }
 
-/// Returns the value that a topic inherits for a key.
-fn topic_default(broker: &BrokerConfig, row: &ConfigKey<TopicConfig>) -> Option<String> {
-    let set = row.synonyms.iter().find_map(|synonym| {
-        let value = row.kind.normalize(&broker.effective_value(synonym.name)?.scaled(synonym.factor));
-        Some(value.to_string())
-    });
-    set.or_else(|| row.default.map(ToString::to_string))
-}
-
 /// Lists the broker's values for `names` in precedence order, starting at the first one named `from`.
 fn broker_synonyms(broker: &BrokerConfig, names: &[&'static str], from: &str) -> Vec<ConfigSynonym> {
-    let synonym = |name: &'static str, value: String, source: i8| {
-        let kind = row(name).map_or(Kind::Text, |row| row.kind);
-        ConfigSynonym { name: name.into(), value: visible_value(kind, Some(value)), source }
-    };
-    [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, DEFAULT_SOURCE]
-        .into_iter()
-        .flat_map(|source| names.iter().map(move |&name| (source, name)))
-        .filter_map(|(source, name)| Some(synonym(name, broker.value_at(source, name)?, source)))
-        .skip_while(|synonym| synonym.name != from)
-        .collect()
+    let mut synonyms = Vec::new();
+    for source in [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, DEFAULT_SOURCE] {
+        for &name in names {
+            let Some(value) = broker.value_at(source, name) else { continue };
+            if synonyms.is_empty() && name != from {
+                continue;
+            }
+            let kind = row(name).map_or(Kind::Text, |row| row.kind);
+            synonyms.push(ConfigSynonym { name: name.into(), value: visible_value(kind, Some(value)), source });
+        }
+    }
+    synonyms
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! Per-group keys of consumer (KIP-848), share (KIP-932) and streams (KIP-1071) groups.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use Kind::{Boolean, Choice, Int, List, Text};
 
-use crate::config::key::{ConfigKey, Effect, Kind, Synonym, Value, find, set_defaults};
-use crate::config::{BrokerConfig, ConfigErrorKind};
+use super::error::ConfigErrorKind;
+use super::key::{ConfigKey, Effect, Kind, Synonym, Value, find, set_defaults};
 
 /// The effective configuration of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,31 +69,14 @@ pub enum ShareOffsetReset {
 }
 
 impl GroupConfig {
-    /// Returns the configuration of a group without overrides.
-    pub(in crate::config) fn new(broker: &BrokerConfig) -> Self {
+    /// Returns the configuration of a group without overrides. `broker_value` returns the value of a broker key that is set.
+    pub(super) fn from_synonyms<'a>(broker_value: impl Fn(&str) -> Option<&'a Value>) -> Self {
         let mut config = Self::default();
         set_defaults(GROUP_KEYS, &mut config);
         for row in GROUP_KEYS {
-            if let Some(value) = row.synonyms.iter().find_map(|synonym| broker.effective_value(synonym.name)) {
+            if let Some(value) = row.synonyms.iter().find_map(|synonym| broker_value(synonym.name)) {
                 config.set(row, value).expect("keys with a synonym accept every value of their type");
             }
-        }
-        config
-    }
-
-    /// Applies a group's stored overrides to the broker's defaults. Invalid ones are skipped, and numbers are capped
-    /// at the broker's bounds, which may have changed since they were set.
-    #[must_use]
-    pub fn with_overrides(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> Self {
-        let mut config = broker.groups.defaults.clone();
-        for (name, text) in overrides {
-            let Some(row) = find(GROUP_KEYS, name) else { continue };
-            let Ok(mut value) = row.parse(text) else { continue };
-            if let Value::Number(number) = &mut value {
-                let (min, max) = super::bounds(broker, name);
-                *number = (*number).max(min.unwrap_or(i64::MIN)).min(max.unwrap_or(i64::MAX));
-            }
-            let _ = config.set(row, &value);
         }
         config
     }
@@ -105,6 +87,18 @@ impl GroupConfig {
             Effect::TopicDefault | Effect::Ignored => Ok(()),
         }
     }
+}
+
+/// Returns the default of a list-valued group key, or `None` for other keys.
+#[must_use]
+pub fn group_list_default(name: &str) -> Option<&'static str> {
+    find(GROUP_KEYS, name)?.list_default()
+}
+
+/// Returns `true` if the group key has no effect.
+#[must_use]
+pub fn is_ignored_for_groups(name: &str) -> bool {
+    find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Ignored))
 }
 
 /// Keys that Kafka accepts but does not describe.
@@ -225,37 +219,45 @@ fn offset_reset(text: &str) -> Result<ShareOffsetReset, ConfigErrorKind> {
 }
 
 fn dead_letter_topic(name: &str) -> Result<Option<String>, ConfigErrorKind> {
-    match name.starts_with("__") {
-        true => Err("DLQ topic name must not start with '__'".into()),
-        false => Ok((!name.is_empty()).then(|| name.into())),
+    if name.starts_with("__") {
+        return Err("DLQ topic name must not start with '__'".into());
     }
+    Ok(if name.is_empty() { None } else { Some(name.into()) })
 }
 
 /// Parses an ISO 8601 duration of the form `PnDTnHnMn.nS` with at least one component.
 fn duration_ms(text: &str) -> Option<i64> {
-    let sum = |mut text: &str, units: &[(char, i64)]| {
-        let mut total: i64 = 0;
-        for (unit, factor) in units {
-            let Some((number, rest)) = text.split_once(*unit) else { continue };
-            let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-            let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
-            if !is_number(whole) || !is_number(fraction) || (*unit != 'S' && number.contains('.')) {
-                return None;
-            }
-            let millis = fraction.bytes().zip([100, 10, 1]).map(|(digit, ms)| i64::from(digit - b'0') * ms).sum();
-            total = total.checked_add(whole.parse::<i64>().ok()?.checked_mul(*factor)?)?.checked_add(millis)?;
-            text = rest;
-        }
-        text.is_empty().then_some(total)
-    };
     let rest = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
     let (days, time) = rest.split_once('T').unwrap_or((rest, ""));
-    sum(days, &[('D', 86_400_000)])?.checked_add(sum(time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])?)
+    let days_ms = sum_components(days, &[('D', 86_400_000)])?;
+    let time_ms = sum_components(time, &[('H', 3_600_000), ('M', 60_000), ('S', 1_000)])?;
+    days_ms.checked_add(time_ms)
+}
+
+/// Adds up components such as `3H4M`. `units` has their letters in the required order, each with its milliseconds.
+fn sum_components(mut text: &str, units: &[(char, i64)]) -> Option<i64> {
+    let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
+    let mut total: i64 = 0;
+    for (unit, factor) in units {
+        let Some((number, rest)) = text.split_once(*unit) else { continue };
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+        // Only seconds may have a fraction.
+        if !is_number(whole) || !is_number(fraction) || (*unit != 'S' && number.contains('.')) {
+            return None;
+        }
+
+        let whole_ms = whole.parse::<i64>().ok()?.checked_mul(*factor)?;
+        let fraction_ms = fraction.bytes().zip([100, 10, 1]).map(|(digit, ms)| i64::from(digit - b'0') * ms).sum();
+        total = total.checked_add(whole_ms)?.checked_add(fraction_ms)?;
+        text = rest;
+    }
+    if text.is_empty() { Some(total) } else { None }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::BrokerConfig;
 
     #[test]
     fn iso_8601_durations() {

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::GroupConfig;
+use super::group::GroupConfig;
 
 /// Settings of the group coordinator and of `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

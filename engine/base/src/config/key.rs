@@ -91,6 +91,14 @@ impl<C> ConfigKey<C> {
     pub fn parse(&self, text: &str) -> Result<Value, ConfigError> {
         self.kind.parse(text).map_err(|kind| ConfigError::new(self.name, kind))
     }
+
+    /// Returns the default of a list-valued key, or `None` for other keys.
+    pub(super) fn list_default(&self) -> Option<&'static str> {
+        match self.kind {
+            Kind::List(_) => Some(self.default.unwrap_or("")),
+            _ => None,
+        }
+    }
 }
 
 impl Kind {
@@ -146,9 +154,10 @@ impl Kind {
 
 /// Returns the error for a number outside `min..=max`.
 pub(super) fn out_of_range(number: i64, min: i64, max: i64) -> ConfigErrorKind {
-    match number < min {
-        true => ConfigErrorKind::TooSmall(number.to_string(), min.to_string()),
-        false => ConfigErrorKind::TooLarge(number.to_string(), max.to_string()),
+    if number < min {
+        ConfigErrorKind::TooSmall(number.to_string(), min.to_string())
+    } else {
+        ConfigErrorKind::TooLarge(number.to_string(), max.to_string())
     }
 }
 
@@ -251,6 +260,11 @@ impl fmt::Display for Value {
 
 pub(super) fn find<C>(table: &'static [ConfigKey<C>], name: &str) -> Option<&'static ConfigKey<C>> {
     table.iter().find(|row| row.name == name)
+}
+
+/// Returns the error for a key that is not in `table`, the keys of the named resource type.
+pub(super) fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], resource: &'static str) -> ConfigError {
+    ConfigError::unknown(name, resource, table.iter().map(|row| row.name))
 }
 
 /// Applies every default in `table`. Panics if one is invalid.

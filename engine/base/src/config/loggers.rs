@@ -49,8 +49,12 @@ impl Loggers {
     /// A logger follows the root logger unless it has its own level or is the audit log.
     fn changed(&self, logger: usize) -> Option<u8> {
         let own = |logger: usize| Some(self.changed[logger].load(Ordering::Relaxed)).filter(|level| *level != UNSET);
-        let inherits = || self.at_startup[logger] == self.at_startup[0] && LOGGERS[logger].1.starts_with(LOGGERS[0].1);
-        own(logger).or_else(|| own(0).filter(|_| inherits()))
+        if let Some(level) = own(logger) {
+            return Some(level);
+        }
+
+        let inherits = self.at_startup[logger] == self.at_startup[0] && LOGGERS[logger].1.starts_with(LOGGERS[0].1);
+        if inherits { own(0) } else { None }
     }
 
     /// Returns the name of a logger's effective level.

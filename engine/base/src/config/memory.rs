@@ -48,7 +48,9 @@ impl MemoryBudget {
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
     pub const fn per_shard(self, shards: u64) -> Self {
-        let (journal, tail, reads) = (self.journal / shards, self.tail / shards, self.reads / shards);
+        let journal = self.journal / shards;
+        let tail = self.tail / shards;
+        let reads = self.reads / shards;
         Self { journal, tail, dirty: tail - tail / 4, reads, cleaner: self.cleaner / shards, ..self }
     }
 }

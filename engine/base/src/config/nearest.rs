@@ -11,13 +11,10 @@ pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
         return None;
     }
     let max_distance = word.len().div_ceil(3);
-    candidates
-        // Cheap prefilter: one request can contain thousands of unknown keys.
-        .filter(|candidate| candidate.len().abs_diff(word.len()) <= max_distance)
-        .map(|candidate| (distance(word, candidate), candidate))
-        .min()
-        .filter(|(distance, _)| *distance <= max_distance)
-        .map(|(_, candidate)| candidate)
+    // Cheap prefilter: one request can contain thousands of unknown keys.
+    let plausible = candidates.filter(|candidate| candidate.len().abs_diff(word.len()) <= max_distance);
+    let (distance, best) = plausible.map(|candidate| (distance(word, candidate), candidate)).min()?;
+    if distance <= max_distance { Some(best) } else { None }
 }
 
 /// Levenshtein distance over bytes.

@@ -1,25 +1,83 @@
-//! Validation and description of GROUP and CLIENT_METRICS config resources.
+//! Validates and applies the overrides of topics and groups, whose defaults and bounds come from the broker.
 //!
-//! Overrides are validated when they are set. Broker bounds can change later, so users of a value must check it again.
-
-mod client_metrics;
-mod group;
+//! Overrides are validated when they are set. Broker bounds can change later, so stored values are checked again when
+//! they are applied.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use client_metrics::CLIENT_METRICS_KEYS;
-pub use client_metrics::{ClientMetricsConfig, MatchField};
-use corelog_wire::api::describe_configs::{CLIENT_METRICS_SOURCE, GROUP_SOURCE};
-use group::{GROUP_KEYS, INTERNAL_GROUP_KEYS};
-pub use group::{GroupConfig, MembershipConfig, ShareOffsetReset};
+use super::broker::{BrokerConfig, is_broker_key, row};
+use super::error::{ConfigError, ConfigErrorKind, Hint};
+use super::group::{GROUP_KEYS, GroupConfig, INTERNAL_GROUP_KEYS};
+use super::key::{Value, find, unknown};
+use super::topic::{TOPIC_KEYS, TopicConfig};
 
-use super::broker::{BrokerConfig, row};
-use super::description::{ConfigDescription, describe_resource};
-use super::error::ConfigError;
-use super::key::{ConfigKey, Effect, Kind, Value, find};
+impl TopicConfig {
+    /// Applies and validates a topic's overrides, as for CreateTopics and AlterConfigs. Fails on the first invalid one.
+    pub fn with_overrides(&self, overrides: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+        let mut config = self.clone();
+        for (name, text) in overrides {
+            config.set(name, text)?;
+        }
+        config.check(|name| overrides.contains_key(name))?;
+        Ok(config)
+    }
+
+    /// Applies overrides loaded from metadata. Those that are no longer valid are skipped and returned as errors, so
+    /// that they cannot prevent startup. Compaction lags that conflict with a changed default are kept.
+    #[must_use]
+    pub fn with_stored(&self, overrides: &BTreeMap<String, String>) -> (Self, Vec<ConfigError>) {
+        // Try all together first: an override may be valid only in combination with another.
+        if let Ok(config) = self.with_overrides(overrides) {
+            return (config, Vec::new());
+        }
+
+        let mut config = self.clone();
+        let mut ignored = Vec::new();
+        for (name, text) in overrides {
+            let mut changed = config.clone();
+            match changed.set(name, text).and_then(|()| changed.check(|key| key == name && key == "segment.bytes")) {
+                Ok(()) => config = changed,
+                Err(error) => ignored.push(error),
+            }
+        }
+        (config, ignored)
+    }
+
+    fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
+        let row = find(TOPIC_KEYS, name).ok_or_else(|| unknown_topic_key(name))?;
+        let value = row.parse(text)?;
+        self.apply(row, &value)
+    }
+}
+
+fn unknown_topic_key(name: &str) -> ConfigError {
+    if is_broker_key(name) {
+        return ConfigError::new(name, ConfigErrorKind::UnknownKey("topic", Hint::BrokerKey));
+    }
+    unknown(name, TOPIC_KEYS, "topic")
+}
+
+impl GroupConfig {
+    /// Applies a group's stored overrides to the broker's defaults. Invalid ones are skipped, and numbers are capped
+    /// at the broker's bounds, which may have changed since they were set.
+    #[must_use]
+    pub fn with_overrides(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> Self {
+        let mut config = broker.groups.defaults.clone();
+        for (name, text) in overrides {
+            let Some(row) = find(GROUP_KEYS, name) else { continue };
+            let Ok(mut value) = row.parse(text) else { continue };
+            if let Value::Number(number) = &mut value {
+                let (min, max) = bounds(broker, name);
+                *number = (*number).max(min.unwrap_or(i64::MIN)).min(max.unwrap_or(i64::MAX));
+            }
+            let _ = config.set(row, &value);
+        }
+        config
+    }
+}
 
 /// Validates a group's overrides. Fails on the first invalid one.
 pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) -> Result<(), ConfigError> {
@@ -35,12 +93,14 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
             check_bounds(broker, name, value)?;
         }
     }
+
     for protocol in ["consumer", "share", "streams"] {
-        let (session, heartbeat) =
-            (format!("{protocol}.session.timeout.ms"), format!("{protocol}.heartbeat.interval.ms"));
+        let session = format!("{protocol}.session.timeout.ms");
+        let heartbeat = format!("{protocol}.heartbeat.interval.ms");
         if !configs.contains_key(&session) && !configs.contains_key(&heartbeat) {
             continue;
         }
+
         let broker_default = |key: &str| broker_number(broker, &format!("group.{key}"));
         let session_ms = number(&session).or_else(|| broker_default(&session));
         let heartbeat_ms = number(&heartbeat).or_else(|| broker_default(&heartbeat));
@@ -77,59 +137,14 @@ fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
     }
 }
 
-/// Describes the requested keys of a group with the given overrides.
-pub fn describe_group(
-    broker: &BrokerConfig,
-    overrides: &BTreeMap<String, String>,
-    is_requested: impl Fn(&str) -> bool,
-) -> Vec<ConfigDescription> {
-    describe_resource(broker, GROUP_KEYS, overrides, GROUP_SOURCE, is_requested)
-}
-
-/// Describes the requested keys of a client metrics subscription.
-pub fn describe_client_metrics(
-    broker: &BrokerConfig,
-    overrides: &BTreeMap<String, String>,
-    is_requested: impl Fn(&str) -> bool,
-) -> Vec<ConfigDescription> {
-    describe_resource(broker, CLIENT_METRICS_KEYS, overrides, CLIENT_METRICS_SOURCE, is_requested)
-}
-
-/// Returns the default of a list-valued group key, or `None` for other keys.
-#[must_use]
-pub fn group_list_default(name: &str) -> Option<&'static str> {
-    list_default(GROUP_KEYS, name)
-}
-
-/// Returns the default of a list-valued client metrics key, or `None` for other keys.
-#[must_use]
-pub fn client_metrics_list_default(name: &str) -> Option<&'static str> {
-    list_default(CLIENT_METRICS_KEYS, name)
-}
-
-fn list_default<C>(table: &'static [ConfigKey<C>], name: &str) -> Option<&'static str> {
-    let row = find(table, name)?;
-    matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
-}
-
-/// Returns `true` if the group key has no effect.
-#[must_use]
-pub fn is_ignored_for_groups(name: &str) -> bool {
-    find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Ignored))
-}
-
-fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], resource: &'static str) -> ConfigError {
-    ConfigError::unknown(name, resource, table.iter().map(|row| row.name))
-}
-
-/// Splits a comma-separated list into trimmed, non-empty elements.
-fn split_list(text: &str) -> impl Iterator<Item = String> {
-    text.split(',').map(|word| word.trim().to_string()).filter(|word| !word.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
+    use alloc::string::ToString;
+
+    use corelog_wire::api::describe_configs::{CLIENT_METRICS_SOURCE, GROUP_SOURCE};
+
     use super::*;
+    use crate::config::{describe_client_metrics, describe_group};
 
     fn configs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()

@@ -117,7 +117,8 @@ fn zero_retention_is_rejected() {
 fn jitter_shortens_roll_time() {
     let mut topic = TopicConfig::default();
     assert_eq!((topic.roll_ms(5), topic.roll_ms(u64::MAX)), (topic.segment_ms, topic.segment_ms));
-    (topic.segment_ms, topic.segment_jitter_ms) = (1_000, 300);
+    topic.segment_ms = 1_000;
+    topic.segment_jitter_ms = 300;
     assert_eq!([0, 299, 300, 301].map(|draw| topic.roll_ms(draw)), [1_000, 701, 1_000, 999]);
     topic.segment_jitter_ms = i64::MAX;
     assert_eq!(topic.roll_ms(999), 1);

@@ -1,11 +1,10 @@
-//! Effective topic configuration and validation of topic overrides.
+//! Effective topic configuration.
 //!
 //! Metadata stores only a topic's overrides, as text. [`TopicConfig::with_overrides`] applies them to the broker
 //! defaults.
 
 mod keys;
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -17,9 +16,8 @@ use corelog_wire::record_batch::TimestampType;
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
 
-use super::error::{ConfigError, ConfigErrorKind, Hint};
-use super::key::{ConfigKey, Effect, Value, find, out_of_range, set_defaults};
-use super::undocumented;
+use super::error::{ConfigError, ConfigErrorKind};
+use super::key::{ConfigKey, Effect, Value, out_of_range, set_defaults};
 use crate::limits;
 use crate::types::Durability;
 
@@ -82,7 +80,9 @@ pub enum ThrottledReplicas {
 impl ThrottledReplicas {
     /// Parses `*` or a list of `PARTITION:BROKER` pairs.
     fn parse(items: &[String]) -> Result<Self, ConfigErrorKind> {
-        let number = |text: &str| text.parse::<i32>().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+        // `parse` alone would accept a sign.
+        let number =
+            |text: &str| if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse::<i32>().ok() } else { None };
         let pair = |item: &String| {
             let pair = item.split_once(':').and_then(|(partition, broker)| number(partition).zip(number(broker)));
             pair.ok_or_else(|| format!("\"{item}\" is neither PARTITION:BROKER nor *"))
@@ -100,6 +100,7 @@ impl ThrottledReplicas {
 
     /// Returns whether the replica of `partition` on `broker` is throttled.
     #[must_use]
+    #[inline]
     pub fn contains(&self, partition: i32, broker: i32) -> bool {
         match self {
             Self::None => false,
@@ -201,12 +202,6 @@ pub struct TopicConfig {
     pub bounds: TopicBounds,
 }
 
-impl Default for TopicConfig {
-    fn default() -> Self {
-        super::BrokerConfig::default().topic_defaults
-    }
-}
-
 impl TopicConfig {
     /// Kafka's defaults, within the given bounds.
     pub(super) fn defaults(bounds: TopicBounds) -> Self {
@@ -248,6 +243,7 @@ impl TopicConfig {
     /// Returns the age at which a segment rolls: `segment.ms` minus a jitter derived from `random`, capped by
     /// `max.compaction.lag.ms` for compacted topics.
     #[must_use]
+    #[inline]
     pub fn roll_ms(&self, random: u64) -> i64 {
         let jitter_ms = random.checked_rem(self.segment_jitter_ms.min(self.segment_ms).unsigned_abs()).unwrap_or(0);
         let segment_ms = self.segment_ms - jitter_ms as i64;
@@ -256,12 +252,14 @@ impl TopicConfig {
 
     /// Returns `message.timestamp.type`.
     #[must_use]
+    #[inline]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.log_append_time { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
 
     /// Returns the codec and level to recompress a batch with, or `None` to store it as is.
     #[must_use]
+    #[inline]
     pub fn target_compression(&self, from: Compression) -> Option<(Compression, Option<i32>)> {
         let to = self.compression.filter(|to| *to != from)?;
         let level = match to {
@@ -275,6 +273,7 @@ impl TopicConfig {
 
     /// Returns the enforced batch size limit: `max.message.bytes`, capped by [`TopicBounds`].
     #[must_use]
+    #[inline]
     pub fn message_bytes_max(&self) -> usize {
         let bound = usize::try_from(self.bounds.message_bytes_max).unwrap_or(usize::MAX);
         self.max_message_bytes.min(bound)
@@ -286,15 +285,16 @@ impl TopicConfig {
     /// cluster.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
         let largest = (self.max_message_bytes as u64).min(self.bounds.socket_request_bytes_max);
-        match largest <= self.bounds.message_bytes_max {
-            true => Ok(()),
-            false => Err(ConfigError::new("max.message.bytes", self.bounds.requirement(largest))),
+        if largest > self.bounds.message_bytes_max {
+            return Err(ConfigError::new("max.message.bytes", self.bounds.requirement(largest)));
         }
+        Ok(())
     }
 
     /// Returns the size above which a stored batch is considered corrupt. Allows for batches accepted under a larger
     /// memory budget, such as the leader's.
     #[must_use]
+    #[inline]
     pub fn stored_batch_bytes_max(&self) -> usize {
         let allowed = (self.bounds.memory_message_bytes_max as usize).max(self.max_message_bytes);
         allowed.clamp(FRAME_BYTES_MAX_DEFAULT, limits::BATCH_BYTES_MAX)
@@ -302,44 +302,9 @@ impl TopicConfig {
 
     /// Returns the limit on the decompressed size of a batch that is recompressed in memory.
     #[must_use]
+    #[inline]
     pub fn reencoded_bytes_max(&self) -> usize {
         (self.bounds.memory_message_bytes_max as usize / 2).max(self.message_bytes_max())
-    }
-
-    /// Applies and validates a topic's overrides, as for CreateTopics and AlterConfigs. Fails on the first invalid one.
-    pub fn with_overrides(&self, overrides: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
-        let mut config = self.clone();
-        for (name, text) in overrides {
-            config.set(name, text)?;
-        }
-        config.check(|name| overrides.contains_key(name))?;
-        Ok(config)
-    }
-
-    /// Applies overrides loaded from metadata. Those that are no longer valid are skipped and returned as errors, so
-    /// that they cannot prevent startup. Compaction lags that conflict with a changed default are kept.
-    #[must_use]
-    pub fn with_stored(&self, overrides: &BTreeMap<String, String>) -> (Self, Vec<ConfigError>) {
-        // Try all together first: an override may be valid only in combination with another.
-        if let Ok(config) = self.with_overrides(overrides) {
-            return (config, Vec::new());
-        }
-        let mut config = self.clone();
-        let mut ignored = Vec::new();
-        for (name, text) in overrides {
-            let mut changed = config.clone();
-            match changed.set(name, text).and_then(|()| changed.check(|key| key == name && key == "segment.bytes")) {
-                Ok(()) => config = changed,
-                Err(error) => ignored.push(error),
-            }
-        }
-        (config, ignored)
-    }
-
-    fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
-        let row = find(TOPIC_KEYS, name).ok_or_else(|| unknown(name))?;
-        let value = row.parse(text)?;
-        self.apply(row, &value)
     }
 
     /// Applies a parsed value.
@@ -354,10 +319,13 @@ impl TopicConfig {
     pub(super) fn check(&self, is_selected: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
         let bounds = &self.bounds;
         if is_selected("segment.bytes") && self.segment_bytes < bounds.segment_bytes_min {
-            let (got, min) = (clamped(self.segment_bytes), clamped(bounds.segment_bytes_min));
+            let got = clamped(self.segment_bytes);
+            let min = clamped(bounds.segment_bytes_min);
             return Err(ConfigError::new("segment.bytes", out_of_range(got, min, i64::MAX)));
         }
-        let (min_ms, max_ms) = (self.min_compaction_lag_ms, self.max_compaction_lag_ms);
+
+        let min_ms = self.min_compaction_lag_ms;
+        let max_ms = self.max_compaction_lag_ms;
         if let Some(key) = ["min.compaction.lag.ms", "max.compaction.lag.ms"].into_iter().find(|key| is_selected(key))
             && min_ms > max_ms
         {
@@ -372,12 +340,4 @@ impl TopicConfig {
 
 fn clamped(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
-}
-
-fn unknown(name: &str) -> ConfigError {
-    let names = TOPIC_KEYS.iter().map(|row| row.name);
-    match undocumented::is_broker_key(name) {
-        true => ConfigError::new(name, ConfigErrorKind::UnknownKey("topic", Hint::BrokerKey)),
-        false => ConfigError::unknown(name, "topic", names),
-    }
 }

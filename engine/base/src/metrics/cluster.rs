@@ -47,26 +47,35 @@ pub struct ElectionCounts {
 }
 
 impl ClusterStats {
+    /// Collects the statistics from an image.
+    ///
     /// `session` returns whether a broker is shutting down, and the time since its last heartbeat.
     pub fn of(image: &MetadataImage, session: impl Fn(&BrokerImage) -> Option<(bool, Micros)>) -> Self {
-        let address = |broker: &BrokerImage| {
-            let endpoint = broker.endpoints.first().filter(|_| !broker.is_fenced)?;
-            let (open, close) = if endpoint.host.contains(':') { ("[", "]") } else { ("", "") };
-            Some((broker.id.0, format!("{open}{}{close}:{}", endpoint.host, endpoint.port)))
-        };
-        let mut stats = Self { brokers: image.brokers().values().filter_map(address).collect(), ..Self::default() };
+        let mut stats = Self::default();
         for broker in image.brokers().values() {
+            if !broker.is_fenced
+                && let Some(endpoint) = broker.endpoints.first()
+            {
+                let (open, close) = if endpoint.host.contains(':') { ("[", "]") } else { ("", "") };
+                stats.brokers.push((broker.id.0, format!("{open}{}{close}:{}", endpoint.host, endpoint.port)));
+            }
+
             let (is_stopping, silence) = session(broker).unzip();
-            let state = match is_stopping {
-                _ if broker.is_fenced => BrokerState::Fenced,
-                Some(true) => BrokerState::ControlledShutdown,
-                _ => BrokerState::Active,
+            let state = if broker.is_fenced {
+                BrokerState::Fenced
+            } else if is_stopping == Some(true) {
+                BrokerState::ControlledShutdown
+            } else {
+                BrokerState::Active
             };
             stats.registrations.push((broker.id.0, state, silence));
         }
+
         for (position, topic) in image.topics().enumerate() {
             let is_listed = position < ENTRIES_MAX;
-            stats.topics.extend(is_listed.then(|| (topic.name().into(), topic.partitions().len() as u64)));
+            if is_listed {
+                stats.topics.push((topic.name().into(), topic.partitions().len() as u64));
+            }
             for partition in topic.partitions() {
                 stats.imbalanced_partitions += u64::from(partition.leader != partition.replicas.first().copied());
                 if partition.leader.is_none() && is_listed && stats.offline.len() < ENTRIES_MAX {

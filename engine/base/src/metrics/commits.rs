@@ -25,6 +25,7 @@ impl CommitStats {
     }
 
     /// Records that commits up to `sequence` were submitted.
+    #[inline]
     pub fn submitted(&mut self, sequence: u64, now: Instant) {
         if sequence > self.submitted {
             self.count += sequence - self.submitted;
@@ -34,6 +35,7 @@ impl CommitStats {
     }
 
     /// Records that commits up to `sequence` are durable.
+    #[inline]
     pub fn durable(&mut self, sequence: u64, now: Instant) {
         while let Some((_, at)) = self.in_flight.pop_front_if(|(last, _)| *last <= sequence) {
             self.latency.record(now.saturating_duration_since(at).0);

@@ -25,6 +25,7 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Records one sample.
+    #[inline]
     pub fn record(&mut self, time_us: u64) {
         self.buckets[bucket_of(time_us)] += 1;
         self.sum_us = self.sum_us.wrapping_add(time_us);
@@ -32,7 +33,9 @@ impl Histogram {
 
     /// Adds the samples of `other`.
     pub fn add(&mut self, other: &Self) {
-        self.buckets.iter_mut().zip(&other.buckets).for_each(|(ours, theirs)| *ours += theirs);
+        for (ours, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
+            *ours += theirs;
+        }
         self.sum_us = self.sum_us.wrapping_add(other.sum_us);
     }
 
@@ -40,7 +43,9 @@ impl Histogram {
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();
-        since.buckets.iter_mut().zip(&earlier.buckets).for_each(|(now, then)| *now = now.saturating_sub(*then));
+        for (now, then) in since.buckets.iter_mut().zip(&earlier.buckets) {
+            *now = now.saturating_sub(*then);
+        }
         since.sum_us = self.sum_us.wrapping_sub(earlier.sum_us);
         since
     }
@@ -67,14 +72,17 @@ impl Histogram {
         if count == 0 {
             return None;
         }
+
         // `f64::ceil` is not available in `core`.
         let exact = fraction * count as f64;
         let rank = (exact as u64 + u64::from(exact > (exact as u64) as f64)).clamp(1, count);
+
         let mut seen = 0;
         for (bucket, samples) in self.buckets.iter().enumerate() {
             seen += samples;
             if seen >= rank {
-                let (begin, end) = (lower_bound(bucket), lower_bound(bucket + 1));
+                let begin = lower_bound(bucket);
+                let end = lower_bound(bucket + 1);
                 return Some(begin + (end - begin) / 2);
             }
         }
@@ -82,6 +90,8 @@ impl Histogram {
     }
 }
 
+/// Returns the index of the bucket for a value: its power of two, and the two bits after the leading one.
+#[inline]
 fn bucket_of(time_us: u64) -> usize {
     if time_us < SUB_BUCKETS {
         return time_us as usize;
@@ -94,6 +104,7 @@ fn bucket_of(time_us: u64) -> usize {
     ((((octave - SUB_BUCKETS_LOG2) as u64 + 1) << SUB_BUCKETS_LOG2) + fraction) as usize
 }
 
+/// Returns the smallest value in a bucket.
 fn lower_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < SUB_BUCKETS {
@@ -111,7 +122,8 @@ mod tests {
     fn buckets_are_contiguous() {
         assert_eq!(lower_bound(BUCKETS - 1), 1 << OCTAVE_MAX);
         for bucket in 0..BUCKETS {
-            let (begin, end) = (lower_bound(bucket), lower_bound(bucket + 1));
+            let begin = lower_bound(bucket);
+            let end = lower_bound(bucket + 1);
             assert!(begin < end && (end - begin) * SUB_BUCKETS <= begin.max(SUB_BUCKETS), "{bucket}: {begin}..{end}");
             assert_eq!((bucket_of(begin), bucket_of(end - 1)), (bucket, bucket));
         }

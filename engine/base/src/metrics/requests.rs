@@ -43,6 +43,7 @@ pub struct Received {
 
 impl Received {
     /// Reads the API key and version from the start of `frame`.
+    #[inline]
     pub fn new(frame: &[u8], at: Instant) -> Self {
         let Some([key, key_low, version, version_low]) = frame.first_chunk().copied() else {
             return Self { at, bytes: 0, index: NONE, version: 0 };
@@ -78,7 +79,7 @@ pub struct ApiStats {
 impl ApiStats {
     /// Iterates over the error codes that occurred in responses, including [`ErrorCode::NONE`], with their counts.
     pub fn errors(&self) -> impl Iterator<Item = (ErrorCode, u64)> {
-        let successes = (self.successes > 0).then_some((ErrorCode::NONE, self.successes));
+        let successes = if self.successes > 0 { Some((ErrorCode::NONE, self.successes)) } else { None };
         successes.into_iter().chain(self.failures.iter().map(|(code, count)| (*code, *count)))
     }
 
@@ -103,6 +104,7 @@ impl Default for RequestStats {
 
 impl RequestStats {
     /// Records a completed request.
+    #[inline]
     pub fn record(&mut self, request: Received, now: Instant) {
         let Some(api) = self.apis.get_mut(usize::from(request.index)) else { return };
         // ApiVersions gets a response even for an unknown version.
@@ -119,18 +121,24 @@ impl RequestStats {
         let api = &mut self.apis[usize::from(API_INDEXES[api.key() as usize])];
         api.throttle.record(throttle_ms.into());
         api.successes += u64::from(errors.none);
-        errors.others.iter().for_each(|&(code, count)| api.record_failures(code, count.into()));
+        for &(code, count) in &errors.others {
+            api.record_failures(code, count.into());
+        }
     }
 
     /// Adds the statistics of another shard.
     pub fn add(&mut self, other: &Self) {
         for (ours, theirs) in self.apis.iter_mut().zip(&other.apis) {
-            ours.versions.iter_mut().zip(&theirs.versions).for_each(|(ours, theirs)| *ours += theirs);
+            for (ours, theirs) in ours.versions.iter_mut().zip(&theirs.versions) {
+                *ours += theirs;
+            }
             ours.latency.add(&theirs.latency);
             ours.bytes.add(&theirs.bytes);
             ours.throttle.add(&theirs.throttle);
             ours.successes += theirs.successes;
-            theirs.failures.iter().for_each(|(code, count)| ours.record_failures(*code, *count));
+            for (code, count) in &theirs.failures {
+                ours.record_failures(*code, *count);
+            }
         }
     }
 
@@ -151,7 +159,8 @@ mod tests {
     use super::*;
 
     fn frame(key: i16, version: i16) -> [u8; 4] {
-        let ([a, b], [c, d]) = (key.to_be_bytes(), version.to_be_bytes());
+        let [a, b] = key.to_be_bytes();
+        let [c, d] = version.to_be_bytes();
         [a, b, c, d]
     }
 

@@ -38,19 +38,25 @@ impl Window {
     pub fn record(&mut self, now: Instant, value: u64) {
         let number = now.0 / INTERVAL_US;
         let interval = &mut self.intervals[(number % 2) as usize];
-        let Interval { count, sum, max, .. } = if interval.number == number { *interval } else { Interval::default() };
-        *interval = Interval { number, count: count + 1, sum: sum + value, max: max.max(value) };
+        if interval.number != number {
+            *interval = Interval { number, ..Interval::default() };
+        }
+
+        interval.count += 1;
+        interval.sum += value;
+        interval.max = interval.max.max(value);
         self.total += value;
     }
 
     /// Returns the statistics at `now`.
     pub fn stats(&self, now: Instant) -> WindowStats {
         let recent = || self.intervals.iter().filter(|it| it.count > 0 && it.number + 1 >= now.0 / INTERVAL_US);
-        let (count, sum) = recent().fold((0, 0), |(count, sum), it| (count + it.count, sum + it.sum));
+        let count: u64 = recent().map(|it| it.count).sum();
+        let sum: u64 = recent().map(|it| it.sum).sum();
         WindowStats {
             total: self.total,
             rate: sum as f64 * 1e6 / (INTERVAL_US + now.0 % INTERVAL_US) as f64,
-            mean: (count > 0).then(|| sum as f64 / count as f64),
+            mean: if count > 0 { Some(sum as f64 / count as f64) } else { None },
             max: recent().map(|it| it.max).max().map(|max| max as f64),
         }
     }
@@ -62,7 +68,8 @@ mod tests {
 
     #[test]
     fn samples_expire_after_two_intervals() {
-        let (mut window, at) = (Window::default(), |seconds: u64| Instant(seconds * 1_000_000));
+        let mut window = Window::default();
+        let at = |seconds: u64| Instant(seconds * 1_000_000);
         [(5, 70), (31, 20), (39, 30)].into_iter().for_each(|(seconds, value)| window.record(at(seconds), value));
         assert_eq!(window.stats(at(40)), WindowStats { total: 120, rate: 3.0, mean: Some(40.0), max: Some(70.0) });
         window.record(at(61), 10);

@@ -8,7 +8,6 @@ use core::fmt;
 use corelog_metadata::ids::BrokerId;
 
 use super::keys::{field, optional};
-use super::timeouts::TimeoutKeys;
 use super::{BrokerConfig, Endpoint};
 use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Kind, Value};
 
@@ -59,36 +58,6 @@ pub struct ClusterConfig {
     pub secret: Option<Secret>,
 }
 
-/// Replication and fail-over settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplicationConfig {
-    /// `broker.rack`.
-    pub rack: Option<String>,
-    /// `broker.heartbeat.interval.ms`. See [`Self::heartbeat_interval`] for the value in effect.
-    pub heartbeat_interval_ms: u64,
-    /// `broker.session.timeout.ms`. See [`Self::session_timeout`] for the value in effect.
-    pub session_timeout_ms: u64,
-    pub(super) timeouts: TimeoutKeys,
-    /// `replica.lag.time.max.ms`.
-    pub replica_lag_time_max_ms: u64,
-    /// `controlled.shutdown.enable`.
-    pub controlled_shutdown: bool,
-    /// `auto.leader.rebalance.enable`.
-    pub auto_leader_rebalance: bool,
-    /// `leader.imbalance.check.interval.seconds`, in milliseconds.
-    pub leader_imbalance_check_ms: u64,
-    /// `unclean.leader.election.enable`: the default for topics without an override.
-    pub unclean_election_default: bool,
-    /// `offsets.topic.replication.factor`: the replica count that internal topics grow to.
-    pub internal_replication_factor: usize,
-    /// Whether `replica.selector.class` directs consumers to a replica in their rack (KIP-392).
-    pub is_rack_aware_selector: bool,
-    /// `leader.replication.throttled.rate`, in bytes per second for the whole node.
-    pub leader_throttle: Option<u64>,
-    /// `follower.replication.throttled.rate`, in bytes per second for the whole node.
-    pub follower_throttle: Option<u64>,
-}
-
 /// Parsed membership keys, which [`BrokerConfig::derive_cluster`] combines.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MembershipKeys {
@@ -111,54 +80,45 @@ impl BrokerConfig {
     /// Fails if the keys contradict each other, or if the peer listener is reachable from other hosts without a secret.
     pub fn derive_cluster(&mut self, host_name: &str) -> Result<(), ConfigError> {
         let keys = &self.membership;
-        let (is_broker, is_controller) = (self.has_role("broker"), self.has_role("controller"));
+        let is_broker = self.has_role("broker");
+        let is_controller = self.has_role("controller");
         let voters = keys.voters.iter().map(|(_, endpoint)| endpoint);
         let seeds: Vec<_> = keys.seeds.iter().chain(voters).chain(&keys.bootstrap_servers).cloned().collect();
         let has_peer_address = keys.listen.is_some() || keys.advertised.is_some() || !keys.seeds.is_empty();
         let expects_others = keys.initial_voters.is_some_and(|count| count > 1);
+
         if expects_others && seeds.is_empty() {
             return Err(ConfigError::new("corelog.peer.initial.voters", "more than one voter needs --seeds"));
         }
         if !keys.voters.is_empty() && keys.initial_voters.is_some_and(|count| count != keys.voters.len()) {
             return Err(ConfigError::new("corelog.peer.initial.voters", "contradicts controller.quorum.voters"));
         }
-        let is_alone = seeds.is_empty() || keys.secret.is_none() && !expects_others && self.is_only_voter(host_name);
+
+        let is_alone = seeds.is_empty() || (keys.secret.is_none() && !expects_others && self.is_only_voter(host_name));
         if is_broker && is_controller && !has_peer_address && is_alone {
             self.cluster = None;
             return Ok(());
         }
+
         if !is_controller && seeds.is_empty() {
             return Err(ConfigError::new("process.roles", "a node without the controller role needs --seeds"));
         }
         let own_entry = keys.voters.iter().find(|(id, _)| id.0 == self.node_id).map(|(_, endpoint)| endpoint);
         if !keys.voters.is_empty() && own_entry.is_some() != is_controller {
-            let message = match is_controller {
-                true => format!("must include node {}, which has the controller role", self.node_id),
-                false => format!("must not include node {}, which lacks the controller role", self.node_id),
+            let message = if is_controller {
+                format!("must include node {}, which has the controller role", self.node_id)
+            } else {
+                format!("must not include node {}, which lacks the controller role", self.node_id)
             };
             return Err(ConfigError::new("controller.quorum.voters", message));
         }
-        let controller = self.listeners.controller();
-        let peer_listen = match (keys.listen.as_ref().or(controller.map(|it| &it.endpoint)), own_entry) {
-            (Some(endpoint), _) | (None, Some(endpoint)) => endpoint.clone(),
-            // Kafka's broker-only configuration has no controller listener.
-            (None, None) => match self.listeners.inter_broker(&self.inter_broker_name()) {
-                Some(listener) if keys.seeds.is_empty() && !seeds.is_empty() => {
-                    Endpoint { host: listener.endpoint.host.clone(), port: 0 }
-                }
-                _ => Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PEER_PORT },
-            },
-        };
+
+        let peer_listen = self.peer_listen(own_entry, !seeds.is_empty());
         if keys.secret.is_none() {
             self.check_without_peer_secret(&peer_listen)?;
         }
-        let advertised = keys.advertised.as_ref().or(controller.and_then(|it| self.listeners.advertised(&it.name)));
-        let mut peer_advertised = advertised.or(own_entry).unwrap_or(&peer_listen).clone();
-        if peer_advertised.host.is_empty() || peer_advertised.is_wildcard() {
-            let for_brokers = self.listeners.advertised(&self.inter_broker_name());
-            let host = for_brokers.filter(|it| !it.host.is_empty() && !it.is_loopback()).map(|it| it.host.as_str());
-            peer_advertised.host = host.unwrap_or(host_name).into();
-        }
+        let peer_advertised = self.peer_advertised(own_entry, &peer_listen, host_name);
+
         let static_voters = keys.voters.iter().map(|(id, _)| *id).collect();
         let secret = keys.secret.clone();
         self.cluster = Some(ClusterConfig {
@@ -172,6 +132,37 @@ impl BrokerConfig {
             secret,
         });
         Ok(())
+    }
+
+    /// Returns the address to listen on for other nodes. `own_entry` is this node's in `controller.quorum.voters`.
+    fn peer_listen(&self, own_entry: Option<&Endpoint>, has_seeds: bool) -> Endpoint {
+        let keys = &self.membership;
+        let controller = self.listeners.controller().map(|listener| &listener.endpoint);
+        if let Some(endpoint) = keys.listen.as_ref().or(controller).or(own_entry) {
+            return endpoint.clone();
+        }
+
+        // Kafka's broker-only configuration has no controller listener.
+        let has_only_kafka_seeds = has_seeds && keys.seeds.is_empty();
+        match self.listeners.inter_broker(&self.inter_broker_name()) {
+            Some(listener) if has_only_kafka_seeds => Endpoint { host: listener.endpoint.host.clone(), port: 0 },
+            _ => Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PEER_PORT },
+        }
+    }
+
+    /// Returns the address that other nodes connect to.
+    fn peer_advertised(&self, own_entry: Option<&Endpoint>, peer_listen: &Endpoint, host_name: &str) -> Endpoint {
+        let controller = self.listeners.controller().and_then(|listener| self.listeners.advertised(&listener.name));
+        let configured = self.membership.advertised.as_ref().or(controller).or(own_entry);
+        let mut advertised = configured.unwrap_or(peer_listen).clone();
+
+        if advertised.host.is_empty() || advertised.is_wildcard() {
+            advertised.host = match self.listeners.advertised(&self.inter_broker_name()) {
+                Some(endpoint) if !endpoint.host.is_empty() && !endpoint.is_loopback() => endpoint.host.clone(),
+                _ => host_name.into(),
+            };
+        }
+        advertised
     }
 
     /// Whether `process.roles` includes `role`. A node has both roles by default.

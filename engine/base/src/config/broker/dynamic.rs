@@ -9,33 +9,67 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::broker::{BrokerConfig, ListenerKey, is_reloadable, row};
-use super::error::{ConfigError, ConfigErrorKind};
-use super::key::{ConfigKey, Effect, Kind, Value};
+use super::{BrokerConfig, ListenerKey, is_reloadable, row};
+use crate::config::error::{ConfigError, ConfigErrorKind};
+use crate::config::key::{ConfigKey, Effect, Value};
 
 /// Values by key name.
-pub(super) type Values = BTreeMap<&'static str, Value>;
+pub(in crate::config) type Values = BTreeMap<&'static str, Value>;
 
 /// Dynamically set values.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Dynamic {
+pub(in crate::config) struct Dynamic {
     /// For this broker.
-    pub(super) per_broker: Values,
+    pub(in crate::config) per_broker: Values,
     /// For all brokers.
-    pub(super) cluster: Values,
+    pub(in crate::config) cluster: Values,
     /// For this broker, by name with a listener prefix.
-    pub(super) per_listener: BTreeMap<String, Value>,
+    pub(in crate::config) per_listener: BTreeMap<String, Value>,
 }
 
 impl Dynamic {
+    /// Parses the stored values, and adds an error to `rejected` for each invalid one.
+    fn parse(
+        cluster: &BTreeMap<String, String>,
+        per_broker: &BTreeMap<String, String>,
+        rejected: &mut Vec<ConfigError>,
+    ) -> Self {
+        let mut dynamic = Self::default();
+        let mut parse_into = |values: &mut Values, name: &str, text: &str| match parse(name, text) {
+            Ok((row, value)) => {
+                values.insert(row.name, value);
+            }
+            Err(error) => rejected.push(error),
+        };
+
+        for (name, text) in cluster {
+            parse_into(&mut dynamic.cluster, name, text);
+        }
+        for (name, text) in per_broker {
+            if let Some(key) = tls_store_key(name)
+                && let Ok(value) = key.value(text)
+            {
+                dynamic.per_listener.insert(name.clone(), value);
+            } else {
+                parse_into(&mut dynamic.per_broker, name, text);
+            }
+        }
+        dynamic
+    }
+
+    /// Iterates over the keys without a listener prefix. A key may appear twice.
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.per_broker.keys().chain(self.cluster.keys()).copied()
+    }
+
     /// Whether there is a value for the key.
-    pub(super) fn has(&self, name: &str) -> bool {
+    fn has(&self, name: &str) -> bool {
         self.per_broker.contains_key(name) || self.cluster.contains_key(name)
     }
 }
 
 /// Whether the key can be changed while the broker runs.
-pub(super) fn is_dynamic(name: &str) -> bool {
+pub(in crate::config) fn is_dynamic(name: &str) -> bool {
     DYNAMIC.binary_search(&name).is_ok()
 }
 
@@ -51,7 +85,7 @@ pub fn is_tls_store_key(name: &str) -> bool {
 }
 
 /// Parses the value of a dynamically updatable key.
-pub(super) fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
+fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
     match row(name) {
         Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
         Some(_) if is_reloadable(name) => {
@@ -67,8 +101,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<Broker
 /// Returns the built-in default of a list-valued broker key, or `None` for other keys.
 #[must_use]
 pub fn broker_list_default(name: &str) -> Option<&'static str> {
-    let row = row(name)?;
-    matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
+    row(name)?.list_default()
 }
 
 /// Returns `true` if the broker key is known but has no effect.
@@ -86,24 +119,10 @@ impl BrokerConfig {
         per_broker: &BTreeMap<String, String>,
     ) -> Vec<ConfigError> {
         let mut rejected = Vec::new();
-        let mut parse_all = |settings: &BTreeMap<String, String>| -> Values {
-            let one = |(name, text): (&String, &String)| match parse(name, text) {
-                Ok((row, value)) => Some((row.name, value)),
-                Err(error) => {
-                    rejected.push(error);
-                    None
-                }
-            };
-            settings.iter().filter_map(one).collect()
-        };
-        let store = |(name, text): (&String, &String)| Some((name.clone(), tls_store_key(name)?.value(text).ok()?));
-        let per_listener: BTreeMap<_, _> = per_broker.iter().filter_map(store).collect();
-        let mut per_broker = per_broker.clone();
-        per_broker.retain(|name, _| !per_listener.contains_key(name));
-        let after = Dynamic { cluster: parse_all(cluster), per_broker: parse_all(&per_broker), per_listener };
-        let names =
-            |layers: &Dynamic| layers.per_broker.keys().chain(layers.cluster.keys()).copied().collect::<Vec<_>>();
-        let touched: BTreeSet<&'static str> = names(&self.dynamic).into_iter().chain(names(&after)).collect();
+        let after = Dynamic::parse(cluster, per_broker, &mut rejected);
+
+        // A key that has lost its dynamic value is applied too, so that it falls back.
+        let touched: BTreeSet<&'static str> = self.dynamic.names().chain(after.names()).collect();
         self.dynamic = after;
         for name in touched {
             if let Err(error) = self.apply_key(name) {
@@ -112,6 +131,8 @@ impl BrokerConfig {
             }
         }
         self.derive();
+
+        // Values that are valid alone may conflict. Drop them one at a time until the configuration is consistent.
         while let Err(error) = self.check_constraints() {
             let Some(name) = self.conflicting_key(&error) else { break };
             self.remove_dynamic(name);
@@ -126,8 +147,8 @@ impl BrokerConfig {
         if let Some(named) = row(&error.key).filter(|row| self.dynamic.has(row.name)) {
             return Some(named.name);
         }
-        let mut set = self.dynamic.per_broker.keys().chain(self.dynamic.cluster.keys()).copied();
-        set.find(|name| {
+
+        self.dynamic.names().find(|name| {
             let mut without = self.clone();
             without.remove_dynamic(name);
             without.derive();
@@ -135,13 +156,13 @@ impl BrokerConfig {
         })
     }
 
-    /// Removes the dynamic values of a key. Returns `true` if there were any.
-    fn remove_dynamic(&mut self, name: &'static str) -> bool {
-        let removed = self.dynamic.per_broker.remove(name).is_some() | self.dynamic.cluster.remove(name).is_some();
-        if removed {
+    /// Removes the dynamic values of a key, and applies its static value.
+    fn remove_dynamic(&mut self, name: &'static str) {
+        let per_broker = self.dynamic.per_broker.remove(name);
+        let cluster = self.dynamic.cluster.remove(name);
+        if per_broker.is_some() || cluster.is_some() {
             self.apply_key(name).expect("static value was valid at startup");
         }
-        removed
     }
 }
 

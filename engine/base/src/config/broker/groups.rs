@@ -9,7 +9,7 @@ use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, ConsumerAssignor, E
 
 const I32_MAX: i64 = i32::MAX as i64;
 
-/// Builds the rows of keys that are defaults or bounds of group keys, and are read by [`GroupConfig::new`].
+/// Builds the rows of keys that are defaults or bounds of group keys. The group keys look them up by name.
 macro_rules! group_defaults {
     ($($name:literal, $kind:expr => $default:literal, $doc:literal;)*) => {
         &[$(ConfigKey {
@@ -59,7 +59,8 @@ pub(super) const GROUP_COORDINATOR_KEYS: &[ConfigKey<BrokerConfig>] = &[
         |config, value| {
             let allows =
                 |direction: &str| [direction, "bidirectional"].iter().any(|it| value.text().eq_ignore_ascii_case(it));
-            (config.groups.allows_upgrade, config.groups.allows_downgrade) = (allows("upgrade"), allows("downgrade"));
+            config.groups.allows_upgrade = allows("upgrade");
+            config.groups.allows_downgrade = allows("downgrade");
             Ok(())
         },
     ),

@@ -5,8 +5,8 @@
 
 use Kind::{AnyCase, Choice, Class, Double, Int, List, Long, Password, Short, Text};
 
-use super::broker::BrokerConfig;
-use super::key::{ConfigKey, Effect, Kind};
+use super::BrokerConfig;
+use crate::config::key::{ConfigKey, Effect, Kind};
 
 /// Builds a table from `name, type => default, documentation;` entries.
 macro_rules! ignored {

@@ -165,14 +165,16 @@ impl Listeners {
     pub(super) fn check(&self, inter_broker: &str) -> Result<(), ConfigError> {
         self.check_protocols()?;
         self.check_ports()?;
+
         let advertised = if self.advertised.is_empty() { &self.configured } else { &self.advertised };
-        let [names, advertised] = [&self.configured, advertised]
-            .map(|list| self.without_controllers(list).map(|entry| entry.name.as_str()).collect::<Vec<_>>());
+        let names = self.client_names(&self.configured);
+        let advertised = self.client_names(advertised);
         for (key, names) in [("listeners", &names), ("advertised.listeners", &advertised)] {
             if names.is_empty() {
                 return Err(ConfigError::new(key, "names no listener for clients, only the controller's"));
             }
         }
+
         if let Some(name) = advertised.iter().find(|name| !names.contains(name)) {
             let message = format!("names must be a subset of those in listeners ({}), got {name}", names.join(", "));
             return Err(ConfigError::new("advertised.listeners", message));
@@ -203,6 +205,10 @@ impl Listeners {
         Ok(())
     }
 
+    fn client_names<'a>(&'a self, list: &'a [NamedEndpoint]) -> Vec<&'a str> {
+        self.without_controllers(list).map(|entry| entry.name.as_str()).collect()
+    }
+
     fn without_controllers<'a>(&'a self, list: &'a [NamedEndpoint]) -> impl Iterator<Item = &'a NamedEndpoint> {
         list.iter().filter(|entry| !self.controller_names.contains(&entry.name))
     }
@@ -215,12 +221,14 @@ pub(super) fn parse_endpoints(value: &Value) -> Result<Vec<NamedEndpoint>, Confi
         1..=LISTENERS_MAX => {}
         _ => return Err(format!("at most {LISTENERS_MAX} listeners are supported").into()),
     }
+
     let mut list: Vec<NamedEndpoint> = Vec::new();
     for text in value.list() {
         let malformed =
             || ConfigErrorKind::Malformed(text.into(), "NAME://HOST:PORT, such as PLAINTEXT://127.0.0.1:9092");
         let (name, endpoint) = text.split_once("://").filter(|(name, _)| !name.is_empty()).ok_or_else(malformed)?;
-        let (name, endpoint) = (name.to_ascii_uppercase(), Endpoint::parse(endpoint).map_err(|_| malformed())?);
+        let name = name.to_ascii_uppercase();
+        let endpoint = Endpoint::parse(endpoint).map_err(|_| malformed())?;
         match list.iter().find(|entry| entry.name == name) {
             None => list.push(NamedEndpoint { name, endpoint }),
             Some(entry) if entry.endpoint == endpoint => {}
@@ -235,7 +243,8 @@ pub(super) fn parse_protocols(text: &str) -> Result<BTreeMap<String, SecurityPro
     let parse = |pair: &str| {
         let (name, protocol) =
             pair.split_once(':').ok_or_else(|| ConfigErrorKind::Malformed(pair.into(), "NAME:PROTOCOL"))?;
-        let [name, protocol] = [name, protocol].map(|part| part.trim().to_ascii_uppercase());
+        let name = name.trim().to_ascii_uppercase();
+        let protocol = protocol.trim().to_ascii_uppercase();
         match SecurityProtocol::parse(&protocol) {
             Some(protocol) => Ok((name, protocol)),
             None => Err(ConfigErrorKind::NotOneOf(protocol.as_str().into(), PROTOCOLS)),

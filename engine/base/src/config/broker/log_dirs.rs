@@ -23,9 +23,15 @@ impl BrokerConfig {
         if !(1..=LOG_DIRS_MAX).contains(&dirs.len()) {
             return Err(format!("must not be empty, and may name at most {LOG_DIRS_MAX} directories").into());
         }
-        let is_first = |(at, dir): &(usize, &String)| !dirs[..*at].iter().any(|earlier| is_same(earlier, dir));
-        self.other_log_dirs = dirs.iter().enumerate().filter(is_first).map(|(_, dir)| dir.clone()).collect();
-        self.data_dir = self.other_log_dirs.remove(0);
+
+        let mut distinct: Vec<String> = Vec::new();
+        for dir in dirs {
+            if !distinct.iter().any(|earlier| is_same(earlier, dir)) {
+                distinct.push(dir.clone());
+            }
+        }
+        self.data_dir = distinct.remove(0);
+        self.other_log_dirs = distinct;
         Ok(())
     }
 

@@ -67,7 +67,8 @@ impl SaslConfig {
     /// # Errors
     /// Fails on a syntax error.
     pub fn set_jaas_file(&mut self, text: &str) -> Result<(), JaasError> {
-        jaas::parse_file(text).map(|sections| self.jaas_file = sections)
+        self.jaas_file = jaas::parse_file(text)?;
+        Ok(())
     }
 
     /// Returns the secret of the delegation token `id`, unless tokens are disabled. Kafka derives the same.
@@ -120,9 +121,13 @@ impl BrokerConfig {
         if self.sasl.initial_user.is_empty() != self.sasl.initial_password.expose().is_empty() {
             return Err(ConfigError::new(INITIAL_USER, format!("must be set together with {INITIAL_PASSWORD}")));
         }
-        let is_sasl = |id| self.listeners.protocol(ListenerId(id)).is_sasl();
-        let listeners = (0..=u8::MAX).zip(self.listeners.iter());
-        listeners.map(|(id, it)| is_sasl(id).then(|| self.sasl_listener(&it.name)).transpose()).collect()
+
+        let mut settings = Vec::new();
+        for (id, listener) in (0..=u8::MAX).zip(self.listeners.iter()) {
+            let is_sasl = self.listeners.protocol(ListenerId(id)).is_sasl();
+            settings.push(if is_sasl { Some(self.sasl_listener(&listener.name)?) } else { None });
+        }
+        Ok(settings)
     }
 
     fn sasl_listener(&self, listener: &str) -> Result<SaslListener, ConfigError> {
@@ -130,6 +135,7 @@ impl BrokerConfig {
         let frame_bytes_max = value("sasl.server.max.receive.size").size();
         let mut sasl =
             SaslListener { mechanisms: Vec::new(), frame_bytes_max, plain_users: BTreeMap::new(), oauth: None };
+
         let unusable = |problem: &str| {
             let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
             ConfigError::new(MECHANISMS, format!("listener {listener}: {problem}; enable any of {supported}"))
@@ -147,8 +153,10 @@ impl BrokerConfig {
                 Mechanism::Scram(_) => {}
                 Mechanism::OAuthBearer => sasl.oauth = Some(settings.oauth(module)?),
             }
+
             let lifetime_ms = u64::try_from(settings.value("connections.max.reauth.ms").number()).unwrap_or(0);
-            sasl.mechanisms.push((mechanism, (lifetime_ms > 0).then(|| Micros::from_millis(lifetime_ms))));
+            let lifetime = if lifetime_ms > 0 { Some(Micros::from_millis(lifetime_ms)) } else { None };
+            sasl.mechanisms.push((mechanism, lifetime));
         }
         if sasl.mechanisms.is_empty() { Err(unusable("no mechanism is enabled")) } else { Ok(sasl) }
     }
@@ -194,6 +202,7 @@ impl MechanismSettings<'_> {
                 own.or_else(|| file.get("KafkaServer")).cloned().unwrap_or_default()
             }
         };
+
         let is_known = |module: &&LoginModule| Mechanism::ALL.iter().any(|it| it.login_module() == module.class);
         if let Some(module) = modules.iter().find(|module| !is_known(module)) {
             return Err(self.error(JAAS, &format!("cannot run the login module {}", module.class)));
@@ -207,7 +216,8 @@ impl MechanismSettings<'_> {
         };
         let users: BTreeMap<_, _> = module.into_iter().flat_map(|module| module.options).filter_map(user).collect();
         if users.is_empty() {
-            let (listener, class) = (self.listener.to_ascii_lowercase(), self.mechanism.login_module());
+            let listener = self.listener.to_ascii_lowercase();
+            let class = self.mechanism.login_module();
             let example = format!("listener.name.{listener}.plain.{JAAS}={class} required user_NAME=\"PASSWORD\";");
             return Err(self.error(JAAS, &format!("no users are defined; set {example}")));
         }
@@ -222,13 +232,16 @@ impl MechanismSettings<'_> {
         let jwks_url = jwks_url.ok_or_else(|| {
             self.error(JWKS_URL, "must be an https: or file: URL; tokens without a signature are never accepted")
         })?;
-        let (issuer, audiences) = (self.text("sasl.oauthbearer.expected.issuer"), value("expected.audience"));
+
+        let issuer = self.text("sasl.oauthbearer.expected.issuer");
+        let audiences = value("expected.audience");
         for (claim, is_set) in [("issuer", issuer.is_some()), ("audience", !audiences.list().is_empty())] {
             if !is_set && !value(&format!("allow.unverified.{claim}")).boolean() {
                 let problem = format!("is required, unless sasl.oauthbearer.allow.unverified.{claim} is true");
                 return Err(self.error(&format!("sasl.oauthbearer.expected.{claim}"), &problem));
             }
         }
+
         let retry = |name| value(&format!("jwks.endpoint.retry.{name}")).unsigned();
         Ok(OAuthConfig {
             jwks_url,

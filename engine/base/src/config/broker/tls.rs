@@ -56,18 +56,32 @@ impl BrokerConfig {
     /// Returns the settings of every listener that uses TLS. Dynamic updates change only their values.
     #[must_use]
     pub fn tls_listeners(&self) -> Vec<TlsSettings> {
-        let clients = (0..=u8::MAX).zip(self.listeners.iter()).filter(|_| self.has_role("broker"));
-        let clients = clients.filter(|(_, it)| self.uses(&it.name, SecurityProtocol::is_tls));
-        let clients = clients.map(|(id, it)| (it.name.clone(), TlsRole::Client(ListenerId(id))));
-        let peer = self.cluster.as_ref().and_then(|cluster| {
+        let mut listeners = Vec::new();
+        let mut add =
+            |listener: String, role| listeners.push(TlsSettings { values: self.tls_values(&listener), listener, role });
+
+        if self.has_role("broker") {
+            for (id, listener) in (0..=u8::MAX).zip(self.listeners.iter()) {
+                if self.uses(&listener.name, SecurityProtocol::is_tls) {
+                    add(listener.name.clone(), TlsRole::Client(ListenerId(id)));
+                }
+            }
+        }
+
+        if let Some(cluster) = &self.cluster
+            && let Some(listener) = self.peer_tls_listener()
+        {
+            // Without a secret, the certificate is a peer's only credential, and a peer is not restricted by ACLs.
             let is_checked = cluster.secret.is_none() && self.authorizer.is_enabled;
-            let principals = is_checked.then(|| self.authorizer.super_users.iter().cloned().collect());
-            Some((self.peer_tls_listener()?, TlsRole::Peer { principals }))
-        });
-        let admin = self.explicit(ADMIN_PROTOCOL).filter(|it| it == "SSL").map(|_| ("ADMIN".into(), TlsRole::Admin));
-        let settings =
-            |(listener, role): (String, _)| TlsSettings { values: self.tls_values(&listener), listener, role };
-        clients.chain(peer).chain(admin).map(settings).collect()
+            let principals =
+                if is_checked { Some(self.authorizer.super_users.iter().cloned().collect()) } else { None };
+            add(listener, TlsRole::Peer { principals });
+        }
+
+        if self.explicit(ADMIN_PROTOCOL).is_some_and(|protocol| protocol == "SSL") {
+            add("ADMIN".into(), TlsRole::Admin);
+        }
+        listeners
     }
 
     fn tls_values(&self, listener: &str) -> BTreeMap<&'static str, String> {
@@ -122,7 +136,8 @@ impl BrokerConfig {
     /// Returns the listener name whose `ssl.*` settings apply to peer connections, if they use TLS.
     pub fn peer_tls_listener(&self) -> Option<String> {
         match self.explicit(PEER_PROTOCOL) {
-            Some(protocol) => (protocol == "SSL").then(|| "PEER".into()),
+            Some(protocol) if protocol == "SSL" => Some("PEER".into()),
+            Some(_) => None,
             None => self.internal_listeners().find(|name| self.uses(name, SecurityProtocol::is_tls)),
         }
     }

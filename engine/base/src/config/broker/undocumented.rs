@@ -1,17 +1,18 @@
 //! Internal and obsolete Kafka broker keys. They are accepted so that existing files load, but are not validated or
 //! described.
 
-use super::{Hint, broker};
+use super::row;
+use crate::config::error::Hint;
 
 /// Returns `true` for an internal or obsolete key.
 pub(super) fn is_accepted(name: &str) -> bool {
     UNUSED.binary_search(&name).is_ok()
-        || UNUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !is_strict(name)
+        || (UNUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !is_strict(name))
 }
 
 /// Returns `true` for any recognized broker key.
-pub(super) fn is_broker_key(name: &str) -> bool {
-    is_accepted(name) || broker::row(name).is_some()
+pub(in crate::config) fn is_broker_key(name: &str) -> bool {
+    is_accepted(name) || row(name).is_some()
 }
 
 /// Returns `true` if an unknown key in a file or the environment may be skipped with a warning. `hint` comes from its
@@ -21,16 +22,18 @@ pub(super) fn is_broker_key(name: &str) -> bool {
 #[must_use]
 pub fn tolerates_unknown(name: &str, hint: Hint) -> bool {
     let resembles_strict_key = matches!(hint, Hint::Similar(known) if is_strict(known));
-    CLIENT_KEYS.contains(&name) || !is_strict(name) && !resembles_strict_key
+    CLIENT_KEYS.contains(&name) || (!is_strict(name) && !resembles_strict_key)
 }
 
+/// Returns whether an unknown key of this name must stop the broker, because it is Corelog's or concerns security.
 fn is_strict(name: &str) -> bool {
     let has_prefix = |key: &str| STRICT_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
     // A known key after a malformed listener prefix, as in `listener.name.ssl.client.auth`.
     let mut suffixes = name.match_indices('.').map(|(at, _)| &name[at + 1..]);
-    if name.starts_with("listener") && suffixes.any(|key| has_prefix(key) && broker::row(key).is_some()) {
+    if name.starts_with("listener") && suffixes.any(|key| has_prefix(key) && row(key).is_some()) {
         return true;
     }
+
     match name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) {
         // A SASL mechanism may precede the key.
         Some((_, key)) => has_prefix(key) || key.split_once('.').is_some_and(|(_, key)| has_prefix(key)),
@@ -120,6 +123,6 @@ mod tests {
     #[test]
     fn keys_are_sorted_and_not_in_tables() {
         assert!(UNUSED.is_sorted());
-        assert!(UNUSED.iter().all(|name| broker::row(name).is_none()));
+        assert!(UNUSED.iter().all(|name| row(name).is_none()));
     }
 }
