@@ -4,12 +4,12 @@
 //! metadata shard sends its requests there.
 
 mod log;
+mod operation;
 pub(crate) mod partition_changes;
 mod stored;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use corelog_metadata::{ApplyError, BrokerImage, MetadataDelta, MetadataImage, Me
 use corelog_storage::ab_file::Kind;
 use corelog_storage::journal::{EntryKind, JournalError};
 pub use log::{Applied, LogOptions, MetadataLog, Update};
-use rkyv::{Archive, Deserialize, Serialize};
+pub use operation::{MemberStatus, Operation, QuorumStatus};
 pub use stored::RecoveredLog;
 
 /// The snapshot file's magic and format version.
@@ -74,11 +74,13 @@ pub struct LocalNode {
 
 impl LocalNode {
     /// Returns the latest broker registration of this data directory, from any incarnation.
+    #[inline]
     pub fn last_registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
         image.brokers().get(&self.id).filter(|broker| broker.directory_id == self.directory_id)
     }
 
     /// Returns the broker registration of this process.
+    #[inline]
     pub(crate) fn registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
         self.last_registration(image).filter(|broker| broker.incarnation == self.incarnation)
     }
@@ -87,79 +89,6 @@ impl LocalNode {
     pub fn is_foreign_id(self, image: &MetadataImage) -> bool {
         image.nodes().get(&self.id).is_some_and(|node| node.directory_id != self.directory_id)
     }
-}
-
-/// A request to the active controller. Part of the peer protocol.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Operation {
-    /// Appends an encoded batch of records.
-    Propose(Vec<u8>),
-    /// Completes once this node has applied everything that was acknowledged before, through any broker.
-    Barrier,
-    /// Fetches a [`QuorumStatus`].
-    DescribeQuorum,
-    /// Promotes a learner (KIP-853).
-    AddVoter {
-        /// The node id.
-        node: i32,
-        /// Must be the node's registered data directory.
-        directory_id: [u8; 16],
-    },
-    /// Demotes a voter and excludes it from automatic promotion.
-    RemoveVoter {
-        /// The node id.
-        node: i32,
-        /// Must be the node's registered data directory.
-        directory_id: [u8; 16],
-    },
-    /// Takes the controller role from a node. Unless it is also a broker, it then leaves the cluster.
-    UnregisterController {
-        /// The node id.
-        node: i32,
-    },
-}
-
-impl Operation {
-    /// Returns the approximate memory held while the request is in flight.
-    fn weight(&self) -> usize {
-        const OVERHEAD: usize = 128;
-        match self {
-            Self::Propose(batch) => OVERHEAD + batch.len(),
-            _ => OVERHEAD,
-        }
-    }
-}
-
-/// The quorum as seen by its leader. Part of the peer protocol.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct QuorumStatus {
-    /// The leader's node id.
-    pub leader: i32,
-    /// The Raft term, which Kafka calls the leader epoch.
-    pub term: u64,
-    /// The last offset that the leader has applied.
-    pub committed: u64,
-    /// The voters and learners.
-    pub members: Vec<MemberStatus>,
-}
-
-/// One member in a [`QuorumStatus`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct MemberStatus {
-    /// The node id.
-    pub node: i32,
-    /// Its registered data directory, or zeros.
-    pub directory_id: [u8; 16],
-    /// False for a learner, which Kafka calls an observer.
-    pub is_voter: bool,
-    /// The last offset in its log.
-    pub replicated: u64,
-    /// Unix time of its last heartbeat, or -1.
-    pub last_seen_ms: i64,
-    /// Unix time of its last heartbeat with a complete log, or -1.
-    pub last_caught_up_ms: i64,
-    /// Host and port of its peer listener.
-    pub endpoint: Option<(String, u16)>,
 }
 
 /// Requests from the metadata shard to the control plane.
@@ -213,6 +142,7 @@ impl Metadata {
     }
 
     /// Returns the image of all applied entries.
+    #[inline]
     pub fn image(&self) -> &MetadataImage {
         match &self.source {
             Source::Log(log) => log.image(),
@@ -222,6 +152,7 @@ impl Metadata {
 
     /// Returns the epoch of this process's broker registration, once the image contains it. Until then, the shard
     /// neither leads nor follows.
+    #[inline]
     pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
         self.local.registration(self.image()).map(|broker| broker.epoch)
     }
@@ -247,6 +178,7 @@ impl Metadata {
     }
 
     /// Returns the log if this shard owns it.
+    #[inline]
     pub fn log(&self) -> Option<&MetadataLog> {
         match &self.source {
             Source::Log(log) => Some(log),
@@ -254,6 +186,7 @@ impl Metadata {
         }
     }
 
+    #[inline]
     fn log_mut(&mut self) -> Option<&mut MetadataLog> {
         match &mut self.source {
             Source::Log(log) => Some(log),
@@ -284,6 +217,7 @@ impl Metadata {
     }
 
     /// Returns whether this is the metadata shard of a cluster node, so that [`Self::request`] may be called.
+    #[inline]
     pub fn has_controller(&self) -> bool {
         self.requests.is_some()
     }
@@ -312,6 +246,7 @@ impl Metadata {
     }
 
     /// Returns the requests to send to the control plane.
+    #[inline]
     pub fn take_requests(&mut self) -> Vec<(ProposalId, Operation)> {
         match &mut self.requests {
             Some(requests) => core::mem::take(&mut requests.unsent),
@@ -330,6 +265,7 @@ impl Metadata {
     }
 
     /// Returns the next entry that the local log has applied.
+    #[inline]
     pub fn poll_applied(&mut self) -> Option<Applied> {
         match self.log_mut()?.poll_update()? {
             Update::Entry(applied) => Some(applied),
@@ -338,11 +274,13 @@ impl Metadata {
     }
 
     /// Returns whether entries or proposals are waiting for [`Self::poll`] and [`Self::poll_applied`].
+    #[inline]
     pub fn has_work(&self) -> bool {
         self.log().is_some_and(MetadataLog::has_work)
     }
 
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
+    #[inline]
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(log) = self.log_mut() {
             log.poll(now, actions);
@@ -360,6 +298,7 @@ impl Metadata {
     }
 
     /// Returns the next timer deadline.
+    #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.requests {
             Some(requests) if requests.unsent.is_empty() => None,

@@ -240,17 +240,20 @@ impl MetadataLog {
         Ok(log)
     }
 
-    /// Returns the image of all applied entries. In a cluster, it may be ahead of [`Self::poll_update`].
+    /// Returns the image of all applied entries. In a cluster, it may be ahead of the shards.
+    #[inline]
     pub fn image(&self) -> &MetadataImage {
         &self.image
     }
 
     /// Returns the identity of this process.
+    #[inline]
     pub fn local(&self) -> LocalNode {
         self.options.local
     }
 
     /// Returns the journal that stores the log.
+    #[inline]
     pub fn journal(&self) -> &Journal {
         &self.journal
     }
@@ -304,6 +307,7 @@ impl MetadataLog {
     }
 
     /// Returns the next change of the image that the shards may see.
+    #[inline]
     pub(crate) fn poll_update(&mut self) -> Option<Update> {
         let is_standalone = self.options.cluster_id.is_none();
         self.updates.pop_front_if(|update| is_standalone || update.offset() <= self.durable_commit)
@@ -315,6 +319,7 @@ impl MetadataLog {
     }
 
     /// Returns whether there are new proposals or unreported updates.
+    #[inline]
     pub(crate) fn has_work(&self) -> bool {
         self.has_new_proposal || !self.updates.is_empty()
     }
@@ -618,6 +623,7 @@ impl MetadataLog {
     }
 
     /// Returns the next deadline of the journal or the snapshot.
+    #[inline]
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let retry = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
             SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
