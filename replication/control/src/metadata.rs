@@ -4,12 +4,12 @@
 //! metadata shard sends its requests there.
 
 mod log;
+mod operation;
 pub(crate) mod partition_changes;
 mod stored;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use corelog_metadata::{ApplyError, BrokerImage, MetadataDelta, MetadataImage, Me
 use corelog_storage::ab_file::Kind;
 use corelog_storage::journal::{EntryKind, JournalError};
 pub use log::{Applied, LogOptions, MetadataLog, Update};
-use rkyv::{Archive, Deserialize, Serialize};
+pub use operation::{MemberStatus, Operation, QuorumStatus};
 pub use stored::RecoveredLog;
 
 /// The snapshot file's magic and format version.
@@ -64,18 +64,23 @@ pub enum MetadataError {
 /// Identifies this process among all that ever used its node id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalNode {
+    /// The configured `node.id`.
     pub id: BrokerId,
+    /// The id of the data directory, which changes if the disk is replaced.
     pub directory_id: DirectoryId,
+    /// Increases with each start from that directory.
     pub incarnation: Incarnation,
 }
 
 impl LocalNode {
     /// Returns the latest broker registration of this data directory, from any incarnation.
+    #[inline]
     pub fn last_registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
         image.brokers().get(&self.id).filter(|broker| broker.directory_id == self.directory_id)
     }
 
     /// Returns the broker registration of this process.
+    #[inline]
     pub(crate) fn registration(self, image: &MetadataImage) -> Option<&BrokerImage> {
         self.last_registration(image).filter(|broker| broker.incarnation == self.incarnation)
     }
@@ -86,60 +91,6 @@ impl LocalNode {
     }
 }
 
-/// A request to the active controller. Part of the peer protocol.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum Operation {
-    /// Appends an encoded batch of records.
-    Propose(Vec<u8>),
-    /// Completes once this node has applied everything that was acknowledged before, through any broker.
-    Barrier,
-    /// Fetches a [`QuorumStatus`].
-    DescribeQuorum,
-    AddVoter {
-        node: i32,
-        directory_id: [u8; 16],
-    },
-    RemoveVoter {
-        node: i32,
-        directory_id: [u8; 16],
-    },
-    UnregisterController {
-        node: i32,
-    },
-}
-
-impl Operation {
-    /// Returns the approximate memory held while the request is in flight.
-    fn weight(&self) -> usize {
-        128 + if let Self::Propose(batch) = self { batch.len() } else { 0 }
-    }
-}
-
-/// The quorum as seen by its leader. Part of the peer protocol.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct QuorumStatus {
-    pub leader: i32,
-    pub term: u64,
-    pub committed: u64,
-    pub members: Vec<MemberStatus>,
-}
-
-/// One member in a [`QuorumStatus`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct MemberStatus {
-    pub node: i32,
-    pub directory_id: [u8; 16],
-    pub is_voter: bool,
-    /// The last offset in its log.
-    pub replicated: u64,
-    /// Unix time of its last heartbeat, or -1.
-    pub last_seen_ms: i64,
-    /// Unix time of its last heartbeat with a complete log, or -1.
-    pub last_caught_up_ms: i64,
-    /// Host and port of its peer listener.
-    pub endpoint: Option<(String, u16)>,
-}
-
 /// Requests from the metadata shard to the control plane.
 #[derive(Debug, Default)]
 struct Requests {
@@ -147,9 +98,11 @@ struct Requests {
     unsent: Vec<(ProposalId, Operation)>,
     /// The weight of each undecided request.
     in_flight: BTreeMap<ProposalId, usize>,
+    /// The sum of those weights.
     bytes: usize,
 }
 
+/// The origin of a shard's image.
 enum Source {
     /// The metadata shard of a standalone node owns the log.
     Log(Box<MetadataLog>),
@@ -183,11 +136,13 @@ impl Metadata {
 
     /// Creates the view of any other shard. With `may_request`, it sends proposals to the control plane.
     pub fn follower(local: LocalNode, image: MetadataImage, may_request: bool) -> Self {
-        let (source, requests) = (Source::Follower(Box::new(image)), may_request.then(Requests::default));
+        let source = Source::Follower(Box::new(image));
+        let requests = if may_request { Some(Requests::default()) } else { None };
         Self { local, source, requests, quorum_status: QuorumStatus::default(), proposed: None }
     }
 
     /// Returns the image of all applied entries.
+    #[inline]
     pub fn image(&self) -> &MetadataImage {
         match &self.source {
             Source::Log(log) => log.image(),
@@ -197,11 +152,18 @@ impl Metadata {
 
     /// Returns the epoch of this process's broker registration, once the image contains it. Until then, the shard
     /// neither leads nor follows.
+    #[inline]
     pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
         self.local.registration(self.image()).map(|broker| broker.epoch)
     }
 
     /// Applies the next entry sent by the owner of the log.
+    ///
+    /// # Errors
+    /// If the entry is rejected, as it is on every node. The image then only advances its offset and term.
+    ///
+    /// # Panics
+    /// On the shard that owns the log.
     pub fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
         let Source::Follower(image) = &mut self.source else { panic!("the owner of the log is not a follower") };
         image.apply(entry.offset, entry.term, &entry.records)
@@ -216,6 +178,7 @@ impl Metadata {
     }
 
     /// Returns the log if this shard owns it.
+    #[inline]
     pub fn log(&self) -> Option<&MetadataLog> {
         match &self.source {
             Source::Log(log) => Some(log),
@@ -223,6 +186,7 @@ impl Metadata {
         }
     }
 
+    #[inline]
     fn log_mut(&mut self) -> Option<&mut MetadataLog> {
         match &mut self.source {
             Source::Log(log) => Some(log),
@@ -239,9 +203,13 @@ impl Metadata {
     /// On any shard but the metadata shard.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         let id = match self.log_mut() {
-            Some(log) => log.propose(records),
-            None => self.request(Operation::Propose(encoding::encode(records).map_err(ProposeError::Unencodable)?)),
-        }?;
+            Some(log) => log.propose(records)?,
+            None => {
+                let batch = encoding::encode(records).map_err(ProposeError::Unencodable)?;
+                self.request(Operation::Propose(batch))?
+            }
+        };
+
         if let Some(proposed) = &mut self.proposed {
             proposed.push(records.to_vec());
         }
@@ -249,11 +217,18 @@ impl Metadata {
     }
 
     /// Returns whether this is the metadata shard of a cluster node, so that [`Self::request`] may be called.
+    #[inline]
     pub fn has_controller(&self) -> bool {
         self.requests.is_some()
     }
 
     /// Sends a request to the active controller. It is decided like a proposal, at the latest by a timeout.
+    ///
+    /// # Errors
+    /// [`ProposeError::Overloaded`] if the requests in flight use too much memory.
+    ///
+    /// # Panics
+    /// Unless [`Self::has_controller`].
     pub fn request(&mut self, operation: Operation) -> Result<ProposalId, ProposeError> {
         let requests = self.requests.as_mut().expect("only the metadata shard sends requests");
         let weight = operation.weight();
@@ -261,6 +236,7 @@ impl Metadata {
         if requests.bytes + weight > UNCOMMITTED_BYTES_MAX && operation != Operation::Barrier {
             return Err(ProposeError::Overloaded);
         }
+
         requests.last_id += 1;
         let id = ProposalId(requests.last_id);
         requests.bytes += weight;
@@ -270,8 +246,12 @@ impl Metadata {
     }
 
     /// Returns the requests to send to the control plane.
+    #[inline]
     pub fn take_requests(&mut self) -> Vec<(ProposalId, Operation)> {
-        self.requests.as_mut().map(|requests| core::mem::take(&mut requests.unsent)).unwrap_or_default()
+        match &mut self.requests {
+            Some(requests) => core::mem::take(&mut requests.unsent),
+            None => Vec::new(),
+        }
     }
 
     /// Stores the status in a response and releases the memory charged to its request.
@@ -285,6 +265,7 @@ impl Metadata {
     }
 
     /// Returns the next entry that the local log has applied.
+    #[inline]
     pub fn poll_applied(&mut self) -> Option<Applied> {
         match self.log_mut()?.poll_update()? {
             Update::Entry(applied) => Some(applied),
@@ -293,11 +274,13 @@ impl Metadata {
     }
 
     /// Returns whether entries or proposals are waiting for [`Self::poll`] and [`Self::poll_applied`].
+    #[inline]
     pub fn has_work(&self) -> bool {
         self.log().is_some_and(MetadataLog::has_work)
     }
 
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
+    #[inline]
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(log) = self.log_mut() {
             log.poll(now, actions);
@@ -315,9 +298,12 @@ impl Metadata {
     }
 
     /// Returns the next timer deadline.
+    #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.requests {
-            Some(requests) => (!requests.unsent.is_empty()).then_some(Instant::ZERO),
+            Some(requests) if requests.unsent.is_empty() => None,
+            // Requests are sent in the next iteration.
+            Some(_) => Some(Instant::ZERO),
             None => self.log().and_then(MetadataLog::next_deadline),
         }
     }
