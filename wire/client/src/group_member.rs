@@ -1,20 +1,33 @@
-//! Consumer group member for the classic rebalance protocol, and for the [consumer protocol](consumer_protocol).
+//! Consumer group member for the classic, consumer (KIP-848) and streams (KIP-1071) protocols.
 //!
 //! ```text
-//! Joining -> (leader: Assigning ->) Syncing -> Stable -> Revoking -> Joining ...
-//! any phase -> Leaving -> Closed
+//! classic:            Joining -> (leader: Assigning ->) Syncing -> Stable -> Revoking -> Joining ...
+//! consumer, streams:  Joining -> Stable -> Revoking -> Stable ...
+//! all:                any phase -> Leaving -> Closed
 //! ```
 //!
 //! Invariants:
-//! - Delivery is at least once: only offsets [marked as consumed](GroupMember::mark_consumed) are committed, and an
-//!   owner's commits never move backwards.
+//! - Delivery is at least once: only offsets [marked as consumed](crate::client::Client::mark_consumed) are
+//!   committed, and an owner's commits never move backwards.
 //! - A partition is read only between its assignment and its revocation. Revoking first tries to commit, within a time
 //!   limit, and then discards buffered records.
 //! - At most one request of each kind is in flight. Nothing is queued behind JoinGroup or SyncGroup, which may block
 //!   for long.
 //! - Every retry backs off. A malformed response ends the membership with an error.
+//!
+//! Each part of the state has its own module. `GroupMember` routes responses to them and makes the transitions that
+//! involve several.
+//!
+//! | Module | State |
+//! |---|---|
+//! | `membership` | The phase, member id, generation and session, which all protocols share |
+//! | `coordinator` | The coordinator's address, the retry backoff and the requests in flight |
+//! | `offsets` | The owned partitions and their offsets |
+//! | `classic_protocol` | The assignor and the leader's view of the topics |
+//! | `consumer_protocol`, `streams_protocol` | The target assignment |
 
 pub mod assignor;
+mod classic_protocol;
 mod consumer_protocol;
 mod coordinator;
 mod membership;
@@ -22,24 +35,25 @@ mod offsets;
 pub(crate) mod streams_protocol;
 pub mod subscription;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use assignor::{Assignor, Member, PartitionCounts};
-use consumer_protocol::Reconciliation;
+use assignor::Assignor;
+use classic_protocol::ClassicProtocol;
+use consumer_protocol::ConsumerProtocol;
+use coordinator::{CoordinatorLink, ErrorAction, RequestKind, classify};
 pub(crate) use coordinator::{CoordinatorLookup, find_coordinator, read_coordinator};
-use coordinator::{ErrorAction, classify};
+use corelog_wire::api::leave_group::LeaveGroupResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use subscription::Partitions;
+use membership::{Membership, Phase};
+use offsets::OwnedOffsets;
 
-use crate::address::Address;
 use crate::cluster::Cluster;
 use crate::connection::{ConnectionError, Response, SendError};
 use crate::consumer::{Consumer, Position};
-use crate::limits::{COMMIT_BEFORE_REBALANCE_MAX, RETRY_BACKOFF, TOPIC_NAME_BYTES_MAX};
+use crate::limits::TOPIC_NAME_BYTES_MAX;
 
 /// The rebalance protocol (`group.protocol`).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +138,12 @@ pub enum GroupError {
     TimedOut,
 }
 
+impl GroupError {
+    fn malformed(api: ApiKey, reason: impl std::fmt::Display) -> Self {
+        Self::Malformed(format!("malformed {api} response: {reason}"))
+    }
+}
+
 /// A change in group membership or assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupEvent {
@@ -145,101 +165,18 @@ pub enum GroupEvent {
     Failed(GroupError),
 }
 
-/// Offset state of an assigned partition.
-#[derive(Clone, Copy, Debug, Default)]
-struct OwnedPartition {
-    /// Whether the committed offset has been fetched and consumption has started.
-    has_position: bool,
-    /// Offset after the last processed record, and that record's leader epoch.
-    consumed: Option<(i64, i32)>,
-    committed: Option<i64>,
-    /// The topic id that the offsets belong to, or zero if unknown.
-    topic_id: TopicId,
-}
-
-impl OwnedPartition {
-    /// Returns the offset and leader epoch that still need committing.
-    fn uncommitted(&self) -> Option<(i64, i32)> {
-        self.consumed.filter(|(offset, _)| self.committed != Some(*offset))
-    }
-}
-
-/// Membership state. `until` is the deadline of a phase.
-#[derive(Debug)]
-enum Phase {
-    /// Committing before revoking partitions and rejoining.
-    Revoking { revoked: Partitions, until: Duration, has_committed: bool },
-    /// JoinGroup is due or in flight.
-    Joining,
-    /// The leader waits for the metadata of all subscribed topics.
-    Assigning { members: Vec<Member>, until: Duration },
-    /// SyncGroup is due or in flight. Only the leader has assignments.
-    Syncing { assignments: Vec<(String, Vec<u8>)> },
-    /// Consuming and heartbeating.
-    Stable,
-    /// Committing, then sending LeaveGroup.
-    Leaving { until: Duration, has_committed: bool },
-    /// The membership has ended.
-    Closed,
-}
-
-/// Offsets to commit, by topic and partition.
-type NextOffsets = BTreeMap<(Arc<str>, i32), i64>;
-
+/// A member of a group. It assigns its partitions to the client's [`Consumer`].
 #[derive(Debug)]
 pub(crate) struct GroupMember {
-    config: GroupConfig,
-    topics: BTreeSet<Arc<str>>,
-    coordinator: Option<Address>,
-    /// The previous coordinator, during rediscovery.
-    lost_coordinator: Option<Address>,
-    /// End of the retry backoff.
-    not_before: Duration,
-    phase: Phase,
-    member_id: String,
-    /// Generation from the last JoinGroup response, or -1.
-    generation: i32,
-    /// The assignor of the generation.
-    assignor: Assignor,
-    /// The generation in which `owned` was assigned.
-    assignment_generation: Option<i32>,
-    owned: BTreeMap<(Arc<str>, i32), OwnedPartition>,
-    /// Present while this member is the group leader.
-    leader_state: Option<LeaderState>,
-    reconciliation: Reconciliation,
-    /// The time at which the latest request that renews the session was sent.
-    renewal_sent_at: Duration,
-    /// The same for the latest one that succeeded.
-    renewed_at: Option<Duration>,
-    /// Serial of the in-flight FindCoordinator request.
-    find_request: Option<u64>,
-    /// Serial of the in-flight JoinGroup, SyncGroup or LeaveGroup request.
-    phase_request: Option<u64>,
-    /// Serial of the in-flight Heartbeat request.
-    heartbeat: Option<u64>,
-    commit: Option<(u64, NextOffsets)>,
-    /// Serial of the in-flight OffsetFetch request.
-    fetch: Option<u64>,
-    next_serial: u64,
-    heartbeat_at: Duration,
-    commit_at: Duration,
-    is_commit_requested: bool,
-    /// The latest retriable error of the final commit.
-    final_commit_error: Option<ErrorCode>,
+    membership: Membership,
+    coordinator: CoordinatorLink,
+    offsets: OwnedOffsets,
+    /// Unused unless the protocol is [`GroupProtocol::Classic`].
+    classic_protocol: ClassicProtocol,
+    /// Unused if the protocol is [`GroupProtocol::Classic`].
+    consumer_protocol: ConsumerProtocol,
     /// Whether the application is still processing records.
     is_busy: bool,
-    /// The reason sent in JoinGroup (KIP-800).
-    reason: &'static str,
-    events: VecDeque<GroupEvent>,
-    event_count: u64,
-}
-
-/// The group's subscribed topics and their partition counts at the last assignment.
-#[derive(Debug)]
-struct LeaderState {
-    topics: BTreeSet<Arc<str>>,
-    counts: PartitionCounts,
-    seen_changes: u64,
 }
 
 impl GroupMember {
@@ -248,45 +185,19 @@ impl GroupMember {
         assert!(!config.assignors.is_empty(), "at least one assignor is required");
         assert!(!matches!(config.reset, Position::Offset(_)), "the reset position must not be an offset");
         assert!(config.topics.iter().all(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX), "topic name too long");
-        let topics = config.topics.iter().map(|topic| cluster.metadata.track(topic)).collect();
+
+        let preferred_assignor = config.assignors[0];
         Self {
-            assignor: config.assignors[0],
-            member_id: match &config.protocol {
-                GroupProtocol::Classic => String::new(),
-                GroupProtocol::Consumer { member_id } | GroupProtocol::Streams { member_id, .. } => member_id.clone(),
-            },
-            config,
-            topics,
-            coordinator: None,
-            lost_coordinator: None,
-            not_before: Duration::ZERO,
-            phase: Phase::Joining,
-            generation: -1,
-            assignment_generation: None,
-            owned: BTreeMap::new(),
-            leader_state: None,
-            reconciliation: Reconciliation::default(),
-            renewal_sent_at: Duration::ZERO,
-            renewed_at: None,
-            find_request: None,
-            phase_request: None,
-            heartbeat: None,
-            commit: None,
-            fetch: None,
-            next_serial: 0,
-            heartbeat_at: Duration::ZERO,
-            commit_at: Duration::ZERO,
-            is_commit_requested: false,
-            final_commit_error: None,
+            membership: Membership::new(config, cluster),
+            coordinator: CoordinatorLink::default(),
+            offsets: OwnedOffsets::default(),
+            classic_protocol: ClassicProtocol::new(preferred_assignor),
+            consumer_protocol: ConsumerProtocol::default(),
             is_busy: false,
-            reason: "",
-            events: VecDeque::new(),
-            event_count: 0,
         }
     }
 
-    /// Marks the records below `next` as processed and returns whether the partition is owned. Ignores offsets that
-    /// would move backwards, such as late calls from an earlier assignment.
+    /// Marks the records below `next` as processed and returns whether the partition is owned.
     pub(crate) fn mark_consumed(
         &mut self,
         topic: &str,
@@ -295,31 +206,17 @@ impl GroupMember {
         leader_epoch: i32,
         topic_id: Option<TopicId>,
     ) -> bool {
-        let owned = self.owned.get_mut(&(topic.into(), partition)).filter(|owned| owned.has_position);
-        let is_owned = owned.is_some();
-        if let Some(owned) = owned
-            && owned.committed.max(owned.consumed.map(|(before, _)| before)).is_none_or(|before| next >= before)
-        {
-            owned.consumed = Some((next, leader_epoch));
-            owned.topic_id = topic_id.unwrap_or(owned.topic_id);
-        }
-        is_owned
+        self.offsets.mark_consumed(&(topic.into(), partition), next, leader_epoch, topic_id)
     }
 
     /// Discards a partition's offsets after an out-of-range reset.
     pub(crate) fn reset_partition(&mut self, cluster: &Cluster, topic: &Arc<str>, partition: i32) {
-        let key = (topic.clone(), partition);
-        if let Some(owned) = self.owned.get_mut(&key) {
-            (owned.consumed, owned.committed) = (None, None);
-            owned.topic_id = cluster.metadata.topic_id(topic).unwrap_or_default();
-        }
-        if let Some((_, offsets)) = &mut self.commit {
-            offsets.remove(&key);
-        }
+        let topic_id = cluster.metadata.topic_id(topic).unwrap_or_default();
+        self.offsets.reset_partition(&(topic.clone(), partition), topic_id);
     }
 
     pub(crate) fn request_commit(&mut self) {
-        self.is_commit_requested = true;
+        self.offsets.request_commit();
     }
 
     pub(crate) fn set_busy(&mut self, is_busy: bool) {
@@ -331,131 +228,154 @@ impl GroupMember {
     }
 
     pub(crate) fn is_revoking(&self) -> bool {
-        matches!(&self.phase, Phase::Revoking { revoked, .. } if !revoked.is_empty())
+        matches!(&self.membership.phase, Phase::Revoking { revoked, .. } if !revoked.is_empty())
     }
 
     /// Returns whether all processed offsets are committed.
     pub(crate) fn is_committed(&self) -> bool {
-        self.commit.is_none() && self.owned.values().all(|owned| owned.uncommitted().is_none())
+        self.offsets.is_committed()
     }
 
     /// Returns whether the member is stable and has fetched all committed offsets.
     pub(crate) fn is_stable(&self) -> bool {
-        matches!(self.phase, Phase::Stable) && !self.is_reconciling() && self.owned.values().all(|it| it.has_position)
-    }
-
-    fn is_classic(&self) -> bool {
-        self.config.protocol == GroupProtocol::Classic
+        self.membership.is_stable() && !self.consumer_protocol.is_reconciling() && self.offsets.has_all_positions()
     }
 
     pub(crate) fn renewed_at(&self) -> Option<Duration> {
-        self.renewed_at
+        self.membership.renewed_at
     }
 
     /// Returns whether JoinGroup or SyncGroup is in flight.
     pub(crate) fn is_waiting_for_members(&self) -> bool {
-        matches!(self.phase, Phase::Joining | Phase::Syncing { .. }) && self.phase_request.is_some()
+        matches!(self.membership.phase, Phase::Joining | Phase::Syncing { .. })
+            && self.coordinator.is_in_flight(RequestKind::PhaseChange)
     }
 
     /// Describes the failure of the coordinator connection, if any.
     pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
-        cluster.coordinator_failure(self.coordinator.as_ref().or(self.lost_coordinator.as_ref())?)
+        self.coordinator.failure(cluster)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        matches!(self.phase, Phase::Closed)
+        matches!(self.membership.phase, Phase::Closed)
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = &(Arc<str>, i32)> {
-        self.owned.keys()
+        self.offsets.partitions()
     }
 
     pub(crate) fn owns(&self, topic: &Arc<str>, partition: i32) -> bool {
-        self.owned.contains_key(&(topic.clone(), partition))
+        self.offsets.owns(&(topic.clone(), partition))
     }
 
     pub(crate) fn reset(&self) -> Position {
-        self.config.reset
+        self.membership.config.reset
     }
 
     pub(crate) fn take_event(&mut self) -> Option<GroupEvent> {
-        self.events.pop_front()
+        self.membership.take_event()
     }
 
     pub(crate) fn event_count(&self) -> u64 {
-        self.event_count
+        self.membership.event_count()
     }
 
     pub(crate) fn emit(&mut self, event: GroupEvent) {
-        self.event_count += 1;
-        self.events.push_back(event);
+        self.membership.emit(event);
     }
 
     /// Stops consuming, then commits and leaves within `timeout`.
     pub(crate) fn leave(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer, timeout: Duration) {
-        if matches!(self.phase, Phase::Leaving { .. } | Phase::Closed) {
+        if self.membership.is_leaving() || self.is_closed() {
             return;
         }
-        self.owned.keys().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
-        self.phase = Phase::Leaving { until: now + timeout, has_committed: self.config.commit_interval.is_none() };
-        // Reconnect, since requests would queue behind a pending JoinGroup or SyncGroup.
-        if self.phase_request.take().is_some()
-            && let Some(coordinator) = &self.coordinator
-        {
-            cluster.disconnect_coordinator(coordinator);
+
+        for (topic, partition) in self.offsets.partitions() {
+            consumer.unassign(topic, *partition);
         }
+        let is_commit_done = !self.membership.auto_commits();
+        self.membership.phase = Phase::Leaving { until: now + timeout, is_commit_done };
+        self.coordinator.cancel_phase_change(cluster);
     }
 
     /// Advances the state machine and sends the requests that are due.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         loop {
-            let phase = std::mem::discriminant(&self.phase);
-            self.poll_phase(now, cluster, consumer);
+            let phase = std::mem::discriminant(&self.membership.phase);
+            if let Err(error) = self.poll_phase(now, cluster, consumer) {
+                self.fail(cluster, consumer, error);
+            }
+
             // A new phase may have work to do immediately.
-            if std::mem::discriminant(&self.phase) == phase {
+            if std::mem::discriminant(&self.membership.phase) == phase {
                 break;
             }
         }
     }
 
-    fn poll_phase(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
-        match self.phase {
-            Phase::Closed => return,
-            Phase::Revoking { until, .. } if until <= now => return self.finish_revoke(consumer),
-            Phase::Leaving { until, has_committed } => {
-                let is_static =
-                    self.is_classic() && self.config.instance_id.is_some() && (has_committed || self.is_committed());
-                if until <= now || self.member_id.is_empty() || is_static {
-                    return self.finish_leave(cluster, GroupError::TimedOut);
-                }
+    /// Does the work of the current phase. An error ends the membership.
+    fn poll_phase(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) -> Result<(), GroupError> {
+        // These transitions must happen even if the coordinator is unreachable.
+        match self.membership.phase {
+            Phase::Closed => return Ok(()),
+            Phase::Revoking { until, .. } if until <= now => {
+                self.finish_revoke(consumer);
+                return Ok(());
+            }
+            Phase::Leaving { until, .. } if until <= now || self.can_leave_silently() => {
+                self.finish_leave(cluster, GroupError::TimedOut);
+                return Ok(());
             }
             _ => {}
         }
-        if !self.has_coordinator(now, cluster, consumer) || self.not_before > now {
-            return;
+
+        if self.coordinator.is_unreachable(now, cluster) {
+            self.lose_coordinator(now, cluster);
         }
-        self.fetch_offsets(now, cluster);
-        self.commit_offsets(now, cluster);
-        match &self.phase {
-            Phase::Revoking { revoked, has_committed, .. } => {
-                let is_committed = self.config.commit_interval.is_none() || self.are_committed(revoked);
-                let can_revoke = revoked.is_empty() || !self.is_busy;
-                if *has_committed || is_committed && can_revoke {
-                    self.finish_revoke(consumer);
-                }
+        if self.coordinator.is_backing_off(now) {
+            return Ok(());
+        }
+        if !self.coordinator.is_known() {
+            return self.coordinator.discover(now, cluster, &self.membership.config.group_id);
+        }
+
+        self.offsets.poll_fetch(now, cluster, &mut self.coordinator, &self.membership);
+        self.offsets.poll_commit(now, cluster, &mut self.coordinator, &mut self.membership);
+
+        if matches!(self.membership.phase, Phase::Revoking { .. }) {
+            if self.can_finish_revoke() {
+                self.finish_revoke(consumer);
             }
-            _ if self.is_classic() => self.advance(now, cluster, consumer),
-            _ => self.advance_consumer(now, cluster, consumer),
+            Ok(())
+        } else if self.membership.is_classic() {
+            self.classic_protocol.poll(now, cluster, &mut self.coordinator, &mut self.membership, &self.offsets)
+        } else {
+            self.consumer_protocol.poll(now, cluster, &mut self.coordinator, &mut self.membership, &mut self.offsets)
         }
     }
 
-    /// Returns whether the revoked partitions are committed. An empty set means all partitions.
-    fn are_committed(&self, revoked: &Partitions) -> bool {
-        let is_selected = |key: &(Arc<str>, i32)| revoked.is_empty() || revoked.contains(key);
-        self.commit.is_none()
-            && self.owned.iter().all(|(key, owned)| owned.uncommitted().is_none() || !is_selected(key))
+    /// Returns whether a leaving member has nothing more to send to the coordinator.
+    fn can_leave_silently(&self) -> bool {
+        // A static member stays in the group, so that its successor gets the partitions without a rebalance (KIP-345).
+        let is_static = self.membership.is_classic() && self.membership.config.instance_id.is_some();
+        self.membership.member_id.is_empty() || (is_static && self.offsets.is_ready_to_leave(&self.membership.phase))
     }
 
+    /// Returns whether the member is revoking and need not wait for a commit any longer.
+    fn can_finish_revoke(&self) -> bool {
+        let Phase::Revoking { revoked, is_commit_done, .. } = &self.membership.phase else { return false };
+        if *is_commit_done {
+            return true;
+        }
+
+        // Records that the application is still processing would otherwise be consumed again by the next owner.
+        if self.is_busy && !revoked.is_empty() {
+            return false;
+        }
+        !self.membership.auto_commits() || self.offsets.are_committed(revoked)
+    }
+
+    /// Handles the response to the request with `serial`, or the failure of its connection.
     pub(crate) fn handle_response(
         &mut self,
         now: Duration,
@@ -464,132 +384,142 @@ impl GroupMember {
         serial: u64,
         result: &Result<Response, ConnectionError>,
     ) {
-        let matches_serial = |slot: Option<u64>| slot == Some(serial);
-        if matches_serial(self.find_request) {
-            self.find_request = None;
-            return self.handle_find_coordinator_response(now, cluster, consumer, result);
-        }
-        // Ignore responses to abandoned requests.
-        let (is_phase_request, is_heartbeat, is_fetch) =
-            (matches_serial(self.phase_request), matches_serial(self.heartbeat), matches_serial(self.fetch));
-        let is_commit = matches_serial(self.commit.as_ref().map(|(serial, _)| *serial));
-        if !(is_phase_request || is_heartbeat || is_fetch || is_commit) {
+        // Responses to abandoned requests are ignored.
+        let Some(kind) = self.coordinator.complete(serial) else { return };
+        let Ok(response) = result else {
+            // FindCoordinator goes to any broker, so its failure says nothing about the coordinator.
+            if kind == RequestKind::FindCoordinator {
+                self.coordinator.back_off(now);
+            } else {
+                self.lose_coordinator(now, cluster);
+            }
             return;
-        }
-        let committing = if is_commit { self.commit.take() } else { None };
-        for (is_match, slot) in [
-            (is_phase_request, &mut self.phase_request),
-            (is_heartbeat, &mut self.heartbeat),
-            (is_fetch, &mut self.fetch),
-        ] {
-            if is_match {
-                *slot = None;
-            }
-        }
-        let Ok(response) = result else { return self.lose_coordinator(now, cluster) };
-        let status = if let Some((_, offsets)) = committing {
-            self.handle_commit_response(response, &offsets)
-        } else if is_heartbeat && self.is_classic() {
-            self.handle_heartbeat_response(response)
-        } else if is_heartbeat {
-            self.handle_consumer_heartbeat_response(now, response)
-        } else if is_fetch {
-            self.handle_offset_fetch_response(cluster, consumer, response)
-        } else {
-            match self.phase {
-                Phase::Joining => self.handle_join_response(now, cluster, response),
-                Phase::Syncing { .. } => self.handle_sync_response(now, response),
-                Phase::Leaving { .. } => self.handle_leave_response(cluster, response),
-                _ => return,
-            }
         };
-        self.handle_status(now, cluster, consumer, response.api, status);
+
+        match self.dispatch_response(now, cluster, consumer, kind, response) {
+            Ok(error) => self.handle_error_code(now, cluster, consumer, response.api, error),
+            Err(error) => self.fail(cluster, consumer, error),
+        }
+    }
+
+    /// Passes a response to the part that sent the request. Returns the error code that remains to be handled.
+    fn dispatch_response(
+        &mut self,
+        now: Duration,
+        cluster: &mut Cluster,
+        consumer: &mut Consumer,
+        kind: RequestKind,
+        response: &Response,
+    ) -> Result<ErrorCode, GroupError> {
+        let Self { membership, coordinator, offsets, classic_protocol, consumer_protocol, .. } = self;
+        match kind {
+            RequestKind::FindCoordinator => {
+                coordinator.handle_lookup_response(now, cluster, response)?;
+                Ok(ErrorCode::NONE)
+            }
+            RequestKind::OffsetFetch => offsets.handle_fetch_response(cluster, consumer, membership, response),
+            RequestKind::OffsetCommit => {
+                offsets.handle_commit_response(membership, classic_protocol.is_leader(), response)
+            }
+            RequestKind::Heartbeat if membership.is_classic() => {
+                classic_protocol::handle_heartbeat_response(membership, response)
+            }
+            RequestKind::Heartbeat => consumer_protocol.handle_heartbeat_response(now, membership, offsets, response),
+            RequestKind::PhaseChange => match membership.phase {
+                Phase::Joining => classic_protocol.handle_join_response(now, cluster, membership, response),
+                Phase::Syncing { .. } => classic_protocol.handle_sync_response(now, membership, offsets, response),
+                Phase::Leaving { .. } => Ok(self.handle_leave_response(cluster, response)),
+                Phase::Assigning { .. } | Phase::Stable | Phase::Revoking { .. } | Phase::Closed => Ok(ErrorCode::NONE),
+            },
+        }
+    }
+
+    /// Completes leaving, unless the response has a retriable error, which is returned.
+    fn handle_leave_response(&mut self, cluster: &mut Cluster, response: &Response) -> ErrorCode {
+        let decoded = if response.api == ApiKey::LeaveGroup {
+            response.decode::<LeaveGroupResponse<'_>>().map(|left| left.error_code)
+        } else {
+            consumer_protocol::HeartbeatResponse::decode(response).map(|left| left.error_code)
+        };
+        let error = decoded.unwrap_or(ErrorCode::NONE);
+        if matches!(classify(error), ErrorAction::Retry | ErrorAction::Rediscover) {
+            return error;
+        }
+
+        self.finish_leave(cluster, GroupError::Rejected(response.api, error));
+        ErrorCode::NONE
     }
 
     /// Reacts to the error code of a coordinator response.
-    fn handle_status(
+    fn handle_error_code(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
         api: ApiKey,
-        status: Result<ErrorCode, GroupError>,
+        error: ErrorCode,
     ) {
-        let error = match status {
-            Ok(error) => error,
-            Err(error) => return self.fail(cluster, consumer, error),
-        };
         match classify(error) {
             ErrorAction::Proceed => {}
-            ErrorAction::Retry => self.back_off(now),
+            ErrorAction::Retry => self.coordinator.back_off(now),
             ErrorAction::Rediscover => self.lose_coordinator(now, cluster),
             ErrorAction::Rejoin => {
-                self.back_off(now);
-                self.rejoin(now, "the group is rebalancing");
+                self.coordinator.back_off(now);
+                self.membership.rejoin(now, self.offsets.partitions(), "the group is rebalancing");
             }
-            ErrorAction::Evicted { .. } if matches!(self.phase, Phase::Leaving { .. }) => {
+            ErrorAction::Evicted { .. } if self.membership.is_leaving() => {
                 self.finish_leave(cluster, GroupError::Rejected(api, error));
             }
-            ErrorAction::Evicted { keeps_id } => self.handle_eviction(now, consumer, keeps_id),
+            ErrorAction::Evicted { keeps_id } => {
+                self.lose_partitions(consumer);
+                self.membership.handle_eviction(keeps_id);
+                self.coordinator.back_off(now);
+            }
             ErrorAction::Fatal => self.fail(cluster, consumer, GroupError::Rejected(api, error)),
         }
     }
 
-    fn back_off(&mut self, now: Duration) {
-        self.not_before = now + RETRY_BACKOFF;
-    }
+    /// Abandons the requests in flight and schedules rediscovery after a backoff.
+    fn lose_coordinator(&mut self, now: Duration, cluster: &mut Cluster) {
+        self.abandon_requests();
+        self.coordinator.disconnect(now, cluster);
 
-    /// Starts rejoining, unless already doing so.
-    fn rejoin(&mut self, now: Duration, reason: &'static str) {
-        match self.phase {
-            Phase::Stable => {
-                let is_cooperative = self.config.assignors.iter().all(|assignor| assignor.is_cooperative());
-                let revoked = if is_cooperative { Partitions::new() } else { self.owned.keys().cloned().collect() };
-                self.begin_revoke(now, revoked);
-            }
-            Phase::Assigning { .. } | Phase::Syncing { .. } => self.phase = Phase::Joining,
-            Phase::Revoking { .. } | Phase::Joining | Phase::Leaving { .. } | Phase::Closed => return,
+        // An interrupted sync cannot be resumed.
+        if matches!(self.membership.phase, Phase::Assigning { .. } | Phase::Syncing { .. }) {
+            self.membership.phase = Phase::Joining;
         }
-        self.reason = reason;
     }
 
-    fn begin_revoke(&mut self, now: Duration, revoked: Partitions) {
-        self.phase = Phase::Revoking { revoked, until: now + COMMIT_BEFORE_REBALANCE_MAX, has_committed: false };
+    fn abandon_requests(&mut self) {
+        self.coordinator.abandon_requests();
+        self.offsets.abandon_commit();
     }
 
     /// Unassigns the revoked partitions and, in the classic protocol, rejoins.
     fn finish_revoke(&mut self, consumer: &mut Consumer) {
-        let next = if self.is_classic() { Phase::Joining } else { Phase::Stable };
-        let Phase::Revoking { revoked, .. } = std::mem::replace(&mut self.phase, next) else {
-            unreachable!("not revoking")
-        };
-        for (topic, partition) in &revoked {
+        let revoked = self.membership.finish_revoke();
+        for key in &revoked {
+            let (topic, partition) = key;
             consumer.unassign(topic, *partition);
+            self.offsets.remove(key);
         }
-        self.owned.retain(|key, _| !revoked.contains(key));
+
         if !revoked.is_empty() {
             self.emit(GroupEvent::Revoked(revoked.into_iter().collect()));
         }
     }
 
-    /// Drops all partitions and rejoins after UNKNOWN_MEMBER_ID or ILLEGAL_GENERATION.
-    fn handle_eviction(&mut self, now: Duration, consumer: &mut Consumer, keeps_id: bool) {
-        if !keeps_id && self.is_classic() {
-            self.member_id.clear();
+    /// Drops all partitions without a commit, since they may already have a new owner.
+    fn lose_partitions(&mut self, consumer: &mut Consumer) {
+        let lost = self.offsets.remove_all();
+        for (topic, partition) in &lost {
+            consumer.unassign(topic, *partition);
         }
-        self.generation = -1;
-        self.lose_all(consumer);
-        self.phase = Phase::Joining;
-        self.reason = "the member was removed from the group";
-        self.back_off(now);
-    }
 
-    fn lose_all(&mut self, consumer: &mut Consumer) {
-        let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
-        lost.iter().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
-        (self.assignment_generation, self.leader_state) = (None, None);
-        self.reconciliation = Reconciliation::default();
-        (self.phase_request, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
+        self.classic_protocol.forget_assignment();
+        self.consumer_protocol = ConsumerProtocol::default();
+        self.abandon_requests();
+
         if !lost.is_empty() {
             self.emit(GroupEvent::Lost(lost));
         }
@@ -597,47 +527,54 @@ impl GroupMember {
 
     /// Ends the membership with a fatal error.
     fn fail(&mut self, cluster: &mut Cluster, consumer: &mut Consumer, error: GroupError) {
-        if let Phase::Leaving { .. } = self.phase {
+        if self.membership.is_leaving() {
             return self.finish_leave(cluster, error);
         }
-        self.lose_all(consumer);
-        self.end(cluster);
+
+        self.lose_partitions(consumer);
+        self.close(cluster);
         self.emit(GroupEvent::Failed(error));
     }
 
     /// Completes leaving. If offsets remain uncommitted, reports a commit failure with `reason`.
     fn finish_leave(&mut self, cluster: &mut Cluster, reason: GroupError) {
-        let commit_finished = matches!(self.phase, Phase::Leaving { has_committed: true, .. });
-        if !commit_finished && !self.is_committed() {
-            let rejected = self.final_commit_error.map(|error| GroupError::Rejected(ApiKey::OffsetCommit, error));
-            let reason = rejected.filter(|_| reason == GroupError::TimedOut).unwrap_or(reason);
+        assert!(self.membership.is_leaving(), "only a leaving member finishes leaving");
+
+        if !self.offsets.is_ready_to_leave(&self.membership.phase) {
+            // The error that made the commit retry until the timeout is the more useful one.
+            let reason = match (reason, self.offsets.final_commit_error()) {
+                (GroupError::TimedOut, Some(error)) => GroupError::Rejected(ApiKey::OffsetCommit, error),
+                (reason, _) => reason,
+            };
             self.emit(GroupEvent::CommitFailed(reason));
         }
-        self.owned.clear();
-        self.end(cluster);
+
+        self.offsets.remove_all();
+        self.close(cluster);
         self.emit(GroupEvent::Left);
     }
 
-    fn end(&mut self, cluster: &mut Cluster) {
-        self.phase = Phase::Closed;
-        for coordinator in [self.coordinator.take(), self.lost_coordinator.take()].into_iter().flatten() {
-            cluster.forget_coordinator(&coordinator);
-        }
+    fn close(&mut self, cluster: &mut Cluster) {
+        self.membership.phase = Phase::Closed;
+        self.coordinator.close(cluster);
     }
 
     /// Returns the time of the next required [`Self::poll`].
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
-        let phase_deadline = match &self.phase {
+        let phase_deadline = match &self.membership.phase {
             Phase::Closed => return None,
             Phase::Revoking { until, .. } | Phase::Leaving { until, .. } | Phase::Assigning { until, .. } => {
                 Some(*until)
             }
-            Phase::Stable if self.heartbeat.is_none() => Some(self.heartbeat_at),
+            Phase::Stable if !self.coordinator.is_in_flight(RequestKind::Heartbeat) => {
+                Some(self.membership.heartbeat_at)
+            }
             Phase::Stable | Phase::Joining | Phase::Syncing { .. } => None,
         };
-        let is_committing = matches!(self.phase, Phase::Stable) && self.config.commit_interval.is_some();
-        let commit = (is_committing && !self.is_committed()).then_some(self.commit_at);
-        let all = [Some(self.not_before), phase_deadline, commit];
-        all.into_iter().flatten().filter(|at| *at > now).min()
+        let commit_deadline = self.offsets.deadline(&self.membership);
+
+        // Work that is already due waits for a connection or a response, either of which triggers a poll.
+        let deadlines = [Some(self.coordinator.backoff_until()), phase_deadline, commit_deadline];
+        deadlines.into_iter().flatten().filter(|at| *at > now).min()
     }
 }
