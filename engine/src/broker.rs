@@ -178,7 +178,8 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     log_dirs::arrange(&mut options.config)?;
     let directory = PathBuf::from(&options.config.data_dir);
     log_start(&options.config, cores);
-    let (mut peers, mut known_cluster) = (None, None);
+    let mut peers = None;
+    let mut known_cluster = None;
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
         collector.iter().for_each(MetricsCollector::begin_discovery);
         systemd::report(Phase::Discovering);
@@ -186,7 +187,8 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         let timeout = Duration::from_micros(options.config.replication.connection_setup_timeout().0);
         let found =
             stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls, timeout))?;
-        (peers, known_cluster) = (Some(found.0), found.1);
+        peers = Some(found.0);
+        known_cluster = found.1;
         enter(Phase::Recovering);
     }
     let started = Instant::now();
@@ -341,7 +343,8 @@ fn cores(config: &BrokerConfig, requested: Option<u32>, allowed: usize) -> Resul
     let Some(requested) = requested else {
         let memory_limit = u32::try_from(config.memory.total / MEMORY_BYTES_MIN).unwrap_or(u32::MAX).max(1);
         if memory_limit < allowed {
-            let (per_shard, budget) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
+            let per_shard = MEMORY_BYTES_MIN >> 20;
+            let budget = config.memory.total >> 20;
             tracing::warn!(
                 "using {memory_limit} of {allowed} cores: each needs {per_shard} MiB of memory and the budget is \
                  {budget} MiB; raise --memory, or pass --cores {memory_limit} to silence this warning"
@@ -374,8 +377,10 @@ fn recover(
     known_cluster: Option<ClusterId>,
 ) -> Result<(Vec<Machine>, StartReport, DiskFiles), BrokerError> {
     let no_random = |error| BrokerError::System("cannot read random numbers", error);
-    let (seed, entropy) = (u64::from_ne_bytes(random().map_err(no_random)?), random().map_err(no_random)?);
-    let (cluster_id, directory_id) = (random_uuid().map_err(no_random)?, random_uuid().map_err(no_random)?);
+    let seed = u64::from_ne_bytes(random().map_err(no_random)?);
+    let entropy = random().map_err(no_random)?;
+    let cluster_id = random_uuid().map_err(no_random)?;
+    let directory_id = random_uuid().map_err(no_random)?;
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
         let disk = DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(options.config.log_dir_count()));
@@ -411,7 +416,8 @@ fn recover(
 /// Whether a log directory and its partition directories, which may be mounts or symlinks, are on the file system of `root`.
 fn is_on_file_system_of(directory: &Path, root: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-    let (topics, root_device) = (directory.join(TOPICS), device(root));
+    let topics = directory.join(TOPICS);
+    let root_device = device(root);
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     [directory.to_owned(), topics]
         .into_iter()
@@ -570,7 +576,8 @@ mod tests {
     #[test]
     fn only_frame_memory_is_common_to_reactors() {
         let config = BrokerConfig::default();
-        let (one, four) = (reactor_config(&config, 1), reactor_config(&config, 4));
+        let one = reactor_config(&config, 1);
+        let four = reactor_config(&config, 4);
         assert_eq!(one.frame_memory_bytes, four.frame_memory_bytes);
         assert_eq!(one.connections.unfinished_bytes_max, 4 * four.connections.unfinished_bytes_max);
         assert_eq!(one.connections.unsent_pressure_bytes, 4 * four.connections.unsent_pressure_bytes);

@@ -421,7 +421,8 @@ mod tests {
     #[test]
     fn config_providers_are_resolved() {
         let values = file("rack=old\nrack=b");
-        let (path, name) = (values.path(), values.path().file_name().unwrap().display());
+        let path = values.path();
+        let name = values.path().file_name().unwrap().display();
         let class = "class=org.apache.kafka.common.config.provider";
         let rack = |value: &str| {
             let text = format!(

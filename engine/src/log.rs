@@ -44,7 +44,8 @@ impl LimitedLog {
             return log(level, message);
         }
         if now_us >= self.window_end_us {
-            (self.window_end_us, self.lines) = (now_us + WINDOW_US, 0);
+            self.window_end_us = now_us + WINDOW_US;
+            self.lines = 0;
         }
         if self.lines == self.lines_max {
             log(level, "too many lines: this shard logs further ones at level debug for up to 10 s");

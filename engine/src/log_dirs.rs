@@ -17,7 +17,8 @@ pub(crate) fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     // DescribeLogDirs reports the paths to clients.
     let absolute = |dir: &str| std::path::absolute(dir).ok().and_then(|path| path.into_os_string().into_string().ok());
     let dirs: Vec<String> = config.log_dirs().map(|dir| absolute(dir).unwrap_or_else(|| dir.to_owned())).collect();
-    let (mut slots, mut unnumbered) = (vec![None; dirs.len()], Vec::new());
+    let mut slots = vec![None; dirs.len()];
+    let mut unnumbered = Vec::new();
     let mut marked = None;
     for dir in dirs {
         let Some(number) = number_of(Path::new(&dir)) else {

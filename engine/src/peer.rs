@@ -144,7 +144,8 @@ impl PeerTransport {
             let _context = runtime.enter();
             runtime.spawn(Arc::clone(&shared).accept_loop(TcpListener::from_std(listener.into_nonblocking()?)?))
         };
-        let (accept_task, connector) = (task.abort_handle(), Connector { runtime: runtime.handle().clone(), shared });
+        let accept_task = task.abort_handle();
+        let connector = Connector { runtime: runtime.handle().clone(), shared };
         let thread = thread::Builder::new().name("peer".to_owned()).spawn(move || {
             drop(runtime.block_on(task));
             // Name lookups cannot be cancelled.
@@ -170,7 +171,8 @@ impl PeerTransport {
     /// Publishes the ids of the recovered data directory.
     pub fn set_identity(&self, cluster_id: ClusterId, directory_id: DirectoryId) {
         let hello = &mut self.connector.shared.state().hello;
-        (hello.cluster_id, hello.directory_id) = (Some(cluster_id), directory_id);
+        hello.cluster_id = Some(cluster_id);
+        hello.directory_id = directory_id;
     }
 
     /// Starts passing connections to the reactors, given in mesh order.
@@ -447,7 +449,8 @@ mod tests {
     #[test]
     fn a_flood_evicts_only_its_own_oldest_handshakes() {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
-            let (mut handshakes, mut tasks) = (InboundHandshakes::default(), Vec::new());
+            let mut handshakes = InboundHandshakes::default();
+            let mut tasks = Vec::new();
             let finished = tokio::spawn(async {});
             handshakes.push([10, 0, 0, 3].into(), finished.abort_handle());
             finished.await.unwrap();

@@ -519,7 +519,8 @@ impl<D: StateMachine> Reactor<D> {
     /// Advances the metrics snapshot in progress.
     fn advance_scrape(&mut self) {
         if self.is_scrape_requested && !(self.is_active() && self.machine.is_preparing_snapshot()) {
-            (self.is_scrape_requested, self.scrape) = (false, Some(Scrape::new(self.snapshot())));
+            self.is_scrape_requested = false;
+            self.scrape = Some(Scrape::new(self.snapshot()));
         }
         if let (Some(scrape), Some(collector)) = (self.scrape.take(), &self.metrics) {
             self.scrape = scrape.resume(collector, self.index, |from, partitions_max, snapshot| {

@@ -192,7 +192,8 @@ impl Watched {
     /// Switches to stored settings. Their names were compared when they were proposed.
     fn apply(&mut self, settings: TlsSettings) {
         if settings != self.settings {
-            (self.fingerprint, self.settings) = (fingerprint(&settings), settings);
+            self.fingerprint = fingerprint(&settings);
+            self.settings = settings;
             let _ = self.install(load(&self.settings));
         }
     }
@@ -239,8 +240,10 @@ fn values(settings: &TlsSettings) -> Settings {
 }
 
 fn load(settings: &TlsSettings) -> Result<Loaded, SettingsError> {
-    let (values, is_peer) = (values(settings), matches!(settings.role, TlsRole::Peer { .. }));
-    let (server, client) = (ServerTls::new(&values)?, is_peer.then(|| ClientTls::new(&values)).transpose()?);
+    let values = values(settings);
+    let is_peer = matches!(settings.role, TlsRole::Peer { .. });
+    let server = ServerTls::new(&values)?;
+    let client = is_peer.then(|| ClientTls::new(&values)).transpose()?;
     Ok(Loaded { server, client, values, anonymous_client: OnceLock::new() })
 }
 

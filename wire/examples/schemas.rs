@@ -64,7 +64,8 @@ fn main() -> std::io::Result<()> {
         ["print"] => {
             for entry in corelog_wire_testing::entries() {
                 if let FieldType::Struct { name, fields } = entry.ty {
-                    let (api, flexible) = (entry.api, entry.api.flexible_from);
+                    let api = entry.api;
+                    let flexible = entry.api.flexible_from;
                     println!("{name}\t{}\t{}\t{flexible}", api.key, range(api.versions));
                     print_fields(name, fields);
                 }

@@ -249,8 +249,8 @@ unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     unsafe {
         to.copy_from_nonoverlapping(from, first);
         for line in 0..lines {
-            let (from, to) =
-                (from.add(first + line * LINE).cast::<__m128i>(), to.add(first + line * LINE).cast::<__m128i>());
+            let from = from.add(first + line * LINE).cast::<__m128i>();
+            let to = to.add(first + line * LINE).cast::<__m128i>();
             let line = [0, 1, 2, 3].map(|part| _mm_loadu_si128(from.add(part)));
             line.into_iter().enumerate().for_each(|(part, bytes)| _mm_stream_si128(to.add(part), bytes));
         }

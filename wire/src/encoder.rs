@@ -281,7 +281,9 @@ impl Encoder {
         body: impl FnOnce(&mut Self) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeError> {
         self.put_uvarint(tag);
-        let (start, start_splices, start_length) = (self.inline.len(), self.splices.len(), self.len());
+        let start = self.inline.len();
+        let start_splices = self.splices.len();
+        let start_length = self.len();
         body(self)?;
         let size = self.len() - start_length;
         let size = u32::try_from(size).map_err(|_| EncodeErrorKind::TooLong(size))?;

@@ -31,7 +31,8 @@ impl<'a> RequestHeader<'a> {
     /// For an unsupported API the header version is unknown, so any tagged fields are left unread.
     pub fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let mut ahead = decoder.clone();
-        let (key, version) = (ahead.int16()?, ahead.int16()?);
+        let key = ahead.int16()?;
+        let version = ahead.int16()?;
         let header_version = ApiKey::from_key(key).map_or(1, |api| api.request_header_version(version));
         Self::decode_version(decoder, header_version)
     }

@@ -33,10 +33,12 @@ crate::api_table!(request_decoder);
 ///
 /// Returns `None` if there is no such sequence, if the request has another error, or if a string becomes too long.
 pub fn replace_invalid_utf8(frame: &[u8]) -> Option<Vec<u8>> {
-    let (invalid, mut decoder) = (RefCell::default(), Decoder::new(frame));
+    let invalid = RefCell::default();
+    let mut decoder = Decoder::new(frame);
     let header = RequestHeader::decode(&mut decoder).ok()?;
     skip_request(header.api()?, header.request_api_version, &mut decoder.listing_invalid_strings(&invalid)).ok()?;
-    let (mut encoder, mut copied) = (Encoder::new(), 0);
+    let mut encoder = Encoder::new();
+    let mut copied = 0;
     for InvalidString { after, length, is_compact } in invalid.take() {
         let text = frame.len() - after - length..frame.len() - after;
         // A compact length, possibly not minimal, ends at the text. Finding its start takes decoding each candidate.

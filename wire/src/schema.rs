@@ -68,9 +68,11 @@ macro_rules! request {
         #[allow(elided_lifetimes_in_paths)]
         const _: () = {
             use $crate::message::Message;
-            let (api, request) = ($api, <$request as Message>::VERSIONS);
+            let api = $api;
+            let request = <$request as Message>::VERSIONS;
             let response = <$response as Message>::VERSIONS;
-            let (versions, flexible) = (api.versions(), api.flexible_from());
+            let versions = api.versions();
+            let flexible = api.flexible_from();
             assert!(versions.min == request.min && versions.max == request.max, "versions: see api_table!");
             assert!(request.min == response.min && request.max == response.max, "request and response versions differ");
             assert!(flexible == <$request as Message>::FLEXIBLE_FROM, "flexible from: see api_table!");

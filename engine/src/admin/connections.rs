@@ -116,7 +116,8 @@ async fn exchange(
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(client);
         state.send_replace(State::Handling);
-        let (response, state) = (router.call(request), state.clone());
+        let response = router.call(request);
+        let state = state.clone();
         async move {
             response.await.map(|mut response| {
                 state.send_replace(State::Responding(Instant::now()));

@@ -36,7 +36,8 @@ pub(crate) fn configure(
     advertised: &[(String, u16)],
     tls: &TlsService,
 ) -> Console {
-    let (tls_settings, sasl) = (config.tls_listeners(), config.sasl_listeners().expect("the configuration is valid"));
+    let tls_settings = config.tls_listeners();
+    let sasl = config.sasl_listeners().expect("the configuration is valid");
     let client_auth = |index: usize| {
         let settings = tls_settings.iter().find(|it| it.role == TlsRole::Client(ListenerId(index as u8)));
         settings.and_then(|it| it.values.get("ssl.client.auth")).map_or("none", String::as_str)
@@ -90,7 +91,9 @@ pub(super) fn start(console: Console, collector: MetricsCollector, scraper: Arc<
 }
 
 async fn page(State(pages): State<Pages>, Extension(client): Extension<Client>, request: Request) -> Response {
-    let (Pages { console, collector, permits }, request, received) = (pages, request.map(drop), Instant::now());
+    let Pages { console, collector, permits } = pages;
+    let request = request.map(drop);
+    let received = Instant::now();
     if collector.phase() != Phase::Serving {
         return console.unavailable(&request, "The node is starting or stopping.").into_response();
     }
@@ -123,7 +126,8 @@ struct Counters {
 
 impl Counters {
     fn new(reactor: &ReactorSnapshot, is_current: bool) -> Self {
-        let (shard, busy) = (&reactor.shard, is_current.then_some(0.0));
+        let shard = &reactor.shard;
+        let busy = is_current.then_some(0.0);
         Self {
             cpu_us: reactor.cpu_us,
             requests: shard.requests.iter().map(|(_, api)| api.latency.count()).sum(),
@@ -151,7 +155,8 @@ async fn sample_loop(console: Arc<Console>, scraper: Arc<Mutex<Scraper>>) {
 }
 
 fn sample(before: &[Counters], after: &[Counters], seconds: f64) -> Sample {
-    let (mut sample, mut latency) = (Sample::default(), Histogram::default());
+    let mut sample = Sample::default();
+    let mut latency = Histogram::default();
     let rate = |before: u64, after: u64| after.saturating_sub(before) as f64 / seconds;
     for (before, after) in before.iter().zip(after) {
         let requests = rate(before.requests, after.requests);

@@ -205,7 +205,8 @@ mod tests {
             {
                 let key = key as usize;
                 waiting[key] = false;
-                (received[key], held[key]) = (buffer.capacity().min(frame_bytes), Some(buffer));
+                received[key] = buffer.capacity().min(frame_bytes);
+                held[key] = Some(buffer);
             }
             for key in 0..12 {
                 if received[key] == frame_bytes && held[key].take().is_some() {

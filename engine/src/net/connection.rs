@@ -338,7 +338,8 @@ impl Connection {
         }
         // Undelivered frames may hold the memory that it waits for, and are delivered only after the move.
         if let Some(large) = self.large.as_mut().filter(|large| large.waiting) {
-            (large.waiting, large.deferred) = (false, true);
+            large.waiting = false;
+            large.deferred = true;
             io.admission.cancel(self.key);
         }
     }
@@ -359,7 +360,10 @@ impl Connection {
     /// Continues on another reactor, still paused.
     pub(crate) fn attach(&mut self, ring: &mut Ring, id: ConnectionId, key: u32) {
         self.socket.attach(ring, key);
-        (self.id, self.key, self.is_moving, self.flush_scheduled) = (id, key, false, false);
+        self.id = id;
+        self.key = key;
+        self.is_moving = false;
+        self.flush_scheduled = false;
     }
 
     /// Starts a receive if none is in flight and the state permits it.
@@ -398,7 +402,8 @@ impl Connection {
                 let limit = self.frame_limit(io);
                 let large_length = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
                 io.ring.provided().give_back(buffer);
-                (self.input_us, self.last_frame_was_large) = (io.now_us, false);
+                self.input_us = io.now_us;
+                self.last_frame_was_large = false;
                 if let Some(length) = large_length.map_err(CloseReason::BadLength)? {
                     let head = self.decoder.take_large();
                     self.begin_large(length, head, io);

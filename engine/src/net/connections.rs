@@ -318,7 +318,8 @@ impl Connections {
                 Ok(_) => {}
                 Err(error) => {
                     self.counts.tls_failures += 1;
-                    let (address, name) = (client.address, &self.per_listener[usize::from(client.listener.0)].name);
+                    let address = client.address;
+                    let name = &self.per_listener[usize::from(client.listener.0)].name;
                     self.log
                         .warn(now_us, || format!("TLS handshake with {address} on listener {name} failed: {error}"));
                 }
@@ -348,7 +349,8 @@ impl Connections {
         now_us: u64,
     ) {
         let connection = self.insert(ring, stream, client_addr, Some(listener));
-        (connection.permit, connection.tls) = (Some(permit), tls);
+        connection.permit = Some(permit);
+        connection.tls = tls;
         let id = connection.id;
         let stats = &mut self.per_listener[usize::from(listener.0)];
         stats.open += 1;
@@ -409,7 +411,9 @@ impl Connections {
     pub(crate) fn received(&mut self, ring: &mut Ring, key: u32, completion: &Completion, now_us: u64) {
         self.with(ring, key, now_us, |connection, io| connection.received(completion, io));
         let Some(connection) = self.slab.get(key as usize) else { return };
-        let (id, has_frames, has_timeout) = (connection.id, connection.has_frames(), connection.has_timeout());
+        let id = connection.id;
+        let has_frames = connection.has_frames();
+        let has_timeout = connection.has_timeout();
         let awaits_login_memory = connection.awaited_pool() == Some(Pool::Logins);
         if has_frames && connection.is_peer() {
             self.events.push_back(ConnectionEvent::PeerFrames(id));
@@ -460,7 +464,8 @@ impl Connections {
     /// Returns the next frame, unless input is paused.
     pub(crate) fn take_frame(&mut self, id: ConnectionId) -> Option<Bytes> {
         let connection = self.find(id)?;
-        let (frame, is_peer) = (connection.take_frame()?, connection.is_peer());
+        let frame = connection.take_frame()?;
+        let is_peer = connection.is_peer();
         self.counts.frames += u64::from(!is_peer);
         Some(frame)
     }
@@ -518,7 +523,8 @@ impl Connections {
     /// Closes all connections, flushing those with queued responses.
     pub(crate) fn close_all(&mut self, ring: &mut Ring, now_us: u64) {
         self.delayed.waiting.clear();
-        (self.handshakes, self.handshaking) = (None, 0);
+        self.handshakes = None;
+        self.handshaking = 0;
         for key in 0..self.slab.capacity() as u32 {
             self.with(ring, key, now_us, |connection, io| {
                 if connection.unsent() == 0 {
@@ -696,7 +702,8 @@ impl Connections {
         let Some(connection) = self.slab.get_mut(key as usize) else { return };
         let is_peer = connection.is_peer();
         let admission = &mut self.admissions[connection.select_pool() as usize];
-        let (batches, pipes) = (&mut self.batches, &mut self.pipes);
+        let batches = &mut self.batches;
+        let pipes = &mut self.pipes;
         let mut io = Io { ring, admission, batches, pipes, tls_buffers: &mut self.tls_buffers, now_us };
         let partial_bytes = connection.partial_bytes();
         if let Err(end) = act(connection, &mut io)

@@ -52,7 +52,8 @@ pub(crate) struct ReactorInbox {
 
 impl ReactorInbox {
     pub(crate) fn new(notifier: Arc<Notifier>) -> Self {
-        let (taken, closed) = (AtomicU64::new(0), AtomicU64::new(0));
+        let taken = AtomicU64::new(0);
+        let closed = AtomicU64::new(0);
         Self {
             notifier,
             connections: Mailbox::new(),
@@ -130,7 +131,8 @@ impl ReactorHandle {
     fn is_stalled(&mut self, now_us: u64) -> bool {
         let taken = self.inbox.taken.load(Ordering::Relaxed);
         if taken == self.assigned || taken != self.taken {
-            (self.taken, self.taken_at_us) = (taken, now_us);
+            self.taken = taken;
+            self.taken_at_us = now_us;
         }
         now_us - self.taken_at_us > STALLED_US
     }

@@ -128,7 +128,9 @@ mod tests {
 
     /// Feeds a stream in chunks of the given sizes and reassembles large frames as a connection does.
     fn decode_in_chunks(stream: &[u8], mut size: impl FnMut() -> usize) -> Vec<Bytes> {
-        let (mut decoder, mut frames, mut rest) = (FrameDecoder::default(), VecDeque::new(), stream);
+        let mut decoder = FrameDecoder::default();
+        let mut frames = VecDeque::new();
+        let mut rest = stream;
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(size().clamp(1, CHUNK_BYTES).min(rest.len()));
             rest = later;

@@ -165,7 +165,8 @@ impl ConnectionLimiter {
     pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(ConnectionPermit, u64), Rejection> {
         let address = address.to_canonical();
         self.apply_updates();
-        let (open, capacity) = (self.open.load(Ordering::Relaxed), self.capacity);
+        let open = self.open.load(Ordering::Relaxed);
+        let capacity = self.capacity;
         let total_max = self.bounds.as_ref().map_or(capacity, |bounds| bounds.total_max.min(capacity));
         if open >= total_max {
             return Err(Rejection::Total(total_max));

@@ -151,7 +151,8 @@ pub(super) async fn authenticate(
     local: &Hello,
     secret: &[u8],
 ) -> Result<Hello, HandshakeError> {
-    let (sent, mut received) = (local.encode(), [0; HELLO_BYTES]);
+    let sent = local.encode();
+    let mut received = [0; HELLO_BYTES];
     if role == Role::Initiator {
         stream.send(&sent).await?;
     }
@@ -252,14 +253,16 @@ pub(super) mod tests {
         block_on(async {
             let (near, far) = tokio::io::duplex(1024);
             let side = |mut stream: tokio::io::DuplexStream, role: Role| {
-                let (local, secret) = (hellos[role as usize], secrets[role as usize]);
+                let local = hellos[role as usize];
+                let secret = secrets[role as usize];
                 tokio::spawn(async move {
                     let remote = authenticate(&mut stream, role, &local, secret.as_bytes()).await?;
                     assert_eq!(remote, hellos[1 - role as usize]);
                     admit(role, &local, &remote)
                 })
             };
-            let (initiator, responder) = (side(near, Role::Initiator), side(far, Role::Responder));
+            let initiator = side(near, Role::Initiator);
+            let responder = side(far, Role::Responder);
             [initiator.await, responder.await].map(|result| result.unwrap().map_err(|error| error.to_string()))
         })
     }
@@ -276,7 +279,8 @@ pub(super) mod tests {
 
     #[test]
     fn both_sides_report_the_same_rejection() {
-        let (one, two) = (hello(1), hello(2));
+        let one = hello(1);
+        let two = hello(2);
         for (hellos, secrets, expected) in [
             ([one, two], ["a", "b"], "same peer secret"),
             ([one, two], ["", "b"], "same peer secret"),
@@ -314,7 +318,9 @@ pub(super) mod tests {
 
     #[test]
     fn released_encodings_are_unchanged() {
-        let (founder, expected, target) = (Some(BrokerId(3)), Some(BrokerId(2)), Some(PeerTarget::Shard(ShardId(1))));
+        let founder = Some(BrokerId(3));
+        let expected = Some(BrokerId(2));
+        let target = Some(PeerTarget::Shard(ShardId(1)));
         let initiator = Hello { versions: (1, 4), instance: 5, founder, expected, target, nonce: [6; 16], ..hello(1) };
         let (_, sent) = replay(Role::Initiator, initiator, &hello(2).encode());
         let (received, responded) = replay(Role::Responder, hello(2), &sent);

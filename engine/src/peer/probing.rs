@@ -95,7 +95,9 @@ async fn probe_seed(shared: Arc<Shared>, index: usize, seed: Endpoint, progress:
     let _ = progress.send(Progress::Resolved(index, Ok(pending.collect())));
 
     for address in addresses {
-        let (shared, seed, progress) = (Arc::clone(&shared), seed.clone(), progress.clone());
+        let shared = Arc::clone(&shared);
+        let seed = seed.clone();
+        let progress = progress.clone();
         tokio::spawn(async move {
             let response = match probe(&shared, &seed.host, address).await {
                 Ok(hello) => Response::Node(hello),

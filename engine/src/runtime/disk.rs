@@ -58,7 +58,8 @@ impl DirectDisk {
 
     /// Opens the linked log directories, `count` with the data directory, and adopts the strictest alignment of all.
     pub(crate) fn with_log_dirs(mut self, count: u8) -> io::Result<Self> {
-        let (files, flags) = (&mut self.files, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
+        let files = &mut self.files;
+        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let open = |number| nix::fcntl::openat(&files.directory, log_dir(number).as_str(), flags, Mode::empty());
         files.other_log_dirs = (1..count).map(open).collect::<Result<_, _>>()?;
         for directory in files.other_log_dirs.iter() {
@@ -204,7 +205,8 @@ impl Disk for DirectDisk {
 /// Queries direct I/O support with `statx` on a temporary file. Without `STATX_DIOALIGN`, tries `O_DIRECT` instead.
 pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
     let open = |extra_flags| {
-        let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC | extra_flags, Mode::from_bits_retain(FILE_MODE));
+        let flags = OFlag::O_RDWR | OFlag::O_CLOEXEC | extra_flags;
+        let mode = Mode::from_bits_retain(FILE_MODE);
         let temporary = match nix::fcntl::openat(directory, c".", flags | OFlag::O_TMPFILE, mode) {
             // Many FUSE and network file systems lack `O_TMPFILE`.
             Err(Errno::EOPNOTSUPP) => {
@@ -229,7 +231,8 @@ pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
         libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &raw mut status)
     });
     if result.is_ok() && status.stx_mask & libc::STATX_DIOALIGN != 0 {
-        let (memory, offset) = (status.stx_dio_mem_align as usize, status.stx_dio_offset_align as usize);
+        let memory = status.stx_dio_mem_align as usize;
+        let offset = status.stx_dio_offset_align as usize;
         return Ok(DirectIo { memory, offset });
     }
     match open(OFlag::O_DIRECT) {
@@ -345,7 +348,8 @@ fn write(file: &OwnedFd, offset: u64, data: &[Bytes], durable: bool, direct: boo
 fn read(file: &OwnedFd, offset: u64, len: usize, direct: bool, block: usize) -> Result<AlignedBuf, Errno> {
     let mut buffer = AlignedBuf::with_capacity_and_align(len, block);
     while buffer.len() < len {
-        let (done, rest) = (buffer.len(), len - buffer.len());
+        let done = buffer.len();
+        let rest = len - buffer.len();
         let into = buffer.spare_mut().as_mut_ptr();
         // SAFETY: The descriptor is open; `rest` bytes of the buffer's spare part are writable, since it holds `len`.
         let got = Errno::result(unsafe {

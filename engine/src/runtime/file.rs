@@ -262,7 +262,8 @@ impl DiskFiles {
     /// If a file belongs to a shard outside `0..shards`.
     pub fn split(self, shards: usize) -> std::io::Result<Vec<Self>> {
         assert!(shards > 0, "at least one shard is required");
-        let (block, direct_io) = (self.block, self.direct_io);
+        let block = self.block;
+        let direct_io = self.direct_io;
         let others = self.other_log_dirs;
         let part = |directory| Self {
             directory,
@@ -405,7 +406,8 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
             let max = if *durable { DURABLE_BYTES_MAX } else { WRITE_PIECE_BYTES as usize };
             fill_iovecs(data, *done, max, pieces);
             let flags = if *durable { libc::RWF_DSYNC } else { 0 };
-            let (offset, fd) = (offset + *done as u64, descriptor(file)?);
+            let offset = offset + *done as u64;
+            let fd = descriptor(file)?;
             match pieces[..] {
                 [piece] => FileOp::Write { fd, buf: piece.iov_base.cast(), len: piece.iov_len as u32, offset, flags },
                 _ => FileOp::Writev { fd, vectors: pieces.as_ptr(), count: pieces.len() as u32, offset, flags },
@@ -535,7 +537,8 @@ fn spawn_sync_all(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
 /// Fills `pieces` with vectors for up to `max` bytes of `data`, skipping the first `done`.
 fn fill_iovecs(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::iovec>) {
     pieces.clear();
-    let (mut skip, mut bytes) = (done, 0);
+    let mut skip = done;
+    let mut bytes = 0;
     for piece in data {
         let from = skip.min(piece.len());
         skip -= from;

@@ -361,7 +361,8 @@ fn lock_is_exclusive_until_close() {
 fn open_files_carry_over_to_the_ring() {
     let dir = scratch();
     let mut disk = DirectDisk::create(&dir.path().join("deep/data")).unwrap();
-    let (file, path) = (FileId(7), "f".to_owned());
+    let file = FileId(7);
+    let path = "f".to_owned();
     disk.chain(vec![
         Step::Open { file, path, mode: OpenMode::JOURNAL },
         Step::Write { file, offset: 0, data: vec![aligned(4096, 9)].into(), durable: true },

@@ -262,7 +262,8 @@ mod tests {
                 scope.spawn(move || {
                     let shard_id = endpoint.shard_id.0;
                     let others: Vec<u16> = (0..SHARDS).filter(|&other| other != shard_id).collect();
-                    let (mut sent, mut expected) = (0, [0; SHARDS as usize]);
+                    let mut sent = 0;
+                    let mut expected = [0; SHARDS as usize];
                     let mut rng = fastrand::Rng::with_seed(shard_id.into());
                     let all = |expected: &[u64]| others.iter().all(|&other| expected[usize::from(other)] == EACH);
                     while sent < EACH || !all(&expected) {

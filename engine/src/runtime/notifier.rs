@@ -88,10 +88,13 @@ mod tests {
     fn no_wakeup_is_lost() {
         for wanted in Features::ALL {
             let notifier = Arc::new(Notifier::new().unwrap());
-            let (sent, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+            let sent = Arc::new(AtomicU64::new(0));
+            let seen = Arc::new(AtomicU64::new(0));
             const NOTIFICATIONS: u64 = 20_000;
             let sender = {
-                let (notifier, sent, seen) = (Arc::clone(&notifier), Arc::clone(&sent), Arc::clone(&seen));
+                let notifier = Arc::clone(&notifier);
+                let sent = Arc::clone(&sent);
+                let seen = Arc::clone(&seen);
                 std::thread::spawn(move || {
                     for count in 1..=NOTIFICATIONS {
                         sent.store(count, Ordering::Release);
@@ -105,7 +108,8 @@ mod tests {
             };
             let mut ring = Ring::new(wanted, 4).unwrap();
             ring.watch(notifier.descriptor(), Token::Wakeup);
-            let (mut completions, mut sleeps) = (Vec::new(), 0);
+            let mut completions = Vec::new();
+            let mut sleeps = 0;
             while seen.load(Ordering::Relaxed) < NOTIFICATIONS {
                 ring.drain(&mut completions);
                 for completion in completions.drain(..) {

@@ -491,7 +491,8 @@ mod tests {
             let write = FileOp::Write { fd, buf: b"abc".as_ptr(), len: 3, offset: 0, flags: nix::libc::RWF_DSYNC };
             // SAFETY: The buffer is static.
             unsafe { ring.push(Op::File(write), Token::File(1)) };
-            let (mut completions, until_us) = (Vec::new(), monotonic_us() + 60_000_000);
+            let mut completions = Vec::new();
+            let until_us = monotonic_us() + 60_000_000;
             while completions.is_empty() {
                 ring.submit_and_wait_for(32, until_us).unwrap();
                 ring.drain(&mut completions);

@@ -478,10 +478,12 @@ impl Socket {
         let mut pipe = self.pipe.take().expect("the pipe was filled");
         let moved = pipe.drain(&self.stream, self.outbox_bytes > pipe.buffered()).map_err(SendError::Socket)?;
         let Some(Piece::File(range)) = self.outbox.front_mut() else { unreachable!("the pipe holds a file range") };
-        (range.position, range.len) = (range.position + moved as u64, range.len - moved);
+        range.position = range.position + moved as u64;
+        range.len = range.len - moved;
         self.outbox_bytes -= moved;
         if pipe.buffered() == 0 {
-            (self.fill_bytes, self.has_polled) = (self.fill_bytes.saturating_mul(2), false);
+            self.fill_bytes = self.fill_bytes.saturating_mul(2);
+            self.has_polled = false;
             pipes.recycle(pipe);
             if range.len == 0 {
                 self.outbox.pop_front();
@@ -521,8 +523,10 @@ impl Socket {
     /// Discards the outbox. No send may be in flight.
     pub(crate) fn discard_unsent(&mut self) {
         assert!(!self.is_sending(), "a send still references the outbox");
-        (self.outbox, self.pipe) = (VecDeque::new(), None);
-        (self.outbox_bytes, self.outbox_memory) = (0, 0);
+        self.outbox = VecDeque::new();
+        self.pipe = None;
+        self.outbox_bytes = 0;
+        self.outbox_memory = 0;
     }
 
     /// Frees the buffers of operations whose completions were discarded.

@@ -59,7 +59,8 @@ impl Pipe {
         assert!(self.buffered == 0 && range.len > 0, "the pipe must be empty and the range non-empty");
         let len = range.len.min(self.capacity).min(bytes_max) as u32;
         let offset = i64::try_from(range.position).expect("file offsets fit in i64");
-        let (fd, pipe) = (shared_file::descriptor(&range.file), self.write.as_raw_fd());
+        let fd = shared_file::descriptor(&range.file);
+        let pipe = self.write.as_raw_fd();
         let splice = FileOp::Splice { fd, offset, pipe, len };
         // SAFETY: The operation holds no pointer.
         unsafe { ring.push(Op::File(splice), token) };
@@ -84,7 +85,8 @@ impl Pipe {
         let before = self.buffered;
         let flags = libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK | if more { libc::SPLICE_F_MORE } else { 0 };
         while self.buffered > 0 {
-            let (from, to) = (self.read.as_raw_fd(), stream.as_raw_fd());
+            let from = self.read.as_raw_fd();
+            let to = stream.as_raw_fd();
             let none = std::ptr::null_mut();
             // SAFETY: Both descriptors are open, and the offsets may be null.
             match Errno::result(unsafe { libc::splice(from, none, to, none, self.buffered, flags) }) {

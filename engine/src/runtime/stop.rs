@@ -80,9 +80,11 @@ impl Stop {
 
     /// Creates a receiver that also reacts to signals. Call before spawning threads, so that they inherit the mask.
     pub fn on_signals() -> io::Result<Self> {
-        let (stop, set) = (Self::new()?, signals());
+        let stop = Self::new()?;
+        let set = signals();
         set.thread_block()?;
-        let (handle, shared) = (stop.handle(), Arc::clone(&stop.signals));
+        let handle = stop.handle();
+        let shared = Arc::clone(&stop.signals);
         thread::Builder::new().name("signals".to_owned()).spawn(move || signal_loop(&set, &handle, &shared))?;
         Ok(stop)
     }

@@ -42,7 +42,8 @@ impl Provider {
             Err(error) if source.config.jwks_url.starts_with("file:") => return Err(SaslError::Jwks(error)),
             result => result,
         };
-        let ((refresh, requests), refreshed) = (mpsc::sync_channel(1), Arc::clone(&source));
+        let (refresh, requests) = mpsc::sync_channel(1);
+        let refreshed = Arc::clone(&source);
         thread::Builder::new().name("jwks".to_owned()).spawn(move || refreshed.keep_current(result, &requests))?;
         Ok(Self { source, refresh })
     }

@@ -114,7 +114,8 @@ pub fn verify(token: &[u8], keys: &KeySet, config: &OAuthConfig) -> Result<Claim
     let _ = PROVIDER.install_default();
     let header = jsonwebtoken::decode_header(token).map_err(|error| reason(&error))?;
     let mut validation = Validation::new(header.alg);
-    (validation.validate_exp, validation.validate_aud) = (false, !config.audiences.is_empty());
+    validation.validate_exp = false;
+    validation.validate_aud = !config.audiences.is_empty();
     if let Some(issuer) = &config.issuer {
         validation.set_issuer(&[issuer]);
         validation.required_spec_claims.insert("iss".to_owned());

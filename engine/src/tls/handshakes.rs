@@ -80,12 +80,14 @@ impl Handshakes {
         let sender = EventSender { events: sender, wakeup };
         let (connections, mut submitted) = unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (results, slots) = (sender.clone(), Arc::new(Semaphore::new(SLOTS)));
+        let results = sender.clone();
+        let slots = Arc::new(Semaphore::new(SLOTS));
         thread::Builder::new().name("tls".to_owned()).spawn(move || {
             lower_thread_priority();
             runtime.block_on(async {
                 while let Some((stream, client, listener)) = submitted.recv().await {
-                    let (results, slots) = (results.clone(), Arc::clone(&slots));
+                    let results = results.clone();
+                    let slots = Arc::clone(&slots);
                     tokio::spawn(async move {
                         let result = accept(stream, &listener, &slots).await;
                         results.send(TlsEvent::Handshake(client, result));
@@ -136,7 +138,8 @@ async fn accept(stream: TcpStream, listener: &TlsListener, slots: &Semaphore) ->
     if result.is_err() {
         linger(&mut socket).await;
     }
-    let ((session, principal), stream) = (result?, socket.into_std()?);
+    let (session, principal) = result?;
+    let stream = socket.into_std()?;
     stream.set_nonblocking(false)?;
     Ok(Some(Established { stream, session, principal }))
 }
@@ -154,7 +157,8 @@ async fn handshake(
 
 /// Limits the time of a handshake, so that stalled clients cannot hold every slot.
 async fn within_deadline<T>(work: impl Future<Output = io::Result<T>>, slots: &Semaphore) -> io::Result<T> {
-    let (mut work, started) = (std::pin::pin!(work), Instant::now());
+    let mut work = std::pin::pin!(work);
+    let started = Instant::now();
     loop {
         match timeout(CONTENDED_TIMEOUT, &mut work).await {
             Ok(result) => return result,

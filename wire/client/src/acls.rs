@@ -22,7 +22,9 @@ pub type Listing = Result<Vec<AclBinding>, ApiError>;
 /// Returns the CreateAcls entry for a binding.
 pub fn creation(acl: &AclBinding) -> AclCreation<'_> {
     let [resource_type, resource_pattern_type, operation, permission_type] = acl.codes();
-    let (resource_name, principal, host) = (&*acl.name, &*acl.principal, &*acl.host);
+    let resource_name = &*acl.name;
+    let principal = &*acl.principal;
+    let host = &*acl.host;
     AclCreation { resource_type, resource_name, resource_pattern_type, principal, host, operation, permission_type }
 }
 

@@ -288,7 +288,9 @@ impl Cluster {
                     self.changes += 1;
                     *reauthenticate_at = connection.reauthenticate_after().map(|after| now + after);
                     let endpoint = self.endpoints.get_mut(to).expect("a link has an endpoint");
-                    (endpoint.backoff, endpoint.failure, endpoint.ever_connected) = (Duration::ZERO, None, true);
+                    endpoint.backoff = Duration::ZERO;
+                    endpoint.failure = None;
+                    endpoint.ever_connected = true;
                 }
                 ConnectionEvent::Response(tag, response) => self.outcomes.push_back((tag, Ok(response))),
             }

@@ -243,7 +243,8 @@ pub fn decode_unregister_broker(response: &Response) -> Decoded<bool> {
 /// Builds a RemoveRaftVoter request.
 pub fn remove_voter(cluster_id: String, voter: QuorumMember) -> Call {
     Call::new(ApiKey::RemoveRaftVoter, move |header| {
-        let (voter_id, voter_directory_id) = (voter.id, voter.directory_id);
+        let voter_id = voter.id;
+        let voter_directory_id = voter.directory_id;
         encode_request(header, &RemoveRaftVoterRequest { cluster_id: Some(&cluster_id), voter_id, voter_directory_id })
     })
 }

@@ -265,7 +265,8 @@ impl<T> Connection<T> {
 
     /// Returns the highest common version of `api`, up to `version_max`.
     pub fn version(&self, api: ApiKey, version_max: i16) -> Option<i16> {
-        let (remote, local) = (self.versions.as_ref()?.get(&api.key())?, api.versions());
+        let remote = self.versions.as_ref()?.get(&api.key())?;
+        let local = api.versions();
         let version = remote.max.min(local.max).min(version_max);
         (version >= remote.min && version >= local.min).then_some(version)
     }

@@ -272,7 +272,8 @@ impl Consumer {
     /// Sends the requests that are due.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
         if self.seen_changes != cluster.changes {
-            (self.seen_changes, self.is_dirty) = (cluster.changes, true);
+            self.seen_changes = cluster.changes;
+            self.is_dirty = true;
         }
         let is_due = |assignment: &Assignment| {
             assignment.not_before > Duration::ZERO && assignment.not_before <= now && assignment.wants_request()
@@ -287,7 +288,8 @@ impl Consumer {
     fn fail(&mut self, assignment_id: u64, error: ReadError) {
         let Some(assignment) = self.assignments.get_mut(&assignment_id) else { return };
         assignment.state = State::Failed;
-        let (topic, partition) = (assignment.topic.clone(), assignment.partition);
+        let topic = assignment.topic.clone();
+        let partition = assignment.partition;
         self.emit(assignment_id, ReadEvent::Failed { topic, partition, error });
     }
 

@@ -292,7 +292,8 @@ impl Driver {
         let is_woken = self.waker.as_ref().is_some_and(|waker| waker.0.read().is_ok());
         let flags: Vec<_> = fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect();
         if self.output.is_some() && flags.last().is_some_and(|flags| !flags.is_empty()) {
-            (self.output, self.is_reader_closed) = (None, true);
+            self.output = None;
+            self.is_reader_closed = true;
         }
         (ids.into_iter().zip(flags).filter(|(_, flags)| !flags.is_empty()).collect(), is_woken)
     }
@@ -316,7 +317,8 @@ impl Driver {
                         Ok(stream) => stream,
                         Err(error) => return self.close(id, error.into()),
                     };
-                    let (since, output) = (self.started.elapsed(), VecDeque::new());
+                    let since = self.started.elapsed();
+                    let output = VecDeque::new();
                     let socket =
                         Socket { stream, host: host.to_owned(), is_open: false, since, fallbacks: addresses, output };
                     self.sockets.insert(id, socket);

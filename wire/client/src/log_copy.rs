@@ -59,7 +59,8 @@ fn in_order<'a, T>(
     requested: &[Partition],
     results: impl Iterator<Item = ((&'a str, TopicId, i32), Result<T, ApiError>)>,
 ) -> Vec<Result<T, ApiError>> {
-    let (mut by_name, mut by_id) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_name = BTreeMap::new();
+    let mut by_id = BTreeMap::new();
     for ((name, id, index), result) in results {
         if name.is_empty() {
             by_id.insert((id, index), result)
@@ -86,7 +87,8 @@ pub fn list_offsets(partitions: Vec<(Partition, i64)>, read_committed: bool) -> 
             .iter()
             .map(|(it, entries)| ListOffsetsTopic { name: &it.topic, partitions: entries.into() })
             .collect();
-        let (isolation_level, topics) = (read_committed.into(), (&topics).into());
+        let isolation_level = read_committed.into();
+        let topics = (&topics).into();
         encode_request(header, &ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms: 20_000 })
     })
 }
@@ -163,7 +165,8 @@ pub fn fetch(partitions: Vec<(Partition, i64)>, options: FetchOptions) -> Call {
         let topics: Vec<_> = (topics.iter())
             .map(|(it, entries)| FetchTopic { topic: &it.topic, topic_id: it.topic_id, partitions: entries.into() })
             .collect();
-        let (isolation_level, topics) = (read_committed.into(), (&topics).into());
+        let isolation_level = read_committed.into();
+        let topics = (&topics).into();
         let request =
             FetchRequest { max_wait_ms, min_bytes: 1, max_bytes, isolation_level, topics, ..Default::default() };
         encode_request(header, &request)
@@ -212,7 +215,9 @@ pub fn import(partitions: Vec<(Partition, Vec<u8>)>) -> Call {
         let topics: Vec<_> = (topics.iter())
             .map(|(it, data)| TopicProduceData { name: &it.topic, topic_id: it.topic_id, partition_data: data.into() })
             .collect();
-        let (acks, timeout_ms, topic_data) = (ACKS_IMPORT, IMPORT_TIMEOUT_MS, (&topics).into());
+        let acks = ACKS_IMPORT;
+        let timeout_ms = IMPORT_TIMEOUT_MS;
+        let topic_data = (&topics).into();
         encode_request(header, &ProduceRequest { transactional_id: None, acks, timeout_ms, topic_data })
     })
 }

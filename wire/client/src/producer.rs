@@ -316,7 +316,8 @@ impl Producer {
         if !queue.close() {
             return;
         }
-        let (topic, partition) = (queue.topic.clone(), queue.partition);
+        let topic = queue.topic.clone();
+        let partition = queue.partition;
         let topic = self.topics.get_mut(&topic).expect("a queue's topic is registered");
         if topic.sticky == Some(partition) {
             topic.sticky = None;

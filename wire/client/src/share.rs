@@ -234,8 +234,8 @@ impl ShareConsumer {
     pub fn send(&mut self, now: Duration, client: &mut Client) {
         client.track_topic(&self.config.topic);
         self.membership.send(now, client, &self.config, self.is_closing);
-        let (mut wanted, topic_id) =
-            (BTreeMap::<i32, BTreeSet<_>>::new(), client.metadata().topic_id(&self.config.topic));
+        let mut wanted = BTreeMap::<i32, BTreeSet<_>>::new();
+        let topic_id = client.metadata().topic_id(&self.config.topic);
         for &(id, partition) in &self.membership.assignment {
             match client.metadata().leader(&self.config.topic, partition).filter(|_| topic_id == Some(id)) {
                 Some((leader, _)) => _ = wanted.entry(leader).or_default().insert((id, partition)),
@@ -289,7 +289,8 @@ impl ShareConsumer {
         if error.is_none() && session.epoch != CLOSE_EPOCH {
             session.epoch = session.epoch.checked_add(1).unwrap_or(1);
         } else {
-            (session.epoch, session.partitions) = (OPEN_EPOCH, BTreeSet::new());
+            session.epoch = OPEN_EPOCH;
+            session.partitions = BTreeSet::new();
         }
         let errors: BTreeSet<_> =
             fetch_errors.into_iter().chain([error]).filter(|it| !it.is_none()).map(|it| it.0).collect();
@@ -342,7 +343,8 @@ fn by_topic<T>(items: impl IntoIterator<Item = (TopicId, T)>) -> Vec<(TopicId, V
 }
 
 fn fetch(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, forgotten: Vec<TopicPartition>) -> Call {
-    let (config, forgotten) = (config.clone(), by_topic(forgotten));
+    let config = config.clone();
+    let forgotten = by_topic(forgotten);
     Call::new(ApiKey::ShareFetch, move |header| {
         let batches = batches(&partitions);
         let topics = by_topic(batches.iter().map(|((id, partition_index), batches)| {
@@ -371,7 +373,8 @@ fn fetch(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, forgott
 }
 
 fn acknowledge(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, is_renew_ack: bool) -> Call {
-    let (group, member) = (config.group.clone(), config.member.clone());
+    let group = config.group.clone();
+    let member = config.member.clone();
     Call::new(ApiKey::ShareAcknowledge, move |header| {
         let batches = batches(&partitions);
         let topics = by_topic(batches.iter().map(|((id, partition_index), batches)| {
@@ -379,7 +382,9 @@ fn acknowledge(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, i
         }));
         let topics: Vec<_> =
             topics.iter().map(|(id, all)| AcknowledgeTopic { topic_id: *id, partitions: all.into() }).collect();
-        let (group_id, member_id, topics) = (Some(&*group), Some(&*member), (&topics).into());
+        let group_id = Some(&*group);
+        let member_id = Some(&*member);
+        let topics = (&topics).into();
         encode_request(
             header,
             &ShareAcknowledgeRequest { group_id, member_id, share_session_epoch: epoch, is_renew_ack, topics },

@@ -41,7 +41,8 @@ pub fn decode_list_users(response: &Response) -> Result<Result<Vec<UserCredentia
     let mut credentials = Vec::new();
     for result in response.results {
         credentials.extend(result.credential_infos.iter().filter_map(|info| {
-            let (hash, iterations) = (ScramHash::from_code(info.mechanism)?, info.iterations.unsigned_abs());
+            let hash = ScramHash::from_code(info.mechanism)?;
+            let iterations = info.iterations.unsigned_abs();
             Some(UserCredential { user: result.user.to_owned(), hash, iterations })
         }));
     }
@@ -51,7 +52,8 @@ pub fn decode_list_users(response: &Response) -> Result<Result<Vec<UserCredentia
 
 /// Builds a request that creates or replaces a credential. The salt comes from `random`; the password is not sent.
 pub fn set_credential(credential: UserCredential, password: &[u8], random: [u8; 32]) -> Call {
-    let (UserCredential { user, hash, iterations }, salt) = (credential, printable(random).into_bytes());
+    let UserCredential { user, hash, iterations } = credential;
+    let salt = printable(random).into_bytes();
     let salted = hash.salt_password(password, &salt, iterations);
     let call = Call::new(ApiKey::AlterUserScramCredentials, move |header| {
         let upsertions = [ScramCredentialUpsertion {

@@ -43,7 +43,8 @@ impl ImportHeader {
     /// Splits a partition's records into the header and the batches. Returns `None` if they are too short.
     pub fn split_from(records: &[u8]) -> Option<(Self, &[u8])> {
         let (header, batches) = records.split_first_chunk::<16>()?;
-        let (from, log_start) = (i64::from_be_bytes(field(header, 0)), i64::from_be_bytes(field(header, 8)));
+        let from = i64::from_be_bytes(field(header, 0));
+        let log_start = i64::from_be_bytes(field(header, 8));
         Some((Self { from, log_start }, batches))
     }
 }
@@ -52,7 +53,8 @@ impl ImportHeader {
 ///
 /// The CRC is derived from the old one, so a corrupt batch stays detectable.
 pub fn prepare(batch: &RecordBatch<'_>, leader_epoch: i32) -> [u8; HEADER_LEN] {
-    let (old, mut new) = (batch.header(), *batch.header());
+    let old = batch.header();
+    let mut new = *batch.header();
     set_leader_epoch(&mut new, leader_epoch);
     if batch.producer_id() >= 0 {
         let producer_id = batch.producer_id() | IMPORTED_PRODUCER_BIT;

@@ -81,7 +81,8 @@ fn builds_known_batch() {
 #[test]
 fn span_needs_only_the_header() {
     let (batch, _) = RecordBatch::split_from(KNOWN).unwrap();
-    let (attributes, producer_id) = (batch.attributes(), batch.producer_id());
+    let attributes = batch.attributes();
+    let producer_id = batch.producer_id();
     let span = BatchSpan {
         attributes,
         producer_id,

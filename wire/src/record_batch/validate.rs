@@ -298,8 +298,9 @@ fn check_attributes(batch: &RecordBatch<'_>, produce_version: i16) -> Result<Com
 }
 
 fn check_offsets(batch: &RecordBatch<'_>, records_max: usize) -> Result<(), BatchRejection> {
-    let (base_offset, last_offset_delta, count) =
-        (batch.base_offset(), batch.last_offset_delta(), batch.record_count());
+    let base_offset = batch.base_offset();
+    let last_offset_delta = batch.last_offset_delta();
+    let count = batch.record_count();
     if base_offset != 0 {
         return Err(BatchRejection::invalid_offset(format!("The baseOffset should be 0, but it is {base_offset}")));
     }
@@ -318,8 +319,9 @@ fn check_offsets(batch: &RecordBatch<'_>, records_max: usize) -> Result<(), Batc
 }
 
 fn check_producer(batch: &RecordBatch<'_>) -> Result<(), BatchRejection> {
-    let (producer_id, producer_epoch, base_sequence) =
-        (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
+    let producer_id = batch.producer_id();
+    let producer_epoch = batch.producer_epoch();
+    let base_sequence = batch.base_sequence();
     if producer_id < NO_PRODUCER_ID {
         return Err(BatchRejection::invalid(format!("Invalid producerId {producer_id}")));
     }

@@ -479,7 +479,8 @@ mod tests {
             headers in prop_oneof![9 => Just(0_i32), 1 => 0..3],
             rest in prop_oneof![Just(0_usize), 0..20_usize],
         ) -> Vec<u8> {
-            let ((timestamp, offset), (key, value)) = (deltas, lengths);
+            let (timestamp, offset) = deltas;
+            let (key, value) = lengths;
             let off = |place| wrong.filter(|(at, _)| *at == place).map_or(0, |(_, by)| by);
             let mut body = alloc::vec![0];
             write_varlong(timestamp, &mut body);

@@ -51,9 +51,11 @@ pub fn parse_module(text: &str) -> Result<LoginModule, JaasError> {
 /// # Errors
 /// Fails on a syntax error or a repeated section name.
 pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<LoginModule>>, JaasError> {
-    let (mut parser, mut sections) = (Parser { text, rest: text }, BTreeMap::new());
+    let mut parser = Parser { text, rest: text };
+    let mut sections = BTreeMap::new();
     while !parser.is_at_end() {
-        let (name, mut modules) = (parser.word("a section name")?, Vec::new());
+        let name = parser.word("a section name")?;
+        let mut modules = Vec::new();
         parser.require('{', "'{'")?;
         while !parser.accept('}') {
             modules.push(parser.module()?);
@@ -100,7 +102,8 @@ impl Parser<'_> {
 
     /// Reads the rest of a quoted string, with the escape sequences of Java's `StreamTokenizer`.
     fn quoted(&mut self, quote: char) -> Result<String, JaasError> {
-        let (mut chars, mut value) = (self.rest.chars(), String::new());
+        let mut chars = self.rest.chars();
+        let mut value = String::new();
         loop {
             let mut next = || chars.next().filter(|c| *c != '\n').ok_or_else(|| self.error("a closing quote"));
             value.push(match next()? {

@@ -129,7 +129,8 @@ pub fn printable(random: [u8; 32]) -> String {
         let mut remainder = 0;
         for byte in &mut number {
             let value = remainder << 8 | u32::from(*byte);
-            (*byte, remainder) = ((value / 36) as u8, value % 36);
+            *byte = (value / 36) as u8;
+            remainder = value % 36;
         }
         digits.extend(char::from_digit(remainder, 36));
     }
@@ -156,12 +157,14 @@ mod tests {
 
     #[test]
     fn matches_the_example_of_rfc_7677() {
-        let (hash, salt) = (ScramHash::Sha256, STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap());
+        let hash = ScramHash::Sha256;
+        let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let message = alloc::format!(
             "n=user,r=rOprNGfwEbeRWgbNEkqO,r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,c=biws,r={nonce}"
         );
-        let (message, salted) = (message.as_bytes(), hash.salt_password(b"pencil", &salt, 4096));
+        let message = message.as_bytes();
+        let salted = hash.salt_password(b"pencil", &salt, 4096);
         let proof = hash.client_proof(salted.expose(), message);
         assert_eq!(STANDARD.encode(&proof), "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
         let credential = ScramCredential::new(hash, salted.expose(), &salt, 4096);
@@ -185,7 +188,8 @@ mod tests {
     fn printable_is_base_36() {
         let mut random = [0; 32];
         assert_eq!(printable(random), "0");
-        (random[15], random[16]) = (1, 3);
+        random[15] = 1;
+        random[16] = 3;
         assert_eq!(printable(random), "77");
         assert_eq!(printable([0xff; 32]).len(), 26);
     }

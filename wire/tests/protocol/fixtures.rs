@@ -16,7 +16,9 @@ struct Fixture {
 /// Reads `<client>-<api>-v<version>-<request|response>.bin`.
 fn parse_name(name: &str) -> Option<Fixture> {
     let mut parts = name.strip_suffix(".bin")?.rsplitn(4, '-');
-    let (side, version, api) = (parts.next()?, parts.next()?, parts.next()?);
+    let side = parts.next()?;
+    let version = parts.next()?;
+    let api = parts.next()?;
     let _client = parts.next()?;
     let version = version.strip_prefix('v')?.parse().ok()?;
     let is_request = match side {

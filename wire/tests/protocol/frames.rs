@@ -68,7 +68,8 @@ fn large_records_are_spliced() {
 
 #[test]
 fn gaps_count_toward_lengths() {
-    let (first, second) = (Bytes::from(vec![1; 300]), Bytes::from(vec![2; 70_000]));
+    let first = Bytes::from(vec![1; 300]);
+    let second = Bytes::from(vec![2; 70_000]);
     let in_memory = [first.clone()];
     for version in [4, 11, 12, 16] {
         let frame = |second_records| {
@@ -136,7 +137,8 @@ fn null_and_empty_arrays_differ() {
     let all = MetadataRequest { topics: None, ..Default::default() };
     let none = MetadataRequest { topics: Some(Array::EMPTY), ..Default::default() };
     for version in 1..=13 {
-        let (all_bytes, none_bytes) = (encoded(&all, version), encoded(&none, version));
+        let all_bytes = encoded(&all, version);
+        let none_bytes = encoded(&none, version);
         assert_eq!(MetadataRequest::decode(&mut Decoder::new(&all_bytes), version).unwrap().topics, None);
         assert_eq!(MetadataRequest::decode(&mut Decoder::new(&none_bytes), version).unwrap().topics, none.topics);
     }

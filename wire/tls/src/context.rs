@@ -100,7 +100,8 @@ impl ServerTls {
     /// # Errors
     /// If it is not currently valid, or changes names without `ssl.allow.dn.changes` or `ssl.allow.san.changes`.
     pub fn check_replaces(&self, old: &Self, settings: &Settings) -> Result<(), SettingsError> {
-        let (new, old) = (self.certificate(), old.certificate());
+        let new = self.certificate();
+        let old = old.certificate();
         if new.der == old.der {
             return Ok(());
         }

@@ -26,7 +26,8 @@ impl PrincipalRules {
     /// # Errors
     /// If a rule is malformed, or its pattern uses lookaround or backreferences.
     pub fn parse(text: &str) -> Result<Self, SettingsError> {
-        let (mut rules, mut rest) = (Vec::new(), text);
+        let mut rules = Vec::new();
+        let mut rest = text;
         loop {
             rest = rest.trim_start_matches(|it: char| it == ',' || it.is_whitespace());
             if rest.is_empty() {
@@ -47,7 +48,8 @@ impl PrincipalRules {
                 _ => None,
             };
             // The pattern is compiled alone first, because the enclosing group could balance its parentheses.
-            let (pattern, whole) = (compile(pattern)?, compile(&format!(r"\A(?:{pattern})\z"))?);
+            let pattern = compile(pattern)?;
+            let whole = compile(&format!(r"\A(?:{pattern})\z"))?;
             rules.push(Rule::Replace { whole, pattern, replacement: replacement.to_owned(), change_case });
             rest = &after[usize::from(change_case.is_some())..];
         }
@@ -90,14 +92,17 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
 
 /// Java's `String.replaceAll`. Unlike [`Regex::replace_all`], it also replaces an empty match that follows another match.
 fn replace_all(pattern: &Regex, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
-    let (mut out, mut copied, mut from) = (Vec::new(), 0, 0);
+    let mut out = Vec::new();
+    let mut copied = 0;
+    let mut from = 0;
     while from <= text.len()
         && let Some(captures) = pattern.captures_at(text, from)
     {
         let found = captures.get(0)?;
         out.extend_from_slice(&text[copied..found.start()]);
         expand(&captures, replacement.as_bytes(), &mut out)?;
-        (copied, from) = (found.end(), found.end() + usize::from(found.is_empty()));
+        copied = found.end();
+        from = found.end() + usize::from(found.is_empty());
         if out.len() > NAME_BYTES_MAX {
             return None;
         }
@@ -121,9 +126,11 @@ fn expand(captures: &Captures<'_>, mut replacement: &[u8], out: &mut Vec<u8>) ->
                 &rest[1..]
             }
             [b'$', digit, ..] if extend(0, digit).is_some() => {
-                let (mut group, mut rest) = (0, &replacement[1..]);
+                let mut group = 0;
+                let mut rest = &replacement[1..];
                 while let Some(longer) = rest.first().and_then(|digit| extend(group, digit)) {
-                    (group, rest) = (longer, &rest[1..]);
+                    group = longer;
+                    rest = &rest[1..];
                 }
                 out.extend_from_slice(captures.get(group).map_or(&[], |it| it.as_bytes()));
                 rest

@@ -191,7 +191,8 @@ impl Session {
     }
 
     fn fail(&mut self, error: SessionError) -> SessionError {
-        (self.state.has_failed, self.input) = (true, Vec::new());
+        self.state.has_failed = true;
+        self.input = Vec::new();
         error
     }
 
@@ -205,7 +206,8 @@ impl Session {
         if self.state.has_failed {
             return Err(SessionError::NotOpen);
         }
-        let (mut consumed, mut first_error) = (0, None);
+        let mut consumed = 0;
+        let mut first_error = None;
         loop {
             let (discard, result) = match &mut self.side {
                 Side::Client(it) => self.state.step(it.process_tls_records(&mut input[consumed..]), sink, &mut intent),

@@ -106,7 +106,8 @@ impl Tls {
     /// Reads the socket once. Returns the bytes decrypted into `buffer`, or `None` at the end of the stream.
     fn receive(&mut self, mut socket: &TcpStream, mut buffer: &mut [u8]) -> io::Result<Option<usize>> {
         SCRATCH.with_borrow_mut(|scratch| {
-            let (kept, capacity) = (self.session.incomplete_input().len(), buffer.len());
+            let kept = self.session.incomplete_input().len();
+            let capacity = buffer.len();
             let count = if self.session.is_closed_by_peer() { 0 } else { socket.read(&mut scratch[kept..])? };
             if count == 0 {
                 return Ok(None);

@@ -62,7 +62,8 @@ fn encode_offsets(
     let mut family = out.gauge(name, &format!("{help}."))?;
     for group in groups {
         for of_topic in group.committed.chunk_by(|a, b| a.0 == b.0) {
-            let (topic, mut sum) = (&*of_topic[0].0, None::<i64>);
+            let topic = &*of_topic[0].0;
+            let mut sum = None::<i64>;
             for (_, index, offset) in of_topic {
                 let Some(value) = value(topic, *index, offset.0) else { continue };
                 let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &index.to_string())];

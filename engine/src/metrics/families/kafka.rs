@@ -310,10 +310,8 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             page.cluster().map_or(0, |cluster| cluster.imbalanced_partitions),
         ),
     ] {
-        let (name, help) = (
-            format!("kafka_controller_kafkacontroller_{name}"),
-            format!("{help}; 0 unless this is the active controller."),
-        );
+        let name = format!("kafka_controller_kafkacontroller_{name}");
+        let help = format!("{help}; 0 unless this is the active controller.");
         out.gauge(&name, &help)?.sample(&[], if control.is_active_controller { value } else { 0 })?;
     }
     let name = "kafka_controller_kafkacontroller_brokerregistrationstate";
@@ -381,7 +379,8 @@ fn quorum(control: &ControlStats, out: &mut Families<'_>) -> Result<(), Error> {
         out.gauge("kafka_server_raftmetrics_uncommitted_voter_change", "1 while a membership change is uncommitted.")?
             .sample(&[], control.is_changing_membership.into())?;
     }
-    let (commit, election) = (control.commit_latency, control.election_latency);
+    let commit = control.commit_latency;
+    let election = control.election_latency;
     let millis = |us: Option<f64>| us.map_or(f64::NAN, |us| us / 1e3);
     for (name, help, value) in [
         ("append_records_rate", "Metadata records committed per second as the leader.", control.appended_records.rate),

@@ -135,7 +135,8 @@ fn cluster_metrics_follow_roles_and_the_control_plane() {
         reactor.shard.cleaner.uncleanable_bytes = 2 * n;
         reactor.shard.share_topics.push(("q".to_owned(), ShareRequestCounts { fetches: n, ..Default::default() }));
         let replica = &mut reactor.shard.partitions[0];
-        (replica.is_leader, replica.is_in_sync) = (false, index == 1);
+        replica.is_leader = false;
+        replica.is_in_sync = index == 1;
         aggregator.record(index, reactor);
     }
     assert!(page(&mut aggregator).contains("activecontrollercount 0\n"), "the control plane has not responded");
@@ -218,7 +219,9 @@ fn families_are_contiguous_and_samples_unique() {
     let mut aggregator = Aggregator::new(2);
     snapshots().into_iter().enumerate().for_each(|(reactor, snapshot)| aggregator.record(reactor, snapshot));
     let page = page(&mut aggregator);
-    let (mut families, mut samples, mut family) = (BTreeSet::new(), BTreeSet::new(), "");
+    let mut families = BTreeSet::new();
+    let mut samples = BTreeSet::new();
+    let mut family = "";
     for line in page.lines().filter(|line| *line != "# EOF") {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, help) = help.split_once(' ').unwrap();

@@ -79,7 +79,8 @@ impl Tls {
     }
 
     pub(super) fn discard_unsent(&mut self) {
-        (self.output, self.output_bytes) = (VecDeque::new(), 0);
+        self.output = VecDeque::new();
+        self.output_bytes = 0;
     }
 
     /// Encrypts the next slice into the socket's outbox, if that is empty.
@@ -96,7 +97,8 @@ impl Tls {
             small @ ..POOLED_BYTES_MIN => BytesMut::zeroed(encrypted_bytes_max(small)),
             _ => buffers.free.pop().unwrap_or_else(|| BytesMut::zeroed(SLICE_CAPACITY)),
         };
-        let (mut length, mut budget) = (0, self.output_bytes.min(SLICE_BYTES));
+        let mut length = 0;
+        let mut budget = self.output_bytes.min(SLICE_BYTES);
         while budget > 0 {
             let first = &self.output[0];
             let count = if first.len() >= budget { budget } else { first.len() - first.len() % RECORD_BYTES_MAX };
@@ -171,7 +173,8 @@ impl Connection {
     /// Decrypts and frames a received chunk.
     pub(super) fn decrypt_chunk(&mut self, buffer: u16, len: usize, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let tls = self.tls.as_deref_mut().expect("the connection uses TLS");
-        let (scratch, kept) = (io.tls_buffers.scratch(), tls.session.incomplete_input().len());
+        let scratch = io.tls_buffers.scratch();
+        let kept = tls.session.incomplete_input().len();
         let mut end = kept + len;
         scratch[..kept].copy_from_slice(tls.session.incomplete_input());
         io.ring.provided().take(buffer);
@@ -184,7 +187,8 @@ impl Connection {
         }
         tls.progress += end - kept;
         if self.large.as_ref().is_none_or(|large| tls.progress >= progress_bytes(large.length)) {
-            (self.input_us, tls.progress) = (io.now_us, 0);
+            self.input_us = io.now_us;
+            tls.progress = 0;
         }
         let decrypted = tls.session.decrypt_in_place(&mut scratch[..end], |mut plaintext| {
             self.large.iter_mut().for_each(|large| large.append(&mut plaintext));

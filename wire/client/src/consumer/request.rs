@@ -213,7 +213,8 @@ impl Consumer {
                 responses.get(&*assignment.topic).and_then(|by_partition| by_partition.get(&assignment.partition));
             match response {
                 Some(response) if response.error_code.is_none() && response.offset >= 0 => {
-                    (assignment.state, assignment.not_before) = (State::At(response.offset), Duration::ZERO);
+                    assignment.state = State::At(response.offset);
+                    assignment.not_before = Duration::ZERO;
                     assignment.topic_id = cluster.metadata.topic_id(&assignment.topic).unwrap_or(TopicId::ZERO);
                     assignment.last_failure = None;
                 }
@@ -273,7 +274,8 @@ impl Consumer {
                 data => {
                     cluster.metadata.mark_stale();
                     assignment.back_off(now, failure(result, data.map(|data| data.error_code).or(error)));
-                    let (topic, partition) = (&assignment.topic, assignment.partition);
+                    let topic = &assignment.topic;
+                    let partition = assignment.partition;
                     let hint = data.map(|data| (data.current_leader.leader_id, data.current_leader.leader_epoch));
                     if hint
                         .is_some_and(|hint| cluster.metadata.apply_leader_hint(topic, partition, hint, request.broker))
@@ -289,8 +291,10 @@ impl Consumer {
     fn buffer_records(&mut self, assignment_id: u64, offset: i64, frame: &Bytes, data: &PartitionData<'_>) {
         let assignment = self.assignments.get_mut(&assignment_id).expect("checked by the caller");
         let mut fetched = Fetched::new(assignment.topic.clone(), offset, frame, data, self.config.read_committed);
-        (fetched.check_crcs, fetched.assignment_id) = (self.config.check_crcs, assignment_id);
-        (assignment.state, assignment.last_failure) = (State::Buffered(offset, fetched.next), None);
+        fetched.check_crcs = self.config.check_crcs;
+        fetched.assignment_id = assignment_id;
+        assignment.state = State::Buffered(offset, fetched.next);
+        assignment.last_failure = None;
         self.emit(assignment_id, ReadEvent::Fetched(fetched));
     }
 }

@@ -236,7 +236,9 @@ impl PartitionQueue {
     }
 
     pub(super) fn record_ack(&mut self, now: Duration, serial: u64) {
-        (self.has_ack, self.is_rejected, self.acked_at) = (true, false, now);
+        self.has_ack = true;
+        self.is_rejected = false;
+        self.acked_at = now;
         self.newest_acked = self.newest_acked.max(serial);
     }
 
@@ -308,7 +310,8 @@ impl PartitionQueue {
 
     /// Restarts at sequence 0 for a new producer id.
     pub(super) fn reset_sequence(&mut self) {
-        (self.next_sequence, self.has_ack) = (0, false);
+        self.next_sequence = 0;
+        self.has_ack = false;
     }
 }
 

@@ -36,7 +36,8 @@ impl Producer {
     /// Takes one batch per ready queue, up to the request size limit.
     fn take_batches(&mut self, cluster: &Cluster, broker: i32) -> Vec<(usize, Batch)> {
         let queue = self.ready.get_mut(&broker).expect("the broker has a ready list");
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         for _ in 0..queue.len() {
             let index = *queue.front().expect("the loop is bounded by the queue length");
             // A broker recognizes only a producer's last five batches as duplicates, so later batches must not run
@@ -96,7 +97,8 @@ impl Producer {
             if topics.iter().all(|(_, id, _)| !id.is_zero()) { i16::MAX } else { PRODUCE_TOPIC_ID_VERSION - 1 };
         let expects_response = self.config.acks != Acks::None;
         let deadline = cluster.request_deadline(now);
-        let (serial, tag) = (self.next_serial, Tag::Produce(self.next_serial));
+        let serial = self.next_serial;
+        let tag = Tag::Produce(self.next_serial);
         let connection = cluster.broker(now, broker).expect("checked by the caller");
         let sent = match expects_response || !self.tracks_writes {
             true => connection.send(&request, version_max, expects_response.then_some(deadline), tag),

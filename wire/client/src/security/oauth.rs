@@ -37,8 +37,8 @@ pub(super) fn token_source(properties: &Properties, options: &Properties) -> Res
             let response = client.post(&authorization, &form).map_err(|error| format!("{URL}: {error}"))?;
             let response: serde_json::Value = serde_json::from_slice(&response).unwrap_or_default();
             *token = response["access_token"].as_str().ok_or(format!("{URL}: no access_token in the response"))?.into();
-            (*since, *reusable) =
-                (Instant::now(), Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0)) / 2);
+            *since = Instant::now();
+            *reusable = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0)) / 2;
         }
         Ok(token.clone())
     }))

@@ -144,8 +144,8 @@ impl Sasl {
                 if cached.0 != (salt.clone(), iterations) {
                     *cached = ((salt.clone(), iterations), hash.salt_password(password.expose(), &salt, iterations));
                 }
-                let (salted, auth_message) =
-                    (cached.1.expose(), format!("{bare},{text},c=biws,r={nonce}").into_bytes());
+                let salted = cached.1.expose();
+                let auth_message = format!("{bare},{text},c=biws,r={nonce}").into_bytes();
                 let proof = BASE64.encode(hash.client_proof(salted, &auth_message));
                 let signature = ScramCredential::new(hash, salted, &salt, iterations).server_signature(&auth_message);
                 let last = SecretBytes::new(format!("v={}", BASE64.encode(signature.expose())));

@@ -50,7 +50,9 @@ impl Membership {
             None if should_leave => return,
             None => Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, GROUP_KEY, &group)),
             Some(coordinator) => Call::new(ApiKey::ShareGroupHeartbeat, move |header| {
-                let (group_id, member_id, topics) = (&*group, &*member, [&*topic]);
+                let group_id = &*group;
+                let member_id = &*member;
+                let topics = [&*topic];
                 let subscribed_topic_names = (member_epoch == 0).then_some((&topics).into());
                 encode_request(
                     header,
@@ -72,7 +74,8 @@ impl Membership {
     /// Handles the response, if it has arrived. Returns the errors that are not retriable.
     pub(super) fn receive(&mut self, now: Duration, client: &mut Client) -> Result<(), ApiError> {
         let Some(result) = self.call.and_then(|id| client.take_response(id)) else { return Ok(()) };
-        (self.call, self.next_at) = (None, now + RETRY_BACKOFF);
+        self.call = None;
+        self.next_at = now + RETRY_BACKOFF;
         let result = match result {
             Ok(response) => self.read(now, &response),
             Err(CallError::Unsendable(error)) => Err(failure(ErrorCode::UNSUPPORTED_VERSION, &error)),

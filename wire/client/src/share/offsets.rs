@@ -47,7 +47,8 @@ pub fn describe(coordinator: i32, group: Arc<str>) -> Call {
 /// Decodes the response to [`describe`] into the first error and the sorted offsets.
 pub fn decode_describe(response: &Response) -> Result<(ErrorCode, Vec<ShareOffset>), DecodeError> {
     let response: DescribeShareGroupOffsetsResponse<'_> = response.decode()?;
-    let (mut errors, mut offsets) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut offsets = Vec::new();
     for group in response.groups {
         errors.push(group.error_code);
         for (topic, it) in

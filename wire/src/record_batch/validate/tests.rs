@@ -419,7 +419,8 @@ proptest! {
         let rules = ProduceRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
         let mut builder = BatchBuilder::new();
         for (key, value, headers) in &records {
-            let (key, value) = (key.as_ref().map(|key| key.as_bytes()), value.as_ref().map(|value| value.as_bytes()));
+            let key = key.as_ref().map(|key| key.as_bytes());
+            let value = value.as_ref().map(|value| value.as_bytes());
             let headers = &[(&b"a"[..], None), (&b"bc"[..], Some(&b"d"[..]))][..*headers];
             builder.append(&NewRecord { timestamp: NOW, key, value, headers });
         }

@@ -24,14 +24,17 @@ pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&
     {
         return Err(StoreError::StorePassword);
     }
-    let (mut reader, mut store) = (Reader(contents), Store::default());
+    let mut reader = Reader(contents);
+    let mut store = Store::default();
     reader.take(MAGIC_BYTES)?;
     if reader.number(4)? != VERSION_02 {
         return Err(StoreError::Malformed);
     }
     let mut key_error = None;
     for _ in 0..reader.number(4)? {
-        let (tag, _alias, _created) = (reader.number(4)?, reader.field(2)?, reader.take(TIMESTAMP_BYTES)?);
+        let tag = reader.number(4)?;
+        let _alias = reader.field(2)?;
+        let _created = reader.take(TIMESTAMP_BYTES)?;
         match tag {
             TRUSTED_CERT_TAG => store.trusted.push(reader.certificate()?),
             PRIVATE_KEY_TAG => {

@@ -8,7 +8,8 @@ use super::{Store, StoreError, pkcs12};
 
 /// Reads all certificates, in order, and the private keys. Other blocks and surrounding text are ignored.
 pub(super) fn parse(text: &str, key_password: Option<&str>) -> Result<Store, StoreError> {
-    let (mut keys, mut certificates) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut certificates = Vec::new();
     for block in text.split("-----BEGIN ").skip(1) {
         let (label, rest) = block.split_once("-----").ok_or(StoreError::Malformed)?;
         let (body, _) = rest.split_once("-----END ").ok_or(StoreError::Malformed)?;

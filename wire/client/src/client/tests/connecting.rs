@@ -92,7 +92,8 @@ fn splits_coalesced_responses() {
         mock.client.call(mock.now, crate::admin::describe_cluster());
     }
     mock.run();
-    let (first, second) = (mock.next(ApiKey::DescribeCluster), mock.next(ApiKey::DescribeCluster));
+    let first = mock.next(ApiKey::DescribeCluster);
+    let second = mock.next(ApiKey::DescribeCluster);
     let response = corelog_wire::api::describe_cluster::DescribeClusterResponse::default();
     let frames = [&first, &second].map(|sent| encode_response(sent.correlation_id, sent.api, sent.version, &response));
     let bytes = frames.map(|frame| frame.unwrap().concat()).concat();

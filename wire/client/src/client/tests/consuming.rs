@@ -295,7 +295,8 @@ fn fetch_excludes_partitions_with_buffered_records() {
     let (sent, mut offsets) = mock.fetch();
     offsets.sort_unstable();
     assert_eq!(offsets, [(0, 0), (1, 10), (2, 20)]);
-    let (a, c) = (plain(0, 1), plain(20, 2));
+    let a = plain(0, 1);
+    let c = plain(20, 2);
     let data = |partition_index, records| PartitionData {
         partition_index,
         high_watermark: 100,
@@ -454,7 +455,8 @@ fn leader_hint_redirects_without_backoff_or_refresh() {
     mock.run();
     let (sent, _) = mock.fetch();
     let mut data = PartitionData { error_code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..Default::default() };
-    (data.current_leader.leader_id, data.current_leader.leader_epoch) = (2, 4);
+    data.current_leader.leader_id = 2;
+    data.current_leader.leader_epoch = 4;
     mock.respond_fetch(&sent, &[data]);
     let (sent, offsets) = mock.fetch();
     assert_eq!((mock.broker_of(&sent), offsets), (2, vec![(0, 5)]));

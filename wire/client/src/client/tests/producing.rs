@@ -300,7 +300,8 @@ fn leader_change_preserves_order_and_sequences() {
     mock.run();
     mock.produce(0, "2");
     mock.run();
-    let (first, second) = (mock.next_produce(), mock.next_produce());
+    let first = mock.next_produce();
+    let second = mock.next_produce();
     mock.leaders = vec![2];
     mock.complete_produce(&first, ErrorCode::NOT_LEADER_OR_FOLLOWER, -1);
     assert!(mock.sent.is_empty(), "the second is still in flight");
@@ -342,7 +343,8 @@ fn retries_out_of_order_batch_after_predecessor() {
     mock.run();
     mock.produce(0, "2");
     mock.run();
-    let (first, second) = (mock.next_produce(), mock.next_produce());
+    let first = mock.next_produce();
+    let second = mock.next_produce();
     mock.complete_produce(&first, ErrorCode::NOT_ENOUGH_REPLICAS, -1);
     mock.complete_produce(&second, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
     mock.advance(Duration::from_millis(300));
@@ -362,7 +364,9 @@ fn failed_batch_resets_producer_id() {
         mock.produce(0, value);
         mock.run();
     }
-    let (first, second, third) = (mock.next_produce(), mock.next_produce(), mock.next_produce());
+    let first = mock.next_produce();
+    let second = mock.next_produce();
+    let third = mock.next_produce();
     let responses = [PartitionProduceResponse {
         error_code: ErrorCode::MESSAGE_TOO_LARGE,
         error_message: Some("too large"),
@@ -400,7 +404,8 @@ fn splits_oversized_batch() {
         mock.run();
         mock.produce(0, "4");
         mock.run();
-        let (first, second) = (mock.next_produce(), mock.next_produce());
+        let first = mock.next_produce();
+        let second = mock.next_produce();
         assert_eq!(batches_of(&first)[0].values, ["1", "2", "3"]);
         let before = mock.client.buffered_bytes();
         mock.complete_produce(&first, ErrorCode::MESSAGE_TOO_LARGE, -1);

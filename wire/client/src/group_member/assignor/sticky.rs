@@ -121,7 +121,8 @@ fn balanced(
             if balance.loads[*owner] >= balance.loads[least_loaded] + 2 {
                 balance.remove(*owner);
                 balance.add(least_loaded);
-                (*owner, has_moved) = (least_loaded, true);
+                *owner = least_loaded;
+                has_moved = true;
             }
         }
         if !has_moved {

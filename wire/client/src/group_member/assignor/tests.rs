@@ -42,7 +42,8 @@ fn rebalance(members: &mut [Member], counts: &PartitionCounts, generation: i32) 
     let mut has_revoked = false;
     for (member, assigned) in members.iter_mut().zip(assigned) {
         has_revoked |= !member.subscription.owned.is_subset(&assigned);
-        (member.subscription.owned, member.subscription.generation) = (assigned, Some(generation));
+        member.subscription.owned = assigned;
+        member.subscription.generation = Some(generation);
     }
     has_revoked
 }
@@ -173,7 +174,8 @@ fn sticky_balances_random_subscriptions() {
                 for donor in &members {
                     let can_move =
                         donor.subscription.owned.iter().any(|(topic, _)| recipient.subscription.topics.contains(topic));
-                    let (more, less) = (donor.subscription.owned.len(), recipient.subscription.owned.len());
+                    let more = donor.subscription.owned.len();
+                    let less = recipient.subscription.owned.len();
                     assert!(!can_move || more < less + 2, "{members:?}");
                 }
             }
