@@ -3,6 +3,9 @@
 //! Ports are bound first, so that a second broker on the same port fails before touching data. The data directory is
 //! locked before anything is written to it.
 
+mod log_dirs;
+mod membership;
+
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -42,8 +45,8 @@ use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits, random};
 use crate::sasl::{Sasl, SaslError};
+use crate::systemd;
 use crate::tls::{TlsError, TlsService};
-use crate::{log_dirs, membership, systemd};
 
 /// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -159,38 +162,57 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     let reactors = cores + u32::from(options.config.cluster.is_some());
     let features = select_features(options.io_backend, reactors)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
+
     let tls = TlsService::start(options.config.tls_listeners())?;
     let bind = |endpoint: &Endpoint| Listener::bind(resolve(endpoint)?).map_err(BrokerError::Listen);
-    let client_listeners = options.config.listeners.iter().filter(|_| is_broker);
-    let sockets = client_listeners.map(|listener| bind(&listener.endpoint)).collect::<Result<Vec<_>, _>>()?;
+    let mut sockets = Vec::new();
+    // A dedicated controller serves no clients.
+    if is_broker {
+        for listener in options.config.listeners.iter() {
+            sockets.push(bind(&listener.endpoint)?);
+        }
+    }
     let peer_socket = options.config.cluster.as_ref().map(|cluster| bind(&cluster.peer_listen)).transpose()?;
     let advertised = advertised(&options.config, &sockets)?;
+
     let sasl = if is_broker { stop.run_interruptible(|| Sasl::start(&options.config))? } else { Sasl::default() };
     let bound: Vec<_> = sockets.iter().map(Listener::address).collect();
     let console = options.console.then(|| console::configure(&options.config, &bound, &advertised, &tls));
     let metrics = start_metrics(options.metrics.as_ref(), reactors, &tls, console)?;
     let scheme = if tls.find(|role| *role == TlsRole::Admin).is_some() { "https" } else { "http" };
-    let console = metrics.as_ref().filter(|_| options.console).map(|(_, it)| format!("{scheme}://{}/", it.address()));
+    let console = match &metrics {
+        Some((_, server)) if options.console => Some(format!("{scheme}://{}/", server.address())),
+        _ => None,
+    };
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
-    let enter = |phase| collector.iter().for_each(|collector| collector.enter(phase));
+    let enter = |phase| {
+        if let Some(collector) = &collector {
+            collector.enter(phase);
+        }
+    };
+
     let lock = |dir| lock_directory(Path::new(dir));
     let _locks = stop.run_interruptible(|| options.config.log_dirs().map(lock).collect::<Result<Vec<_>, _>>())?;
     log_dirs::arrange(&mut options.config)?;
     let directory = PathBuf::from(&options.config.data_dir);
     log_start(&options.config, cores);
+
     let mut peers = None;
     let mut known_cluster = None;
     if let Some((socket, cluster)) = peer_socket.zip(options.config.cluster.as_mut()) {
-        collector.iter().for_each(MetricsCollector::begin_discovery);
+        if let Some(collector) = &collector {
+            collector.begin_discovery();
+        }
         systemd::report(Phase::Discovering);
         let node = BrokerId(options.config.node_id);
         let timeout = Duration::from_micros(options.config.replication.connection_setup_timeout().0);
-        let found =
+        let (transport, cluster_id) =
             stop.run_interruptible(|| membership::find_cluster(socket, node, cluster, &directory, &tls, timeout))?;
-        peers = Some(found.0);
-        known_cluster = found.1;
+        peers = Some(transport);
+        known_cluster = cluster_id;
         enter(Phase::Recovering);
     }
+
     let started = Instant::now();
     let run_recovery = || recover(&options, &directory, &advertised, cores, known_cluster);
     let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
@@ -284,12 +306,15 @@ fn log_recovery(report: &StartReport, duration: Duration, files: &DiskFiles, dir
 fn shard_specs(machines: Vec<Machine>, files: DiskFiles, allowed: Vec<usize>) -> io::Result<Vec<ShardSpec<Machine>>> {
     let files = files.split(machines.len())?;
     let is_pinned = machines.iter().filter_map(Machine::as_shard).count() >= allowed.len();
+
     let mut cpus = allowed.into_iter().cycle();
-    let spec = |(machine, files): (Machine, _)| {
-        let cpu = cpus.next().filter(|_| is_pinned && machine.as_shard().is_some());
-        ShardSpec { machine, files, cpu }
-    };
-    Ok(machines.into_iter().zip(files).map(spec).collect())
+    let mut specs = Vec::new();
+    for (machine, files) in machines.into_iter().zip(files) {
+        let next_cpu = cpus.next();
+        let cpu = if is_pinned && machine.as_shard().is_some() { next_cpu } else { None };
+        specs.push(ShardSpec { machine, files, cpu });
+    }
+    Ok(specs)
 }
 
 /// Creates the data directory and locks it until the returned file is closed, waiting up to [`LOCK_WAIT`].
@@ -381,6 +406,7 @@ fn recover(
     let entropy = random().map_err(no_random)?;
     let cluster_id = random_uuid().map_err(no_random)?;
     let directory_id = random_uuid().map_err(no_random)?;
+
     let deadline = Instant::now() + LOCK_WAIT;
     loop {
         let disk = DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(options.config.log_dir_count()));

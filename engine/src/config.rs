@@ -188,7 +188,11 @@ fn load_jaas_file(config: &mut BrokerConfig, environment: &Environment) -> Resul
     let option = option.map(|path| path.trim_matches(['=', '"', '\'']).trim_start_matches("file:").to_owned());
     let uses_sasl =
         config.listeners.iter().any(|it| config.listeners.protocol_of(&it.name).is_some_and(|it| it.is_sasl()));
-    let Some(path) = config.explicit(JAAS_FILE_KEY).or(option).filter(|_| uses_sasl) else { return Ok(()) };
+    if !uses_sasl {
+        return Ok(());
+    }
+
+    let Some(path) = config.explicit(JAAS_FILE_KEY).or(option) else { return Ok(()) };
     config.sasl.set_jaas_file(&read_text(Path::new(&path))?).map_err(|error| {
         LoadError::Validation(ConfigError { key: JAAS_FILE_KEY.to_owned(), kind: format!("{path}: {error}").into() })
     })
@@ -214,7 +218,11 @@ fn merged_settings(file: Option<&Path>, environment: &Environment) -> Result<Vec
 /// Returns the listeners of a configuration that sets only `advertised.listeners`. The container images bind every
 /// advertised port. A file gets Kafka's default if it advertises an address that the loopback default cannot serve.
 fn implied_listeners(config: &BrokerConfig, origin: &Origin) -> Option<String> {
-    let advertised = config.explicit("advertised.listeners").filter(|_| config.explicit("listeners").is_none())?;
+    let advertised = config.explicit("advertised.listeners")?;
+    if config.explicit("listeners").is_some() {
+        return None;
+    }
+
     let on_all_interfaces =
         |entry: &str| Some(format!("{}://:{}", entry.split_once("://")?.0, entry.rsplit_once(':')?.1));
     match origin {

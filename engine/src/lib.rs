@@ -6,8 +6,6 @@ pub mod admin;
 pub mod broker;
 pub mod config;
 mod log;
-mod log_dirs;
-mod membership;
 pub mod metrics;
 pub mod net;
 pub mod node;

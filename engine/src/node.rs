@@ -268,9 +268,12 @@ impl Node {
     fn wait(&self) -> Result<(), ReactorError> {
         let failed = |errno: Errno| ReactorError::new("cannot wait for connections", errno.into());
         let mut descriptors = vec![self.wakeup.as_fd(), self.stop.descriptor()];
-        descriptors.extend(self.distributor.sockets().filter(|_| self.is_ready()));
+        if self.is_ready() {
+            descriptors.extend(self.distributor.sockets());
+        }
         let mut polled: Vec<_> =
             descriptors.into_iter().map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
+
         let deadline_us =
             self.joining.as_ref().map(|joining| joining.log_at_us).or(self.distributor.next_deadline_us());
         let remaining_us = deadline_us.map(|at| at.saturating_sub(clock::monotonic_us()));

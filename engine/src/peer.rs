@@ -31,6 +31,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::net::distributor::ReactorInbox;
+use crate::net::handoff::{PeerConnection, PeerEvent};
 use crate::net::listener::{ACCEPT_BACKOFF_US, Listener};
 use crate::runtime::random;
 use crate::tls::TlsListener;
@@ -51,21 +52,6 @@ pub(crate) const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Distinct warnings per interval, and unreachable addresses, that are remembered.
 const REMEMBERED_MAX: usize = 64;
-
-/// A result of the peer thread, for a reactor.
-pub(crate) enum PeerEvent {
-    Connected(PeerConnection),
-    Failed(ConnectId, ConnectError),
-}
-
-/// A socket that has completed its handshake.
-pub(crate) struct PeerConnection {
-    pub(crate) stream: std::net::TcpStream,
-    pub(crate) address: SocketAddr,
-    pub(crate) attempt: Option<ConnectId>,
-    pub(crate) peer: PeerIdentity,
-    pub(crate) session: Option<Box<Session>>,
-}
 
 /// Handle to the peer thread. Dropping it closes the peer listener.
 pub struct PeerTransport {
@@ -139,6 +125,7 @@ impl PeerTransport {
         };
         let shared = Arc::new(Shared { secret: config.secret.clone(), tls, connect_timeout, state: Mutex::new(state) });
         let address = listener.address();
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let task = {
             let _context = runtime.enter();
@@ -146,6 +133,7 @@ impl PeerTransport {
         };
         let accept_task = task.abort_handle();
         let connector = Connector { runtime: runtime.handle().clone(), shared };
+
         let thread = thread::Builder::new().name("peer".to_owned()).spawn(move || {
             drop(runtime.block_on(task));
             // Name lookups cannot be cancelled.
@@ -346,12 +334,16 @@ impl Shared {
             None => loaded.server.accept(),
         };
         let mut channel = TlsChannel::establish(stream, session.map_err(HandshakeError::Tls)?).await?;
-        if let (Role::Responder, TlsRole::Peer { principals: Some(allowed) }) = (role, &tls.role) {
+
+        if role == Role::Responder
+            && let TlsRole::Peer { principals: Some(allowed) } = &tls.role
+        {
             let name = loaded.server.principal(channel.session()).map_err(HandshakeError::Tls)?;
             if let Some(principal) = name.map(|name| format!("User:{name}")).filter(|it| !allowed.contains(it)) {
                 return Err(HandshakeError::NotSuperUser(principal));
             }
         }
+
         let certificate = match role {
             Role::Initiator => channel.session().peer_certificate().unwrap_or_default(),
             Role::Responder => loaded.server.certificate().der(),

@@ -29,10 +29,11 @@ use crate::net::connection::Connection;
 pub use crate::net::connections::ConnectionLimits;
 use crate::net::connections::{AcceptedConnection, CONNECTIONS_MAX, ConnectionEvent, Connections};
 use crate::net::distributor::{ControlCommand, ReactorInbox};
+use crate::net::handoff::PeerEvent;
 use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
 use crate::net::listener::{Accepted, Acceptor, Listener};
-use crate::peer::{Connector, PeerEvent};
+use crate::peer::Connector;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::MeshEndpoint;
@@ -519,10 +520,13 @@ impl<D: StateMachine> Reactor<D> {
     /// Advances the metrics snapshot in progress.
     fn advance_scrape(&mut self) {
         if self.is_scrape_requested && !(self.is_active() && self.machine.is_preparing_snapshot()) {
-            self.is_scrape_requested = false;
             self.scrape = Some(Scrape::new(self.snapshot()));
+            self.is_scrape_requested = false;
         }
-        if let (Some(scrape), Some(collector)) = (self.scrape.take(), &self.metrics) {
+
+        if let Some(scrape) = self.scrape.take()
+            && let Some(collector) = &self.metrics
+        {
             self.scrape = scrape.resume(collector, self.index, |from, partitions_max, snapshot| {
                 self.machine.snapshot_partitions(from, partitions_max, snapshot)
             });
@@ -723,11 +727,12 @@ impl<D: StateMachine> Reactor<D> {
         {
             return self.submit();
         }
-        let slept = match self.batching.wait(self.now.monotonic.0).filter(|_| self.ring.has_weighted_commit()) {
-            Some(wait) => {
+
+        let slept = match self.batching.wait(self.now.monotonic.0) {
+            Some(wait) if self.ring.has_weighted_commit() => {
                 self.ring.submit_and_wait_for(wait.completions, wait.until_us.min(until_us.unwrap_or(u64::MAX)))
             }
-            None => self.ring.submit_and_wait_until(until_us),
+            _ => self.ring.submit_and_wait_until(until_us),
         };
         if let Mode::MultiShard { inbox, .. } = &self.mode {
             inbox.notifier().awake();

@@ -242,8 +242,9 @@ fn values(settings: &TlsSettings) -> Settings {
 fn load(settings: &TlsSettings) -> Result<Loaded, SettingsError> {
     let values = values(settings);
     let is_peer = matches!(settings.role, TlsRole::Peer { .. });
+
     let server = ServerTls::new(&values)?;
-    let client = is_peer.then(|| ClientTls::new(&values)).transpose()?;
+    let client = if is_peer { Some(ClientTls::new(&values)?) } else { None };
     Ok(Loaded { server, client, values, anonymous_client: OnceLock::new() })
 }
 

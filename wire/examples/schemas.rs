@@ -4,7 +4,8 @@
 
 use std::path::Path;
 
-use corelog_wire::message::{FieldSchema, FieldType, VersionRange};
+use corelog_wire::field::{FieldSchema, FieldType};
+use corelog_wire::version::VersionRange;
 
 fn type_name(ty: FieldType) -> String {
     match ty {

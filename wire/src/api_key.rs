@@ -5,7 +5,7 @@
 
 use core::fmt;
 
-use crate::message::VersionRange;
+use crate::version::VersionRange;
 
 macro_rules! api_keys {
     ($(

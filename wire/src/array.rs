@@ -9,8 +9,8 @@ use core::fmt;
 
 use crate::decoder::{DecodeError, Decoder};
 use crate::encoder::{EncodeError, Encoder};
-use crate::message::MessageVersion;
-use crate::primitives::Field;
+use crate::field::Field;
+use crate::version::MessageVersion;
 
 /// An array field. Nullable arrays are `Option<Array>`; null is distinct from empty.
 pub struct Array<'a, T>(Elements<'a, T>);

@@ -285,6 +285,7 @@ impl Encoder {
         let start_splices = self.splices.len();
         let start_length = self.len();
         body(self)?;
+
         let size = self.len() - start_length;
         let size = u32::try_from(size).map_err(|_| EncodeErrorKind::TooLong(size))?;
         // The length precedes the body but is known only now: append it, then rotate it into place.

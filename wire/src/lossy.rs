@@ -37,6 +37,7 @@ pub fn replace_invalid_utf8(frame: &[u8]) -> Option<Vec<u8>> {
     let mut decoder = Decoder::new(frame);
     let header = RequestHeader::decode(&mut decoder).ok()?;
     skip_request(header.api()?, header.request_api_version, &mut decoder.listing_invalid_strings(&invalid)).ok()?;
+
     let mut encoder = Encoder::new();
     let mut copied = 0;
     for InvalidString { after, length, is_compact } in invalid.take() {

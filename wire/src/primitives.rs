@@ -18,31 +18,9 @@ use crate::array::Array;
 use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use crate::encoder::{EncodeError, Encoder};
 use crate::error_code::ErrorCode;
+use crate::field::{Field, FieldType};
 use crate::ids::{ClientInstanceId, DirectoryId, TopicId};
-use crate::message::{FieldType, MessageVersion};
-
-/// A type that can be a message field.
-pub trait Field<'a>: Copy {
-    /// The type, as schemas name it.
-    const TYPE: FieldType;
-
-    /// The encoded size, if it is constant and every bit pattern is valid.
-    const FIXED_BYTES: Option<usize> = None;
-
-    /// Whether the type is nullable.
-    const HAS_NULL: bool = false;
-
-    /// Decodes a value. Accepts null in any version; the caller checks nullability against the schema.
-    fn read(decoder: &mut Decoder<'a>, version: MessageVersion) -> Result<Self, DecodeError>;
-
-    /// Encodes the value.
-    fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError>;
-
-    /// Whether this value is the type's null.
-    fn is_null(&self) -> bool {
-        false
-    }
-}
+use crate::version::MessageVersion;
 
 macro_rules! fixed_size_fields {
     ($($ty:ty: $field_type:expr, $bytes:literal $get:ident $put:ident;)*) => {$(

@@ -10,6 +10,38 @@
 //! The layout, in bytes: base offset 8, batch length 4 (of what follows it), partition leader epoch 4, magic 1, CRC 4
 //! (CRC32C of all that follows it), attributes 2, last offset delta 4, base timestamp 8, max timestamp 8, producer id 8,
 //! producer epoch 2, base sequence 4, record count 4, records (compressed as one piece if the attributes say so).
+//!
+//! # Examples
+//!
+//! Building a compressed batch and reading its records:
+//!
+//! ```
+//! use corelog_wire::compression::Compression;
+//! use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
+//!
+//! let mut builder = BatchBuilder::new().base_offset(40).compression(Compression::Lz4, None);
+//! for value in ["first", "second"] {
+//!     let timestamp = 1_700_000_000_000;
+//!     builder.append(&NewRecord { timestamp, key: None, value: Some(value.as_bytes()), headers: &[] });
+//! }
+//! let bytes = builder.build();
+//!
+//! // A Fetch response or a segment holds any number of batches.
+//! let mut read = Vec::new();
+//! for batch in batches(&bytes) {
+//!     let batch = batch?;
+//!     assert!(batch.has_valid_crc());
+//!
+//!     // The limit protects against a small batch that decompresses to a huge one.
+//!     let payload = batch.decompressed_payload(1 << 20)?;
+//!     for record in batch.records(&payload) {
+//!         let record = record?;
+//!         read.push((record.offset, record.value.unwrap_or_default().to_vec()));
+//!     }
+//! }
+//! assert_eq!(read, [(40, b"first".to_vec()), (41, b"second".to_vec())]);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod attributes;
 mod builder;

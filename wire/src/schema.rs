@@ -99,7 +99,7 @@ macro_rules! message_trait {
     };
     ([$($name:tt)*] $lifetime:lifetime; $versions:expr, $flexible:expr) => {
         impl<$lifetime> $crate::message::Message<$lifetime> for $($name)* {
-            const VERSIONS: $crate::message::VersionRange = $versions;
+            const VERSIONS: $crate::version::VersionRange = $versions;
             const FLEXIBLE_FROM: i16 = $flexible;
         }
     };
@@ -135,11 +135,11 @@ macro_rules! message_struct {
         #[allow(non_upper_case_globals)]
         impl $($generics)* $name $($generics)* {
             /// The fields in wire order.
-            pub const SCHEMA: &'static [$crate::message::FieldSchema] = &[$(Self::$field,)*];
+            pub const SCHEMA: &'static [$crate::field::FieldSchema] = &[$(Self::$field,)*];
 
-            $(const $field: $crate::message::FieldSchema = $crate::message::FieldSchema {
+            $(const $field: $crate::field::FieldSchema = $crate::field::FieldSchema {
                 name: concat!(stringify!($name), ".", stringify!($field)),
-                ty: <$ty as $crate::primitives::Field<'_>>::TYPE,
+                ty: <$ty as $crate::field::Field<'_>>::TYPE,
                 versions: schema_versions!($($options)*),
                 nullable: schema_nullable!($($options)*),
                 default: schema_default_text!($($options)*),
@@ -150,7 +150,7 @@ macro_rules! message_struct {
 
         #[allow(elided_lifetimes_in_paths)]
         const _: () = assert!(
-            $crate::message::tags_are_valid($name::SCHEMA, schema_flexible!($flexible)),
+            $crate::field::tags_are_valid($name::SCHEMA, schema_flexible!($flexible)),
             "tagged fields ascend by tag and exist in flexible versions only",
         );
 
@@ -160,19 +160,19 @@ macro_rules! message_struct {
             }
         }
 
-        impl<$lifetime> $crate::primitives::Field<$lifetime> for $name $($generics)* {
-            const TYPE: $crate::message::FieldType =
-                $crate::message::FieldType::Struct { name: stringify!($name), fields: Self::SCHEMA };
+        impl<$lifetime> $crate::field::Field<$lifetime> for $name $($generics)* {
+            const TYPE: $crate::field::FieldType =
+                $crate::field::FieldType::Struct { name: stringify!($name), fields: Self::SCHEMA };
 
             fn read(
                 decoder: &mut $crate::decoder::Decoder<$lifetime>,
-                version: $crate::message::MessageVersion,
+                version: $crate::version::MessageVersion,
             ) -> Result<Self, $crate::decoder::DecodeError> {
-                use $crate::message::Place;
+                use $crate::field::Place;
                 $(const {
                     let may_be_null = Self::$field.nullable.min <= Self::$field.nullable.max;
                     assert!(
-                        <$ty as $crate::primitives::Field<$lifetime>>::HAS_NULL == may_be_null,
+                        <$ty as $crate::field::Field<$lifetime>>::HAS_NULL == may_be_null,
                         "a field is nullable if and only if its type is an Option",
                     );
                 })*
@@ -196,9 +196,9 @@ macro_rules! message_struct {
             fn write(
                 &self,
                 encoder: &mut $crate::encoder::Encoder,
-                version: $crate::message::MessageVersion,
+                version: $crate::version::MessageVersion,
             ) -> Result<(), $crate::encoder::EncodeError> {
-                use $crate::message::Place;
+                use $crate::field::Place;
                 let default = Self::default();
                 let mut tagged = 0;
                 $(match Self::$field.place(version) {
@@ -219,27 +219,27 @@ macro_rules! message_struct {
         }
 
         /// Encoded as -1 for null, or 1 followed by the struct.
-        impl<$lifetime> $crate::primitives::Field<$lifetime> for Option<$name $($generics)*> {
-            const TYPE: $crate::message::FieldType =
-                <$name $($generics)* as $crate::primitives::Field<$lifetime>>::TYPE;
+        impl<$lifetime> $crate::field::Field<$lifetime> for Option<$name $($generics)*> {
+            const TYPE: $crate::field::FieldType =
+                <$name $($generics)* as $crate::field::Field<$lifetime>>::TYPE;
             const HAS_NULL: bool = true;
 
             fn read(
                 decoder: &mut $crate::decoder::Decoder<$lifetime>,
-                version: $crate::message::MessageVersion,
+                version: $crate::version::MessageVersion,
             ) -> Result<Self, $crate::decoder::DecodeError> {
                 $crate::primitives::decode_presence(decoder)?
-                    .then(|| $crate::primitives::Field::read(decoder, version))
+                    .then(|| $crate::field::Field::read(decoder, version))
                     .transpose()
             }
 
             fn write(
                 &self,
                 encoder: &mut $crate::encoder::Encoder,
-                version: $crate::message::MessageVersion,
+                version: $crate::version::MessageVersion,
             ) -> Result<(), $crate::encoder::EncodeError> {
                 encoder.put_int8(if self.is_some() { 1 } else { -1 });
-                self.iter().try_for_each(|inner| $crate::primitives::Field::write(inner, encoder, version))
+                self.iter().try_for_each(|inner| $crate::field::Field::write(inner, encoder, version))
             }
 
             fn is_null(&self) -> bool {
@@ -251,13 +251,13 @@ macro_rules! message_struct {
 
 macro_rules! schema_versions {
     ($min:literal + $($options:tt)*) => {
-        $crate::message::VersionRange { min: $min, max: i16::MAX }
+        $crate::version::VersionRange { min: $min, max: i16::MAX }
     };
     ($min:literal - $max:literal $($options:tt)*) => {
-        $crate::message::VersionRange { min: $min, max: $max }
+        $crate::version::VersionRange { min: $min, max: $max }
     };
     ($only:literal $($options:tt)*) => {
-        $crate::message::VersionRange { min: $only, max: $only }
+        $crate::version::VersionRange { min: $only, max: $only }
     };
 }
 
@@ -271,7 +271,7 @@ macro_rules! schema_flexible {
 }
 
 macro_rules! schema_nullable {
-    () => { $crate::message::VersionRange::NONE };
+    () => { $crate::version::VersionRange::NONE };
     (nullable $($versions:tt)*) => { schema_versions!($($versions)*) };
     ($skip:tt $($options:tt)*) => { schema_nullable!($($options)*) };
 }

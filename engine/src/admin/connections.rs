@@ -89,10 +89,13 @@ fn select_victim(states: impl IntoIterator<Item = State>, now: Instant) -> Optio
 }
 
 async fn serve(mut stream: TcpStream, router: Router, tls: Option<TlsListener>, state: watch::Sender<State>) {
-    let (Ok(address), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
+    let Ok(address) = stream.peer_addr() else { return };
+    let Ok(local) = stream.local_addr() else { return };
+
     // A sidecar proxy forwards remote clients from a loopback address to a public one.
     let is_loopback = [address, local].iter().all(|end| end.ip().to_canonical().is_loopback());
     let client = Client { address, transport: Transport { is_loopback, is_encrypted: tls.is_some() } };
+
     match tls.map(|tls| TlsAcceptor::from(tls.current().server.config())) {
         None => exchange(&mut stream, client, router, &state).await,
         Some(acceptor) => match timeout(HEADER_TIMEOUT, acceptor.accept(&mut stream)).await {

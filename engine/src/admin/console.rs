@@ -94,12 +94,14 @@ async fn page(State(pages): State<Pages>, Extension(client): Extension<Client>, 
     let Pages { console, collector, permits } = pages;
     let request = request.map(drop);
     let received = Instant::now();
+
     if collector.phase() != Phase::Serving {
         return console.unavailable(&request, "The node is starting or stopping.").into_response();
     }
     let Ok(permit) = permits.try_acquire_owned() else {
         return console.unavailable(&request, "The console is busy. Try again shortly.").into_response();
     };
+
     let response = tokio::task::spawn_blocking(move || {
         let response = console.respond(&request, client.transport, received);
         // The audit log has the address of the node instead.
@@ -145,8 +147,9 @@ async fn sample_loop(console: Arc<Console>, scraper: Arc<Mutex<Scraper>>) {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let scraper = super::scrape(&scraper).await;
         let shards = scraper.snapshots().filter(|(reactor, _)| reactor.shard.control.is_none());
-        let (now, current): (_, Vec<_>) =
-            (Instant::now(), shards.map(|(it, is_current)| Counters::new(it, is_current)).collect());
+        let now = Instant::now();
+        let current: Vec<_> = shards.map(|(it, is_current)| Counters::new(it, is_current)).collect();
+
         if let Some((then, before)) = previous.filter(|(_, before)| before.len() == current.len()) {
             console.record(sample(&before, &current, (now - then).as_secs_f64()));
         }

@@ -74,8 +74,10 @@ fn unescape(line: usize, text: &str) -> Result<String, PropertyError> {
             Some('f') => out.push('\x0c'),
             Some('u') => {
                 let digits: String = chars.by_ref().take(4).collect();
-                let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
-                let character = code.and_then(char::from_u32);
+                if digits.len() != 4 {
+                    return Err(PropertyError { line });
+                }
+                let character = u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
                 out.push(character.ok_or(PropertyError { line })?);
             }
             Some(other) => out.push(other),

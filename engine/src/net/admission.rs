@@ -195,7 +195,10 @@ mod tests {
             for key in 0..12 {
                 if received[key] < frame_bytes && !waiting[key] {
                     match admission.acquire(key as u32, BufferRequest::new(frame_bytes, received[key], 0)) {
-                        Some(buffer) => (received[key], held[key]) = (buffer.capacity().min(frame_bytes), Some(buffer)),
+                        Some(buffer) => {
+                            received[key] = buffer.capacity().min(frame_bytes);
+                            held[key] = Some(buffer);
+                        }
                         None => waiting[key] = true,
                     }
                 }

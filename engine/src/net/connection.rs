@@ -273,8 +273,11 @@ impl Connection {
 
     /// Bytes of an incomplete small frame or TLS record.
     fn unframed_bytes(&self) -> usize {
-        let tls = self.tls.as_ref().filter(|_| self.phase == Phase::Open);
-        self.decoder.partial_bytes() + tls.map_or(0, |tls| tls.partial_bytes())
+        let tls_bytes = match &self.tls {
+            Some(tls) if self.phase == Phase::Open => tls.partial_bytes(),
+            _ => 0,
+        };
+        self.decoder.partial_bytes() + tls_bytes
     }
 
     /// Whether a stall or linger timeout applies.
@@ -437,7 +440,9 @@ impl Connection {
                 if probed {
                     return Err(CloseReason::StalledInput);
                 }
-                if let Some(large) = self.large.as_mut().filter(|_| self.tls.is_none()) {
+                if let Some(large) = &mut self.large
+                    && self.tls.is_none()
+                {
                     large.buffer = buffer;
                     self.continue_large_frame(io);
                 }

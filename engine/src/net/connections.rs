@@ -21,8 +21,8 @@ use slab::Slab;
 use super::admission::Admission;
 use super::connection::tls::{Tls, TlsBuffers};
 use super::connection::{CloseReason, Connection, Io, Pool};
+use super::handoff::{Client, PeerConnection};
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Rejection};
-use crate::peer::PeerConnection;
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::SendBatches;
@@ -114,13 +114,6 @@ impl AcceptedConnection {
         let admitted = admitted.map(|(permit, at_us)| (stream, permit, (at_us > now_us).then_some(at_us)));
         Self { client_addr, listener, admitted }
     }
-}
-
-/// An admitted client that is not registered yet.
-pub(crate) struct Client {
-    address: SocketAddr,
-    listener: ListenerId,
-    permit: ConnectionPermit,
 }
 
 /// A connection event awaiting delivery to the shard.
@@ -352,9 +345,11 @@ impl Connections {
         connection.permit = Some(permit);
         connection.tls = tls;
         let id = connection.id;
+
         let stats = &mut self.per_listener[usize::from(listener.0)];
         stats.open += 1;
         stats.created.record(Instant(now_us), 1);
+
         self.events.push_back(ConnectionEvent::Opened(id, client_addr, listener, principal));
         self.receive(ring, id, now_us);
     }
@@ -415,6 +410,7 @@ impl Connections {
         let has_frames = connection.has_frames();
         let has_timeout = connection.has_timeout();
         let awaits_login_memory = connection.awaited_pool() == Some(Pool::Logins);
+
         if has_frames && connection.is_peer() {
             self.events.push_back(ConnectionEvent::PeerFrames(id));
         } else if has_frames {

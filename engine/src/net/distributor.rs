@@ -17,9 +17,9 @@ use corelog_base::types::ListenerId;
 use nix::errno::Errno;
 
 use super::connections::AcceptedConnection;
+use super::handoff::PeerEvent;
 use super::limiter::ConnectionLimiter;
 use super::listener::ACCEPT_BACKOFF_US;
-use crate::peer::PeerEvent;
 use crate::runtime::mesh::Mailbox;
 use crate::runtime::notifier::Notifier;
 
@@ -52,15 +52,13 @@ pub(crate) struct ReactorInbox {
 
 impl ReactorInbox {
     pub(crate) fn new(notifier: Arc<Notifier>) -> Self {
-        let taken = AtomicU64::new(0);
-        let closed = AtomicU64::new(0);
         Self {
             notifier,
             connections: Mailbox::new(),
             peer_events: Mailbox::new(),
             command: AtomicU8::new(ControlCommand::None as u8),
-            taken,
-            closed,
+            taken: AtomicU64::new(0),
+            closed: AtomicU64::new(0),
         }
     }
 
@@ -172,7 +170,8 @@ impl ConnectionDistributor {
 
     /// Returns the sockets to poll, unless backing off or closed.
     pub(crate) fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.sockets.iter().filter(|_| self.retry_at_us.is_none()).map(AsFd::as_fd)
+        let sockets = if self.retry_at_us.is_none() { self.sockets.as_slice() } else { &[] };
+        sockets.iter().map(AsFd::as_fd)
     }
 
     /// End of the current back-off.

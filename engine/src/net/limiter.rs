@@ -165,12 +165,14 @@ impl ConnectionLimiter {
     pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(ConnectionPermit, u64), Rejection> {
         let address = address.to_canonical();
         self.apply_updates();
+
         let open = self.open.load(Ordering::Relaxed);
         let capacity = self.capacity;
         let total_max = self.bounds.as_ref().map_or(capacity, |bounds| bounds.total_max.min(capacity));
         if open >= total_max {
             return Err(Rejection::Total(total_max));
         }
+
         let mut serve_at_us = now_us;
         if let Some(bounds) = &self.bounds {
             let max = bounds.by_address.get(&address).copied().unwrap_or(bounds.per_ip_max);
@@ -210,12 +212,16 @@ impl ConnectionLimiter {
         let global = Reservation::next(self.next_us, rate, now_us);
         let known_us = self.next_by_address_us.get(&address).copied();
         let is_tracked = known_us.is_some() || self.next_by_address_us.len() < ADDRESSES_MAX;
-        let per_address =
-            ip_rate.filter(|_| is_tracked).map(|rate| Reservation::next(known_us.unwrap_or(0), rate, now_us));
+        let per_address = match ip_rate {
+            Some(rate) if is_tracked => Some(Reservation::next(known_us.unwrap_or(0), rate, now_us)),
+            _ => None,
+        };
+
         let at_us = per_address.as_ref().map_or(global.at_us, |reservation| reservation.at_us.max(global.at_us));
         if at_us - now_us > DELAY_US_MAX {
             return None;
         }
+
         self.next_us = global.next_us;
         if let Some(reservation) = per_address {
             self.next_by_address_us.insert(address, reservation.next_us);

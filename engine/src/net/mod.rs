@@ -7,5 +7,6 @@ pub(crate) mod connection;
 pub(crate) mod connections;
 pub(crate) mod distributor;
 pub(crate) mod frame_decoder;
+pub(crate) mod handoff;
 pub mod limiter;
 pub mod listener;

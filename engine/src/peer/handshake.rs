@@ -20,7 +20,7 @@ use corelog_base::io::{PeerIdentity, PeerTarget};
 use corelog_base::types::ShardId;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_tls::SessionError;
-use hmac_sha256::HMAC;
+use ring::hmac;
 
 use crate::tls::channel::Channel;
 
@@ -156,6 +156,7 @@ pub(super) async fn authenticate(
     if role == Role::Initiator {
         stream.send(&sent).await?;
     }
+
     // The magic is checked first, because a Kafka request may be shorter than a hello.
     let (magic, rest) = received.split_at_mut(MAGIC.len());
     stream.receive(magic).await?;
@@ -164,28 +165,33 @@ pub(super) async fn authenticate(
     }
     stream.receive(rest).await?;
     let remote = Hello::decode(&received).ok_or(HandshakeError::NotAPeer)?;
-    let mac = |sender: Role, first: &[u8], second: &[u8]| {
-        let mut mac = HMAC::new(secret);
-        mac.update([&[sender as u8], first, second].concat());
-        mac
-    };
+
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
     let mut proof = [0; PROOF_BYTES];
     let is_authentic = match role {
         Role::Initiator => {
-            stream.send(&mac(Role::Initiator, &sent, &received).finalize()).await?;
+            let own_proof = hmac::sign(&key, &transcript(Role::Initiator, &sent, &received));
+            stream.send(own_proof.as_ref()).await?;
             stream.receive(&mut proof).await?;
-            mac(Role::Responder, &sent, &received).finalize_verify(&proof)
+            hmac::verify(&key, &transcript(Role::Responder, &sent, &received), &proof).is_ok()
         }
         Role::Responder => {
             stream.send(&sent).await?;
             stream.receive(&mut proof).await?;
-            let is_authentic = mac(Role::Initiator, &received, &sent).finalize_verify(&proof);
-            let own = mac(Role::Responder, &received, &sent).finalize();
-            stream.send(if is_authentic { &own } else { &[0; PROOF_BYTES] }).await?;
+            let is_authentic = hmac::verify(&key, &transcript(Role::Initiator, &received, &sent), &proof).is_ok();
+
+            // Anyone can connect, and could use a real proof to guess the secret offline.
+            let own_proof = hmac::sign(&key, &transcript(Role::Responder, &received, &sent));
+            stream.send(if is_authentic { own_proof.as_ref() } else { &[0; PROOF_BYTES] }).await?;
             is_authentic
         }
     };
     if is_authentic { Ok(remote) } else { Err(HandshakeError::WrongSecret) }
+}
+
+/// Returns the message that `sender` signs. It includes the role, so that a proof cannot be reflected to its sender.
+fn transcript(sender: Role, initiator_hello: &[u8], responder_hello: &[u8]) -> Vec<u8> {
+    [&[sender as u8], initiator_hello, responder_hello].concat()
 }
 
 /// Decides whether two authenticated nodes may communicate, and returns the other node's identity.

@@ -1,12 +1,12 @@
-//! I/O backend selection: io_uring where it is usable, otherwise epoll.
+//! The I/O backends, the requirements of io_uring, and the explanations of why it is not usable.
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Once, OnceLock};
+use std::sync::Once;
 
 use nix::errno::Errno;
 
-use super::{limits, ring};
+use super::limits;
 
 /// Environment variable equivalent to `--io-backend`.
 pub const BACKEND_VARIABLE: &str = "CORELOG_IO_BACKEND";
@@ -67,23 +67,6 @@ impl FromStr for BackendChoice {
     }
 }
 
-impl BackendChoice {
-    /// Returns the backend for a broker with `shards` shards and, after a fallback, the reason for it.
-    ///
-    /// # Errors
-    /// io_uring was required but is not usable.
-    pub fn resolve(self, shards: u32) -> Result<(IoBackend, Option<Unavailable>), Unavailable> {
-        if self == Self::Only(IoBackend::Epoll) {
-            return Ok((IoBackend::Epoll, None));
-        }
-        match check_io_uring(shards) {
-            Ok(()) => Ok((IoBackend::IoUring, None)),
-            Err(reason) if self == Self::Auto => Ok((IoBackend::Epoll, Some(reason))),
-            Err(reason) => Err(reason),
-        }
-    }
-}
-
 impl IoBackend {
     /// Infers the backend of a local process from its open descriptors.
     pub fn of_process(pid: u32) -> Option<Self> {
@@ -95,13 +78,6 @@ impl IoBackend {
         } else {
             has("anon_inode:[eventpoll]").then_some(Self::Epoll)
         }
-    }
-
-    /// Returns the backend for tools without `--io-backend`: epoll if [`BACKEND_VARIABLE`] selects it or io_uring is
-    /// not usable.
-    pub fn detect() -> Self {
-        let choice: Option<BackendChoice> = std::env::var(BACKEND_VARIABLE).ok().and_then(|text| text.parse().ok());
-        choice.unwrap_or_default().resolve(1).map_or(Self::Epoll, |(backend, _)| backend)
     }
 }
 
@@ -128,16 +104,12 @@ pub(crate) fn has_fallen_back() -> bool {
 const RAISE_MEMLOCK: &str =
     "raise the locked memory limit (ulimit -l, LimitMEMLOCK in a systemd unit, or docker run --ulimit memlock=-1)";
 
-/// Checks that `shards` shards can run on io_uring. Raises the soft `RLIMIT_MEMLOCK`.
-pub(super) fn check_io_uring(shards: u32) -> Result<(), Unavailable> {
-    // Probed once: the kernel frees a closed ring asynchronously, and until then it counts as locked memory.
-    static PROBE: OnceLock<Result<(), Errno>> = OnceLock::new();
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+/// Checks that the kernel version and the locked memory limit allow `shards` rings. Raises the soft `RLIMIT_MEMLOCK`.
+pub(super) fn check_system(shards: u32) -> Result<(), Unavailable> {
     let locked_bytes = limits::raise_locked_memory();
-    let charged_shards = if has_ipc_lock(&read("/proc/self/status")) { 0 } else { shards };
-    check_requirements(&kernel_release(), locked_bytes, charged_shards)?;
-    let probed = *PROBE.get_or_init(ring::probe_io_uring);
-    probed.map_err(|errno| diagnose(errno, read("/proc/sys/kernel/io_uring_disabled").trim()))
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let charged_shards = if has_ipc_lock(&status) { 0 } else { shards };
+    check_requirements(&kernel_release(), locked_bytes, charged_shards)
 }
 
 /// Returns the kernel release, such as `6.1.0-13-amd64`.

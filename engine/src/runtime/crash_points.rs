@@ -10,11 +10,11 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use corelog_base::io::Step;
+use corelog_base::io::{FileId, Step};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::file::DiskFiles;
+use super::open_file::OpenFile;
 
 /// `NAME:N` kills the process at the Nth hit of a point, for example `after dsync-write journal:3`.
 pub const POINT_VARIABLE: &str = "CORELOG_CRASH_POINT";
@@ -72,7 +72,7 @@ impl Injector {
 }
 
 /// Records a hit, and kills the process if it is the configured one.
-pub(crate) fn hit(phase: Phase, step: &Step, files: &DiskFiles) {
+pub(crate) fn hit(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) {
     static INJECTOR: OnceLock<Option<Injector>> = OnceLock::new();
     if let Some(injector) = INJECTOR.get_or_init(Injector::from_environment)
         && let Some(name) = name(phase, step, files)
@@ -91,11 +91,11 @@ pub(crate) fn clock_offset_ms() -> i64 {
 }
 
 /// Returns the point's name, or `None` if the step modifies nothing.
-fn name(phase: Phase, step: &Step, files: &DiskFiles) -> Option<String> {
+fn name(phase: Phase, step: &Step, files: &HashMap<FileId, OpenFile>) -> Option<String> {
     if phase == Phase::During && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
         return None;
     }
-    let kind_of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
+    let kind_of = |file: FileId| files.get(&file).map(|open| file_kind(&open.path));
     let operation = match step {
         Step::Open { path, mode, .. } if mode.create => format!("open {}", file_kind(path)),
         Step::Open { .. } | Step::Close { .. } | Step::Share { .. } | Step::Read { .. } => return None,

@@ -172,10 +172,10 @@ impl DirectDisk {
 impl Disk for DirectDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Phase::Before, &step, &self.files);
+        crash_points::hit(Phase::Before, &step, &self.files.open);
         let done = self.try_run(&step).map_err(|errno| io_error(0, errno, &step, &self.files))?;
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Phase::After, &step, &self.files);
+        crash_points::hit(Phase::After, &step, &self.files.open);
         Ok(done)
     }
 

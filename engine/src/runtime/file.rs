@@ -25,6 +25,7 @@ use slab::Slab;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Phase};
+use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{FileOp, Op, Quiesced, Ring, Token};
 use super::shared_file::{LeasedFile, ReadBuffers};
@@ -37,13 +38,6 @@ const DURABLE_BYTES_MAX: usize = 1 << 30;
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// As [`FILE_MODE`], for directories.
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
-
-/// An open file of the data directory.
-pub(crate) struct OpenFile {
-    pub(crate) descriptor: OwnedFd,
-    pub(crate) path: String,
-    pub(crate) direct: bool,
-}
 
 /// A data directory and its table of open files.
 pub struct DiskFiles {
@@ -168,7 +162,7 @@ impl FileOps {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
                 #[cfg(feature = "crash-points")]
-                crash_points::hit(Phase::During, &chain.step, &self.files);
+                crash_points::hit(Phase::During, &chain.step, &self.files.open);
                 chain.call = call;
                 self.submit(ring, key);
             }
@@ -191,7 +185,7 @@ impl FileOps {
         loop {
             let chain = self.chains.get_mut(key as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
-            crash_points::hit(Phase::Before, &chain.step, &self.files);
+            crash_points::hit(Phase::Before, &chain.step, &self.files.open);
             let call = match chain.step {
                 Step::Share { file } => self.files.share(file).map(|lease| chain.reads.push(lease)).map(|()| None),
                 _ => begin(&self.files, &chain.step, self.truncate_on_ring),
@@ -212,7 +206,7 @@ impl FileOps {
     fn next_step(&mut self, key: u32) -> bool {
         let chain = self.chains.get_mut(key as usize).expect("the chain is running");
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Phase::After, &chain.step, &self.files);
+        crash_points::hit(Phase::After, &chain.step, &self.files.open);
         match chain.steps.next() {
             Some(step) => {
                 chain.step = step;

@@ -205,8 +205,12 @@ impl BufferPool {
             if self.usage.add(size, budget_class, self.limit) {
                 break true;
             }
-            let may_help = self.usage.fits_class(size, budget_class, self.limit);
-            let cached = (0..CLASSES).rev().filter(|_| may_help).find_map(|class| self.take(class));
+            if !self.usage.fits_class(size, budget_class, self.limit) {
+                break false;
+            }
+
+            // Free cached buffers, largest first, until the reservation fits.
+            let cached = (0..CLASSES).rev().find_map(|class| self.take(class));
             let Some(memory) = cached else { break false };
             let freed = memory.capacity();
             drop(memory);

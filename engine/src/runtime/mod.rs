@@ -19,6 +19,7 @@ pub(crate) mod host;
 pub mod limits;
 pub(crate) mod mesh;
 pub(crate) mod notifier;
+mod open_file;
 pub(crate) mod path;
 pub mod preflight;
 pub(crate) mod provided;

@@ -8,6 +8,7 @@
 mod epoll;
 mod op;
 mod pool;
+mod selection;
 mod uring;
 
 use std::io;
@@ -19,8 +20,9 @@ use nix::errno::Errno;
 
 use self::epoll::EpollDriver;
 pub(crate) use self::op::{FileOp, Op};
+use self::selection::check_io_uring;
 use self::uring::Uring;
-use super::backend::{BackendChoice, IoBackend, check_io_uring, diagnose, report_fallback};
+use super::backend::{BackendChoice, IoBackend, diagnose, report_fallback};
 use super::clock::monotonic_us;
 use super::provided::ProvidedBuffers;
 
@@ -65,12 +67,6 @@ impl Features {
     pub(crate) fn usable_backend(self) -> IoBackend {
         if self.backend == IoBackend::IoUring && check_io_uring(1).is_ok() { self.backend } else { IoBackend::Epoll }
     }
-}
-
-/// Creates and enters a ring as a reactor would, which exercises all three io_uring system calls.
-pub(super) fn probe_io_uring() -> Result<(), Errno> {
-    let probed = Uring::new(Features::NEWEST, 1).and_then(|(mut uring, _buffers, _)| uring.submit());
-    probed.map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
 }
 
 /// Identifies the owner of an operation in its completion.
@@ -363,7 +359,9 @@ impl Ring {
                 assert!(self.in_flight > 0, "more completions than operations");
                 self.in_flight -= 1;
             }
-            if let Some(buffer) = completion.buffer().filter(|_| completion.result <= 0) {
+            if let Some(buffer) = completion.buffer()
+                && completion.result <= 0
+            {
                 // A buffer was selected, but nothing was received into it.
                 self.provided.take(buffer);
                 self.provided.give_back(buffer);

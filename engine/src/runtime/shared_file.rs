@@ -11,7 +11,7 @@ use corelog_base::io::SharedFile;
 use corelog_wire::buffer::AlignedBuf;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use super::file::OpenFile;
+use super::open_file::OpenFile;
 
 /// Capacity of a pooled buffer: a full segment read, with room for unaligned ends.
 const POOLED_BYTES: usize = (1 << 20) + (16 << 10);
@@ -88,9 +88,10 @@ impl ReadBuffers {
 
     /// Converts a filled buffer to bytes whose last reference returns it to the pool.
     pub(crate) fn freeze(&self, buffer: AlignedBuf) -> Bytes {
-        match buffer.capacity() == POOLED_BYTES {
-            true => Bytes::from_owner(Pooled { buffer, pool: self.clone() }),
-            false => buffer.freeze(),
+        if buffer.capacity() == POOLED_BYTES {
+            Bytes::from_owner(Pooled { buffer, pool: self.clone() })
+        } else {
+            buffer.freeze()
         }
     }
 }

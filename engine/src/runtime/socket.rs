@@ -478,9 +478,10 @@ impl Socket {
         let mut pipe = self.pipe.take().expect("the pipe was filled");
         let moved = pipe.drain(&self.stream, self.outbox_bytes > pipe.buffered()).map_err(SendError::Socket)?;
         let Some(Piece::File(range)) = self.outbox.front_mut() else { unreachable!("the pipe holds a file range") };
-        range.position = range.position + moved as u64;
-        range.len = range.len - moved;
+        range.position += moved as u64;
+        range.len -= moved;
         self.outbox_bytes -= moved;
+
         if pipe.buffered() == 0 {
             self.fill_bytes = self.fill_bytes.saturating_mul(2);
             self.has_polled = false;
@@ -523,6 +524,7 @@ impl Socket {
     /// Discards the outbox. No send may be in flight.
     pub(crate) fn discard_unsent(&mut self) {
         assert!(!self.is_sending(), "a send still references the outbox");
+
         self.outbox = VecDeque::new();
         self.pipe = None;
         self.outbox_bytes = 0;

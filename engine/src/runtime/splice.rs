@@ -57,6 +57,7 @@ impl Pipe {
     /// Starts splicing at most `bytes_max` of `range` into the empty pipe. Pass the result to [`Pipe::filled`].
     pub(crate) fn fill(&self, ring: &mut Ring, range: &FileRange, bytes_max: usize, token: Token) {
         assert!(self.buffered == 0 && range.len > 0, "the pipe must be empty and the range non-empty");
+
         let len = range.len.min(self.capacity).min(bytes_max) as u32;
         let offset = i64::try_from(range.position).expect("file offsets fit in i64");
         let fd = shared_file::descriptor(&range.file);

@@ -83,6 +83,7 @@ impl Stop {
         let stop = Self::new()?;
         let set = signals();
         set.thread_block()?;
+
         let handle = stop.handle();
         let shared = Arc::clone(&stop.signals);
         thread::Builder::new().name("signals".to_owned()).spawn(move || signal_loop(&set, &handle, &shared))?;

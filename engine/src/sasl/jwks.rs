@@ -42,6 +42,7 @@ impl Provider {
             Err(error) if source.config.jwks_url.starts_with("file:") => return Err(SaslError::Jwks(error)),
             result => result,
         };
+
         let (refresh, requests) = mpsc::sync_channel(1);
         let refreshed = Arc::clone(&source);
         thread::Builder::new().name("jwks".to_owned()).spawn(move || refreshed.keep_current(result, &requests))?;
@@ -75,7 +76,10 @@ impl Source {
         let [first, max] = [first_ms, max_ms].map(|ms| Duration::from_millis(ms).max(RETRY_BACKOFF_MIN));
         let mut backoff = None;
         loop {
-            if let (Err(error), None) = (&result, backoff) {
+            // Only the first failure in a row is logged.
+            if let Err(error) = &result
+                && backoff.is_none()
+            {
                 tracing::warn!(
                     "cannot load the JWKS, retrying; tokens signed with keys not loaded yet are refused: {error}"
                 );

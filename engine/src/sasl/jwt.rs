@@ -113,6 +113,7 @@ pub fn verify(token: &[u8], keys: &KeySet, config: &OAuthConfig) -> Result<Claim
     // Fails only if it is installed already.
     let _ = PROVIDER.install_default();
     let header = jsonwebtoken::decode_header(token).map_err(|error| reason(&error))?;
+
     let mut validation = Validation::new(header.alg);
     validation.validate_exp = false;
     validation.validate_aud = !config.audiences.is_empty();

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use super::channel::{TlsChannel, linger};
 use super::{TlsListener, TlsService};
-use crate::net::connections::Client;
+use crate::net::handoff::Client;
 use crate::runtime::limits::lower_thread_priority;
 
 /// Concurrent handshakes per reactor.
@@ -79,6 +79,7 @@ impl Handshakes {
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let sender = EventSender { events: sender, wakeup };
         let (connections, mut submitted) = unbounded_channel();
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let results = sender.clone();
         let slots = Arc::new(Semaphore::new(SLOTS));
@@ -132,12 +133,14 @@ async fn accept(stream: TcpStream, listener: &TlsListener, slots: &Semaphore) ->
     if timeout(TIMEOUT, socket.peek(&mut [0])).await?.unwrap_or(0) == 0 {
         return Ok(None);
     }
+
     let slot = timeout(QUEUE_TIMEOUT, slots.acquire()).await?;
     let result = within_deadline(handshake(&mut socket, listener), slots).await;
     drop(slot);
     if result.is_err() {
         linger(&mut socket).await;
     }
+
     let (session, principal) = result?;
     let stream = socket.into_std()?;
     stream.set_nonblocking(false)?;

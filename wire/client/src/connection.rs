@@ -19,7 +19,8 @@ use corelog_wire::encoder::{EncodeError, Segments};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
-use corelog_wire::message::{Message, Request, VersionRange};
+use corelog_wire::message::{Message, Request};
+use corelog_wire::version::VersionRange;
 
 use crate::limits::{READ_BYTES_MIN, RESPONSE_BYTES_MAX};
 use crate::security::sasl::{Expected, Sasl};

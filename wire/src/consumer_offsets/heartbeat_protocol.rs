@@ -8,9 +8,11 @@ pub use crate::api::consumer_group_heartbeat::TopicPartitions;
 use crate::array::Array;
 use crate::decoder::{DecodeError, Decoder};
 use crate::encoder::{EncodeError, Encoder};
+use crate::field::Field;
+use crate::field::FieldType;
 use crate::ids::TopicId;
-use crate::message::{FieldType, Message, MessageVersion};
-use crate::primitives::Field;
+use crate::message::Message;
+use crate::version::MessageVersion;
 use crate::versioned;
 
 /// The types of the records that every kind of group has.

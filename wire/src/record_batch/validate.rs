@@ -301,6 +301,7 @@ fn check_offsets(batch: &RecordBatch<'_>, records_max: usize) -> Result<(), Batc
     let base_offset = batch.base_offset();
     let last_offset_delta = batch.last_offset_delta();
     let count = batch.record_count();
+
     if base_offset != 0 {
         return Err(BatchRejection::invalid_offset(format!("The baseOffset should be 0, but it is {base_offset}")));
     }
@@ -322,6 +323,7 @@ fn check_producer(batch: &RecordBatch<'_>) -> Result<(), BatchRejection> {
     let producer_id = batch.producer_id();
     let producer_epoch = batch.producer_epoch();
     let base_sequence = batch.base_sequence();
+
     if producer_id < NO_PRODUCER_ID {
         return Err(BatchRejection::invalid(format!("Invalid producerId {producer_id}")));
     }

@@ -9,8 +9,9 @@
 use corelog_wire::api_key::{ApiKey, UnservedApi};
 use corelog_wire::decoder::{DecodeError, Decoder};
 use corelog_wire::encoder::{EncodeError, Encoder};
-use corelog_wire::message::{FieldSchema, FieldType, Message, VersionRange};
-use corelog_wire::primitives::Field;
+use corelog_wire::field::{Field, FieldSchema, FieldType};
+use corelog_wire::message::Message;
+use corelog_wire::version::VersionRange;
 
 /// An API with message definitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -311,7 +312,14 @@ impl Generator<'_> {
             assert!(tagged.is_empty(), "tagged fields need a flexible version");
             return;
         }
-        let sent: Vec<_> = tagged.into_iter().filter(|_| self.choices.byte() % 2 == 1).collect();
+
+        let mut sent = Vec::new();
+        for field in tagged {
+            if self.choices.byte() % 2 == 1 {
+                sent.push(field);
+            }
+        }
+
         self.uvarint(sent.len() as u32 + 2 * u32::from(self.unknown_tags));
         for field in sent {
             self.uvarint(field.tag.expect("field is tagged"));

@@ -48,9 +48,9 @@ impl PrincipalRules {
                 _ => None,
             };
             // The pattern is compiled alone first, because the enclosing group could balance its parentheses.
-            let pattern = compile(pattern)?;
+            let partial = compile(pattern)?;
             let whole = compile(&format!(r"\A(?:{pattern})\z"))?;
-            rules.push(Rule::Replace { whole, pattern, replacement: replacement.to_owned(), change_case });
+            rules.push(Rule::Replace { whole, pattern: partial, replacement: replacement.to_owned(), change_case });
             rest = &after[usize::from(change_case.is_some())..];
         }
     }

@@ -150,7 +150,9 @@ fn is_signed_by(
 fn verify_name(leaf: &Certificate, name: &ServerName<'_>, is_constrained: bool) -> Result<(), Error> {
     let has_dns_name = leaf.alternative_names().iter().any(|it| matches!(it, GeneralName::DnsName(_)));
     let common_name = leaf.common_name().filter(|it| !has_dns_name && !is_constrained && it.parse::<IpAddr>().is_err());
-    if let (ServerName::DnsName(host), Some(common_name)) = (name, &common_name) {
+    if let ServerName::DnsName(host) = name
+        && let Some(common_name) = &common_name
+    {
         let (host, pattern) = match (host.as_ref().split_once('.'), common_name.strip_prefix("*.")) {
             (Some((_, domain)), Some(pattern)) => (domain, pattern),
             _ => (host.as_ref(), common_name.as_str()),

@@ -8,8 +8,9 @@ use corelog_base::types::ListenerId;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
 use corelog_wire::error_code::ErrorCounts;
+use corelog_wire::field::FieldType;
 use corelog_wire::frame::{FrameBuffer, encode_response_in, encode_response_with_gaps};
-use corelog_wire::message::{FieldType, Message};
+use corelog_wire::message::Message;
 
 use crate::handlers::{HandlerResult, RequestError};
 use crate::quota::Client;

@@ -33,8 +33,12 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     ] {
         family.sample(&[("event", event)], count)?;
     }
+
     let partitions = || shards().flat_map(|shard| &shard.share_partitions);
-    for (name, help, value) in GAUGES.into_iter().filter(|_| partitions().next().is_some()) {
+    if partitions().next().is_none() {
+        return Ok(());
+    }
+    for (name, help, value) in GAUGES {
         let mut family = out.gauge(name, help)?;
         for it in partitions() {
             let partition = it.partition.to_string();

@@ -93,6 +93,7 @@ impl Tls {
         if self.output.is_empty() {
             return Ok(());
         }
+
         let mut slice = match self.output_bytes {
             small @ ..POOLED_BYTES_MIN => BytesMut::zeroed(encrypted_bytes_max(small)),
             _ => buffers.free.pop().unwrap_or_else(|| BytesMut::zeroed(SLICE_CAPACITY)),
@@ -173,6 +174,8 @@ impl Connection {
     /// Decrypts and frames a received chunk.
     pub(super) fn decrypt_chunk(&mut self, buffer: u16, len: usize, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let tls = self.tls.as_deref_mut().expect("the connection uses TLS");
+
+        // The incomplete record from the previous chunk goes first, because a record is decrypted in one piece.
         let scratch = io.tls_buffers.scratch();
         let kept = tls.session.incomplete_input().len();
         let mut end = kept + len;
@@ -180,18 +183,23 @@ impl Connection {
         io.ring.provided().take(buffer);
         scratch[kept..end].copy_from_slice(io.ring.provided().read(buffer, len));
         io.ring.provided().give_back(buffer);
+
         let room = self.large.as_ref().map_or(0, LargeFrame::room).min(SCRATCH_BYTES);
         if len == CHUNK_BYTES && room > end {
             end += self.socket.receive_now(&mut scratch[end..room]);
             self.more_expected = end == room;
         }
+
         tls.progress += end - kept;
         if self.large.as_ref().is_none_or(|large| tls.progress >= progress_bytes(large.length)) {
             self.input_us = io.now_us;
             tls.progress = 0;
         }
+
         let decrypted = tls.session.decrypt_in_place(&mut scratch[..end], |mut plaintext| {
-            self.large.iter_mut().for_each(|large| large.append(&mut plaintext));
+            if let Some(large) = &mut self.large {
+                large.append(&mut plaintext);
+            }
             tls.input.extend_from_slice(plaintext);
         });
         decrypted.map_err(CloseReason::Tls)?;
@@ -204,7 +212,11 @@ impl Connection {
 
     /// Frames the decrypted input, as far as there is memory for it.
     pub(super) fn frame_plaintext(&mut self, io: &mut Io<'_>) -> Result<(), CloseReason> {
-        let Some(tls) = self.tls.as_mut().filter(|_| self.phase == super::Phase::Open) else { return Ok(()) };
+        let Some(tls) = &mut self.tls else { return Ok(()) };
+        if self.phase != super::Phase::Open {
+            return Ok(());
+        }
+
         let input = std::mem::take(&mut tls.input);
         let mut rest = &input[..];
         loop {

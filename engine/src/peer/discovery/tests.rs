@@ -206,7 +206,15 @@ impl Model {
                 Naming::List => vec![seed],
                 Naming::LoadBalancer => vec![self.rng.usize(..count)],
                 Naming::Subsets | Naming::Growing if self.is_dns_complete => (0..count).collect(),
-                Naming::Subsets => (0..count).filter(|_| self.rng.bool()).collect(),
+                Naming::Subsets => {
+                    let mut subset = Vec::new();
+                    for node in 0..count {
+                        if self.rng.bool() {
+                            subset.push(node);
+                        }
+                    }
+                    subset
+                }
                 Naming::Growing => self.started[..self.rng.usize(..=self.started.len())].to_vec(),
             };
             probes.push(if targets.is_empty() { Err("unknown name".to_owned()) } else { Ok(BTreeMap::new()) });

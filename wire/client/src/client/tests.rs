@@ -19,7 +19,8 @@ use corelog_wire::decoder::Decoder;
 use corelog_wire::frame::encode_response;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::ids::TopicId;
-use corelog_wire::message::{Message, Request, VersionRange};
+use corelog_wire::message::{Message, Request};
+use corelog_wire::version::VersionRange;
 
 use super::*;
 

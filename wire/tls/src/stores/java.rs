@@ -50,7 +50,12 @@ pub(super) fn parse(bytes: &[u8], password: Option<&str>, key_password: Option<&
             _ => return Err(StoreError::Malformed),
         }
     }
-    key_error.filter(|_| store.keys.is_empty()).map_or(Ok(store), Err)
+
+    // A key that cannot be decrypted is an error only if no other key is usable.
+    match key_error {
+        Some(error) if store.keys.is_empty() => Err(error),
+        _ => Ok(store),
+    }
 }
 
 fn decrypt_key(der: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, StoreError> {

@@ -9,14 +9,15 @@ use corelog_base::config::BrokerConfig;
 use corelog_storage::log_dirs::{LogDirMarker, MARKER};
 use corelog_storage::{paths, superblock};
 
-use crate::broker::BrokerError;
+use super::BrokerError;
 
 /// Puts the log directories of `config` in the order of their numbers, as absolute paths, and updates the links. The
 /// directories must be locked.
-pub(crate) fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
+pub(super) fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     // DescribeLogDirs reports the paths to clients.
     let absolute = |dir: &str| std::path::absolute(dir).ok().and_then(|path| path.into_os_string().into_string().ok());
     let dirs: Vec<String> = config.log_dirs().map(|dir| absolute(dir).unwrap_or_else(|| dir.to_owned())).collect();
+
     let mut slots = vec![None; dirs.len()];
     let mut unnumbered = Vec::new();
     let mut marked = None;
@@ -32,12 +33,19 @@ pub(crate) fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
         }
         marked = Some(dir);
     }
-    if let Some(dir) = marked.filter(|_| slots[0].is_none()) {
+
+    // Number 0 has the superblock, so a new directory cannot take its place once the others are numbered.
+    if let Some(dir) = marked
+        && slots[0].is_none()
+    {
         return Err(BrokerError::IncompleteLogDirs(dir));
     }
+
+    // New directories take the free numbers in their configured order.
     let mut unnumbered = unnumbered.into_iter();
     config.other_log_dirs = slots.into_iter().filter_map(|slot| slot.or_else(|| unnumbered.next())).collect();
     config.data_dir = config.other_log_dirs.remove(0);
+
     for (target, number) in config.other_log_dirs.iter().zip(1..=u8::MAX) {
         let path = Path::new(&config.data_dir).join(paths::log_dir(number));
         link(&path, Path::new(target)).map_err(|error| BrokerError::Directory(path, error))?;

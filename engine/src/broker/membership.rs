@@ -9,7 +9,7 @@ use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 
-use crate::broker::BrokerError;
+use super::BrokerError;
 use crate::net::listener::Listener;
 use crate::peer::PeerTransport;
 use crate::runtime::disk::DirectDisk;
@@ -17,7 +17,7 @@ use crate::tls::TlsService;
 
 /// Starts the peer thread and probes the seeds. Completes `config`, and returns the id of the cluster to join, unless the
 /// node founds one.
-pub(crate) fn find_cluster(
+pub(super) fn find_cluster(
     listener: Listener,
     node: BrokerId,
     config: &mut ClusterConfig,
@@ -28,6 +28,7 @@ pub(crate) fn find_cluster(
     if config.peer_advertised.port == 0 {
         config.peer_advertised.port = listener.address().port();
     }
+
     let own_cluster = directory_ids(directory)?.map(|(cluster_id, _)| cluster_id);
     let tls = tls.find(|role| matches!(role, TlsRole::Peer { .. })).cloned();
     let peers = PeerTransport::start(listener, node, config, own_cluster, tls, connect_timeout)
@@ -37,7 +38,7 @@ pub(crate) fn find_cluster(
 }
 
 /// Reads the ids in the superblock. Returns `None` for a new data directory.
-pub(crate) fn directory_ids(directory: &Path) -> Result<Option<(ClusterId, DirectoryId)>, BrokerError> {
+pub(super) fn directory_ids(directory: &Path) -> Result<Option<(ClusterId, DirectoryId)>, BrokerError> {
     let mut disk = DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
     let superblock = Superblock::read(&mut disk, &mut Ids::new()).map_err(|error| {
         BrokerError::Start(StartError { message: error.to_string(), kind: StartErrorKind::Rejected }.for_cluster_node())

@@ -1,0 +1,148 @@
+//! The trait of message fields, and their schemas. [`crate::primitives`] lists the types that implement it.
+
+use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
+use crate::encoder::{EncodeError, EncodeErrorKind, Encoder};
+use crate::version::{MessageVersion, VersionRange};
+
+/// A type that can be a message field.
+pub trait Field<'a>: Copy {
+    /// The type, as schemas name it.
+    const TYPE: FieldType;
+
+    /// The encoded size, if it is constant and every bit pattern is valid.
+    const FIXED_BYTES: Option<usize> = None;
+
+    /// Whether the type is nullable.
+    const HAS_NULL: bool = false;
+
+    /// Decodes a value. Accepts null in any version; the caller checks nullability against the schema.
+    fn read(decoder: &mut Decoder<'a>, version: MessageVersion) -> Result<Self, DecodeError>;
+
+    /// Encodes the value.
+    fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError>;
+
+    /// Whether this value is the type's null.
+    fn is_null(&self) -> bool {
+        false
+    }
+}
+
+/// A field's type, for schema reflection in tests and tools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldType {
+    /// A boolean.
+    Bool,
+    /// A signed integer of this many bytes.
+    Int(usize),
+    /// An unsigned 16-bit integer.
+    Uint16,
+    /// Eight bytes, IEEE 754.
+    Float64,
+    /// 16 bytes.
+    Uuid,
+    /// UTF-8.
+    String,
+    /// Any bytes.
+    Bytes,
+    /// Elements of one type.
+    Array(&'static FieldType),
+    /// A struct.
+    Struct {
+        /// The struct name.
+        name: &'static str,
+        /// The fields in wire order.
+        fields: &'static [FieldSchema],
+    },
+}
+
+/// The schema of one field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FieldSchema {
+    /// `Struct.field`.
+    pub name: &'static str,
+    /// The field type.
+    pub ty: FieldType,
+    /// The versions that have the field.
+    pub versions: VersionRange,
+    /// The versions in which it may be null.
+    pub nullable: VersionRange,
+    /// The source text of the default value, or empty for the type's default.
+    pub default: &'static str,
+    /// The tag, for a tagged field.
+    pub tag: Option<u32>,
+    /// Whether the field is silently omitted in versions that lack it.
+    pub ignorable: bool,
+}
+
+/// How a field is encoded in a given version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// In declaration order.
+    Plain,
+    /// Among the tagged fields.
+    Tagged(u32),
+    /// Not encoded.
+    Absent,
+}
+
+impl FieldSchema {
+    #[inline]
+    pub(crate) const fn place(&self, version: MessageVersion) -> Place {
+        match self.tag {
+            _ if !self.versions.contains(version.number) => Place::Absent,
+            None => Place::Plain,
+            Some(tag) => Place::Tagged(tag),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn read<'a, T: Field<'a>>(
+        &self,
+        decoder: &mut Decoder<'a>,
+        version: MessageVersion,
+    ) -> Result<T, DecodeError> {
+        let value = T::read(decoder, version).map_err(|error| error.in_field(self.name))?;
+        if value.is_null() && !self.nullable.contains(version.number) {
+            return Err(DecodeError { kind: DecodeErrorKind::UnexpectedNull, field: self.name });
+        }
+        Ok(value)
+    }
+
+    #[inline]
+    pub(crate) fn write<'a, T: Field<'a>>(
+        &self,
+        value: &T,
+        encoder: &mut Encoder,
+        version: MessageVersion,
+    ) -> Result<(), EncodeError> {
+        if value.is_null() && !self.nullable.contains(version.number) {
+            return Err(EncodeError { kind: EncodeErrorKind::UnexpectedNull, field: self.name });
+        }
+        value.write(encoder, version).map_err(|error| error.in_field(self.name))
+    }
+
+    /// Checks that a field may be omitted from a version that lacks it.
+    #[inline]
+    pub(crate) fn check_omitted(&self, is_default: bool, version: MessageVersion) -> Result<(), EncodeError> {
+        if self.ignorable || is_default {
+            return Ok(());
+        }
+        Err(EncodeError { kind: EncodeErrorKind::NotInVersion(version.number), field: self.name })
+    }
+}
+
+/// Returns whether tags are ascending and appear only in flexible versions.
+pub(crate) const fn tags_are_valid(fields: &[FieldSchema], flexible_from: i16) -> bool {
+    let mut next = 0;
+    let mut index = 0;
+    while index < fields.len() {
+        if let Some(tag) = fields[index].tag {
+            if tag < next || fields[index].versions.min < flexible_from {
+                return false;
+            }
+            next = tag + 1;
+        }
+        index += 1;
+    }
+    true
+}
