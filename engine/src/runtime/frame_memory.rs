@@ -205,11 +205,12 @@ impl BufferPool {
             if self.usage.add(size, budget_class, self.limit) {
                 break true;
             }
+
+            // Cached buffers count as ordinary, so evicting them cannot help against the cap on large buffers.
             if !self.usage.fits_class(size, budget_class, self.limit) {
                 break false;
             }
 
-            // Free cached buffers, largest first, until the reservation fits.
             let cached = (0..CLASSES).rev().find_map(|class| self.take(class));
             let Some(memory) = cached else { break false };
             let freed = memory.capacity();

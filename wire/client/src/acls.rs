@@ -22,10 +22,15 @@ pub type Listing = Result<Vec<AclBinding>, ApiError>;
 /// Returns the CreateAcls entry for a binding.
 pub fn creation(acl: &AclBinding) -> AclCreation<'_> {
     let [resource_type, resource_pattern_type, operation, permission_type] = acl.codes();
-    let resource_name = &*acl.name;
-    let principal = &*acl.principal;
-    let host = &*acl.host;
-    AclCreation { resource_type, resource_name, resource_pattern_type, principal, host, operation, permission_type }
+    AclCreation {
+        resource_type,
+        resource_name: &acl.name,
+        resource_pattern_type,
+        principal: &acl.principal,
+        host: &acl.host,
+        operation,
+        permission_type,
+    }
 }
 
 /// Returns the DeleteAcls entry for a filter.
@@ -103,16 +108,21 @@ pub fn delete_acls(acls: Vec<AclBinding>) -> Call {
 
 /// Decodes the response to [`delete_acls`] into the ACLs that were deleted.
 pub fn decode_delete_acls(response: &Response) -> Result<Listing, DecodeError> {
-    let results = response.decode::<DeleteAclsResponse<'_>>()?.filter_results;
-    let deleted = || results.iter().flat_map(|result| result.matching_acls);
-    let errors = results.iter().map(|it| (it.error_code, it.error_message));
-    let mut errors = errors.chain(deleted().map(|it| (it.error_code, it.error_message)));
-    Ok(errors.try_for_each(|(error, message)| ApiError::read(error, message)).and_then(|()| {
-        listing(deleted().map(|it| {
-            let codes = [it.resource_type, it.pattern_type, it.operation, it.permission_type];
-            AclBinding::from_codes(codes, [it.resource_name, it.principal, it.host])
-        }))
-    }))
+    response.decode().map(|response| deleted(&response))
+}
+
+fn deleted(response: &DeleteAclsResponse<'_>) -> Listing {
+    for result in response.filter_results {
+        ApiError::read(result.error_code, result.error_message)?;
+    }
+
+    let mut acls = Vec::new();
+    for acl in response.filter_results.iter().flat_map(|result| result.matching_acls) {
+        ApiError::read(acl.error_code, acl.error_message)?;
+        let codes = [acl.resource_type, acl.pattern_type, acl.operation, acl.permission_type];
+        acls.push(AclBinding::from_codes(codes, [acl.resource_name, acl.principal, acl.host]));
+    }
+    listing(acls.into_iter())
 }
 
 fn listing(acls: impl Iterator<Item = Option<AclBinding>>) -> Listing {

@@ -24,9 +24,10 @@ impl Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
@@ -53,7 +54,10 @@ impl FromStr for Address {
                 None => (trimmed, None),
             },
         };
+
         let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| invalid())?;
+
+        // A number is a port without a host. An empty host is rejected here too.
         let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
         if is_number || port == 0 || host.contains(|letter: char| letter.is_whitespace() || "/@".contains(letter)) {
             return Err(invalid());

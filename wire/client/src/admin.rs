@@ -92,11 +92,12 @@ pub struct NewTopic {
 /// Builds a CreateTopics request.
 pub fn create_topics(topics: Vec<NewTopic>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::CreateTopics, move |header| {
-        let configs: Vec<Vec<CreatableTopicConfig<'_>>> = topics
-            .iter()
-            .map(|topic| topic.configs.iter().map(|(name, value)| CreatableTopicConfig { name, value: Some(value) }))
-            .map(Iterator::collect)
-            .collect();
+        let mut configs: Vec<Vec<_>> = Vec::new();
+        for topic in &topics {
+            let entries = topic.configs.iter().map(|(name, value)| CreatableTopicConfig { name, value: Some(value) });
+            configs.push(entries.collect());
+        }
+
         let topics: Vec<_> = topics
             .iter()
             .zip(&configs)
@@ -186,11 +187,13 @@ pub fn delete_records(topic: &str, partition: i32, offset: i64) -> Call {
 /// Decodes the response to [`delete_records`] into the new log start offset.
 pub fn decode_delete_records(response: &Response) -> Result<Result<i64, ErrorCode>, DecodeError> {
     let response: DeleteRecordsResponse<'_> = response.decode()?;
-    let mut partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter());
-    Ok(partitions.next().map_or(Err(ErrorCode::UNKNOWN_SERVER_ERROR), |partition| match partition.error_code {
-        ErrorCode::NONE => Ok(partition.low_watermark),
-        error => Err(error),
-    }))
+    let Some(partition) = response.topics.iter().flat_map(|topic| topic.partitions).next() else {
+        return Ok(Err(ErrorCode::UNKNOWN_SERVER_ERROR));
+    };
+    match partition.error_code {
+        ErrorCode::NONE => Ok(Ok(partition.low_watermark)),
+        error => Ok(Err(error)),
+    }
 }
 
 /// Builds a CreatePartitions request from topic names and their new total partition counts.
@@ -513,19 +516,16 @@ pub struct ConfigChange {
 /// Builds an IncrementalAlterConfigs request. The changes to each resource are atomic.
 pub fn alter_configs(changes: Vec<(Resource, Vec<ConfigChange>)>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::IncrementalAlterConfigs, move |header| {
-        let entries: Vec<Vec<AlterableConfig<'_>>> = changes
-            .iter()
-            .map(|(_, changes)| {
-                changes
-                    .iter()
-                    .map(|change| AlterableConfig {
-                        name: &change.name,
-                        config_operation: change.operation,
-                        value: change.value.as_deref(),
-                    })
-                    .collect()
-            })
-            .collect();
+        let mut entries: Vec<Vec<_>> = Vec::new();
+        for (_, of_resource) in &changes {
+            let configs = of_resource.iter().map(|change| AlterableConfig {
+                name: &change.name,
+                config_operation: change.operation,
+                value: change.value.as_deref(),
+            });
+            entries.push(configs.collect());
+        }
+
         let resources: Vec<_> = changes
             .iter()
             .zip(&entries)

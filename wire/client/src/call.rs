@@ -106,7 +106,7 @@ pub enum CallError {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingCall {
     call: Call,
     started_at: Duration,
     deadline: Duration,
@@ -114,10 +114,50 @@ struct Pending {
     last_failure: Option<String>,
 }
 
+impl PendingCall {
+    /// Sends the request if it is not in flight and its connection is ready. An error completes the call.
+    fn poll(&mut self, now: Duration, cluster: &mut Cluster, id: u64) -> Result<(), CallError> {
+        if self.deadline <= now {
+            return Err(self.timeout_error(cluster));
+        }
+        if self.is_in_flight {
+            return Ok(());
+        }
+
+        // Only metadata that is newer than the call counts, since the broker may have joined just before it.
+        if let Target::Broker(broker) = self.call.target
+            && cluster.metadata.is_broker_absent(broker, self.started_at)
+        {
+            return Err(CallError::BrokerUnavailable(broker));
+        }
+
+        let call = &self.call;
+        let Some(connection) = connection_to(now, cluster, &call.target) else { return Ok(()) };
+        connection
+            .send_with(call.api, call.version_max, Some(self.deadline), Tag::Call(id), &call.encode)
+            .map_err(CallError::Unsendable)?;
+        self.is_in_flight = true;
+        Ok(())
+    }
+
+    fn timeout_error(&mut self, cluster: &Cluster) -> CallError {
+        let api = self.call.api;
+        if self.is_in_flight && self.call.is_mutating {
+            return CallError::OutcomeUnknown(api, ConnectionError::TimedOut(api));
+        }
+
+        let connection_failure = match self.call.target {
+            Target::Broker(broker) if cluster.metadata.is_known() => cluster.broker_failure(broker),
+            _ => cluster.first_failure(),
+        };
+        CallError::TimedOut(api, self.last_failure.take().or(connection_failure))
+    }
+}
+
 /// Pending and completed calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingCall>,
     done: BTreeMap<u64, Result<Response, CallError>>,
     /// Total number of completed calls.
     event_count: u64,
@@ -129,44 +169,23 @@ impl Calls {
         if let Target::Leader(topic, _) = &call.target {
             cluster.metadata.track(topic);
         }
+
         let id = self.next;
         self.next += 1;
         let deadline = call.timeout.map_or_else(|| cluster.request_deadline(now), |timeout| now + timeout);
-        self.pending.insert(id, Pending { call, started_at: now, deadline, is_in_flight: false, last_failure: None });
+        self.pending
+            .insert(id, PendingCall { call, started_at: now, deadline, is_in_flight: false, last_failure: None });
         CallId(id)
     }
 
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
         let mut failed = Vec::new();
         for (id, pending) in &mut self.pending {
-            if pending.deadline <= now {
-                let api = pending.call.api;
-                let error = if pending.is_in_flight && pending.call.is_mutating {
-                    CallError::OutcomeUnknown(api, ConnectionError::TimedOut(api))
-                } else {
-                    let connection_failure = || match pending.call.target {
-                        Target::Broker(broker) if cluster.metadata.is_known() => cluster.broker_failure(broker),
-                        _ => cluster.first_failure(),
-                    };
-                    CallError::TimedOut(api, pending.last_failure.take().or_else(connection_failure))
-                };
+            if let Err(error) = pending.poll(now, cluster, *id) {
                 failed.push((*id, error));
-            } else if let Target::Broker(broker) = pending.call.target
-                && !pending.is_in_flight
-                && cluster.metadata.is_broker_absent(broker, pending.started_at)
-            {
-                failed.push((*id, CallError::BrokerUnavailable(broker)));
-            } else if !pending.is_in_flight
-                && let Some(connection) = connection_to(now, cluster, &pending.call.target)
-            {
-                let call = &pending.call;
-                let deadline = Some(pending.deadline);
-                match connection.send_with(call.api, call.version_max, deadline, Tag::Call(*id), &call.encode) {
-                    Ok(_) => pending.is_in_flight = true,
-                    Err(error) => failed.push((*id, CallError::Unsendable(error))),
-                }
             }
         }
+
         for (id, error) in failed {
             self.pending.remove(&id);
             self.complete(id, Err(error));
@@ -176,9 +195,7 @@ impl Calls {
     pub(crate) fn handle_response(&mut self, id: u64, result: Result<Response, ConnectionError>) {
         let Some(mut pending) = self.pending.remove(&id) else { return };
         match result {
-            Ok(response) => {
-                self.complete(id, Ok(response));
-            }
+            Ok(response) => self.complete(id, Ok(response)),
             Err(error) if pending.call.is_mutating => {
                 self.complete(id, Err(CallError::OutcomeUnknown(pending.call.api, error)));
             }

@@ -7,6 +7,64 @@
 //!
 //! `now` is a monotonic time since an arbitrary epoch. Call [`Client::poll`] and perform its actions after every event
 //! and at [`Client::deadline`].
+//!
+//! # Examples
+//!
+//! Fetching the cluster metadata, with a function in place of the network and the broker:
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use corelog_client::address::Address;
+//! use corelog_client::client::{Client, ClientConfig};
+//! use corelog_client::cluster::Action;
+//! # use corelog_client::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
+//! # use corelog_client::wire::api::metadata::MetadataResponse;
+//! # use corelog_client::wire::api_key::ApiKey;
+//! # use corelog_client::wire::decoder::Decoder;
+//! # use corelog_client::wire::frame::encode_response;
+//! # use corelog_client::wire::header::RequestHeader;
+//! #
+//! # fn broker_response(request: &[u8]) -> Vec<u8> {
+//! #     let header = RequestHeader::decode(&mut Decoder::new(&request[4..])).unwrap();
+//! #     let api = header.api().unwrap();
+//! #     let version = header.request_api_version;
+//! #     let segments = if api == ApiKey::ApiVersions {
+//! #         let apis = [ApiVersion { api_key: ApiKey::Metadata.key(), min_version: 0, max_version: 12 }];
+//! #         let response = ApiVersionsResponse { api_keys: (&apis).into(), ..Default::default() };
+//! #         encode_response(header.correlation_id, api, version, &response)
+//! #     } else {
+//! #         let response = MetadataResponse { cluster_id: Some("demo"), ..Default::default() };
+//! #         encode_response(header.correlation_id, api, version, &response)
+//! #     };
+//! #     segments.unwrap().concat()
+//! # }
+//!
+//! let mut client = Client::new(ClientConfig::new(vec![Address::new("broker", 9092)]));
+//! let now = Duration::ZERO;
+//! let mut actions = Vec::new();
+//! loop {
+//!     client.poll(now, &mut actions);
+//!     if actions.is_empty() {
+//!         // A real driver would now wait for its sockets, or until `client.deadline(now)`.
+//!         break;
+//!     }
+//!
+//!     for action in actions.drain(..) {
+//!         match action {
+//!             Action::Connect(id, _address) => client.handle_connected(now, id),
+//!             Action::Send(id, segments) => {
+//!                 let response = broker_response(&segments.concat());
+//!                 let buffer = client.read_buffer(id).expect("the connection is open");
+//!                 buffer[..response.len()].copy_from_slice(&response);
+//!                 client.handle_read(now, id, response.len());
+//!             }
+//!             Action::Close(_id) => {}
+//!         }
+//!     }
+//! }
+//! assert_eq!(client.metadata().cluster_id(), Some("demo"));
+//! ```
 
 use std::time::Duration;
 
@@ -127,7 +185,7 @@ impl Client {
 
     /// Routes completed requests to the components that sent them.
     fn dispatch_responses(&mut self, now: Duration) {
-        while let Some((tag, result)) = self.cluster.next_outcome() {
+        while let Some((tag, result)) = self.cluster.next_completed() {
             match tag {
                 Tag::Metadata => self.cluster.handle_metadata_response(now, &result),
                 Tag::ProducerId => self.producer.handle_init_producer_id_response(now, &result),
@@ -150,12 +208,15 @@ impl Client {
     pub fn poll(&mut self, now: Duration, actions: &mut Vec<Action>) {
         self.cluster.tick(now);
         self.dispatch_responses(now);
+
         self.calls.poll(now, &mut self.cluster);
         self.producer.poll(now, &mut self.cluster);
+        // The member goes first, so that a revoked partition is not fetched again.
         if let Some(group) = &mut self.group {
             group.poll(now, &mut self.cluster, &mut self.consumer);
         }
         self.consumer.poll(now, &mut self.cluster);
+
         // The steps above may have marked the metadata stale.
         self.cluster.refresh(now);
         self.cluster.take_actions(actions);
@@ -263,15 +324,18 @@ impl Client {
 
     /// Returns the reason that consuming is stalled, if it is.
     pub fn read_stall_reason(&self) -> Option<String> {
-        let partition_stall = self.consumer.stall_reason(&self.cluster);
-        partition_stall.or_else(|| {
-            let failure = match self.cluster.is_ready() {
-                // With a working connection, only an unreachable coordinator can stall the member.
-                true => self.group.as_ref().filter(|group| !group.is_stable())?.stall_reason(&self.cluster),
-                false => self.cluster.first_failure(),
-            };
-            Some(format!("cannot reach broker at {}", failure?))
-        })
+        if let Some(reason) = self.consumer.stall_reason(&self.cluster) {
+            return Some(reason);
+        }
+
+        let failure = if self.cluster.is_ready() {
+            // With a working connection, only an unreachable coordinator can stall the member.
+            let group = self.group.as_ref().filter(|group| !group.is_stable())?;
+            group.stall_reason(&self.cluster)?
+        } else {
+            self.cluster.first_failure()?
+        };
+        Some(format!("cannot reach broker at {failure}"))
     }
 
     /// Returns the next read event, which allows the next fetch of its partition.
@@ -281,6 +345,7 @@ impl Client {
             if self.group.as_ref().is_some_and(GroupMember::is_busy) && self.consumer.is_next_out_of_range() {
                 return None;
             }
+
             let event = self.consumer.take_event()?;
             match (&event, &mut self.group) {
                 (ReadEvent::Failed { topic, partition, error: ReadError::OutOfRange(offset) }, Some(group))

@@ -53,7 +53,7 @@ pub(crate) enum Tag {
 }
 
 /// A completed request.
-pub(crate) type Outcome = (Tag, Result<Response, ConnectionError>);
+pub(crate) type CompletedRequest = (Tag, Result<Response, ConnectionError>);
 
 /// Connection and backoff state of an address.
 #[derive(Debug, Default)]
@@ -67,6 +67,14 @@ struct Endpoint {
     ever_connected: bool,
 }
 
+impl Endpoint {
+    /// Returns whether the last connection failed and no new attempt has started.
+    fn is_down(&self) -> bool {
+        self.failure.is_some() && self.connection.is_none()
+    }
+}
+
+/// A connection or a connection attempt.
 #[derive(Debug)]
 struct Link {
     endpoint: (Address, Purpose),
@@ -107,7 +115,7 @@ pub(crate) struct Cluster {
     links: BTreeMap<ConnectionId, Link>,
     next_id: u64,
     actions: Vec<Action>,
-    outcomes: VecDeque<Outcome>,
+    completed: VecDeque<CompletedRequest>,
     /// Scratch buffer, empty between calls.
     events: Vec<ConnectionEvent<Tag>>,
     pub(crate) metadata: Metadata,
@@ -137,7 +145,7 @@ impl Cluster {
             links: BTreeMap::new(),
             next_id: 0,
             actions: Vec::new(),
-            outcomes: VecDeque::new(),
+            completed: VecDeque::new(),
             events: Vec::new(),
             metadata: Metadata::new(),
             changes: 0,
@@ -151,12 +159,9 @@ impl Cluster {
 
     /// Returns the connection to a broker if it is ready. Otherwise starts connecting, subject to backoff.
     pub(crate) fn broker(&mut self, now: Duration, broker: i32) -> Option<&mut Connection<Tag>> {
-        let address = match self.metadata.broker(broker) {
-            Some(address) => address.clone(),
-            None => {
-                self.metadata.mark_stale();
-                return None;
-            }
+        let Some(address) = self.metadata.broker(broker).cloned() else {
+            self.metadata.mark_stale();
+            return None;
         };
         self.address(now, (address, Purpose::Data))
     }
@@ -169,7 +174,7 @@ impl Cluster {
     /// Returns the end of the reconnect backoff if the coordinator connection has failed.
     pub(crate) fn coordinator_backoff_until(&self, address: &Address) -> Option<Duration> {
         let endpoint = self.endpoints.get(&(address.clone(), Purpose::Coordination))?;
-        (endpoint.failure.is_some() && endpoint.connection.is_none()).then_some(endpoint.not_before)
+        if endpoint.is_down() { Some(endpoint.not_before) } else { None }
     }
 
     /// Describes the last failure of the coordinator connection.
@@ -181,12 +186,12 @@ impl Cluster {
     /// Closes the coordinator connection and fails its in-flight requests. Keeps the failure and backoff state.
     pub(crate) fn disconnect_coordinator(&mut self, address: &Address) {
         let endpoint = self.endpoints.get_mut(&(address.clone(), Purpose::Coordination));
-        if let Some(id) = endpoint.and_then(|endpoint| endpoint.connection.take()) {
-            let link = self.links.remove(&id).expect("an endpoint's connection has a link");
-            self.actions.push(Action::Close(id));
-            if let LinkState::Open(connection) = link.state {
-                self.outcomes.extend(connection.into_pending_tags().map(|tag| (tag, Err(ConnectionError::Closed))));
-            }
+        let Some(id) = endpoint.and_then(|endpoint| endpoint.connection.take()) else { return };
+
+        let link = self.links.remove(&id).expect("an endpoint's connection has a link");
+        self.actions.push(Action::Close(id));
+        if let LinkState::Open(connection) = link.state {
+            self.completed.extend(connection.into_pending_tags().map(|tag| (tag, Err(ConnectionError::Closed))));
         }
     }
 
@@ -202,31 +207,39 @@ impl Cluster {
         if let Some(endpoint) = found {
             return self.address(now, endpoint);
         }
+
+        // A recent attempt gets some time before the next address is tried in parallel.
         if self.data_links().any(|link| now < link.since + NEXT_BOOTSTRAP_AFTER) {
-            return None; // A recent attempt is still pending.
+            return None;
         }
-        let known: Vec<Address> = self.metadata.brokers().map(|(_, address)| address.clone()).collect();
-        let count = self.bootstrap.len() + known.len();
-        let addresses = self.bootstrap.iter().chain(&known).cycle().skip(self.next_bootstrap % count).take(count);
-        let is_eligible = |endpoint: Option<&Endpoint>| {
-            endpoint.is_none_or(|endpoint| endpoint.connection.is_none() && endpoint.not_before <= now)
-        };
-        let mut endpoints = addresses.map(|address| (address.clone(), Purpose::Data)).enumerate();
-        let (skipped, endpoint) = endpoints.find(|(_, to)| is_eligible(self.endpoints.get(to)))?;
-        self.next_bootstrap = (self.next_bootstrap + skipped + 1) % count;
-        self.address(now, endpoint)
+
+        let mut addresses = self.bootstrap.clone();
+        addresses.extend(self.metadata.brokers().map(|(_, address)| address.clone()));
+        for skipped in 0..addresses.len() {
+            let index = (self.next_bootstrap + skipped) % addresses.len();
+            let to = (addresses[index].clone(), Purpose::Data);
+            let endpoint = self.endpoints.get(&to);
+            if endpoint.is_none_or(|endpoint| endpoint.connection.is_none() && endpoint.not_before <= now) {
+                self.next_bootstrap = (index + 1) % addresses.len();
+                return self.address(now, to);
+            }
+        }
+        None
     }
 
     /// Returns the least busy connection, in rotation, so that neither a blocked request nor one broker with stale
     /// metadata can hide a leader change.
     fn metadata_connection(&mut self, now: Duration) -> Option<&mut Connection<Tag>> {
-        let ready = self.links.iter().filter_map(|(id, link)| match &link.state {
+        let candidates = self.links.iter().filter_map(|(id, link)| match &link.state {
             LinkState::Open(connection) if link.endpoint.1 == Purpose::Data && connection.is_ready() => {
-                Some((connection.in_flight(), Some(*id) <= self.last_refreshed_by, *id))
+                Some((*id, connection.in_flight()))
             }
             LinkState::Open(_) | LinkState::Connecting { .. } => None,
         });
-        let Some((.., id)) = ready.min() else { return self.any(now) };
+
+        // Among equally busy connections, the first after the last one used is chosen, wrapping around.
+        let best = candidates.min_by_key(|&(id, in_flight)| (in_flight, Some(id) <= self.last_refreshed_by));
+        let Some((id, _)) = best else { return self.any(now) };
         self.last_refreshed_by = Some(id);
         self.address(now, self.links[&id].endpoint.clone())
     }
@@ -235,6 +248,7 @@ impl Cluster {
         self.links.values().filter(|link| link.endpoint.1 == Purpose::Data)
     }
 
+    /// Returns the connection to an endpoint if it is ready. Otherwise starts connecting, subject to backoff.
     fn address(&mut self, now: Duration, to: (Address, Purpose)) -> Option<&mut Connection<Tag>> {
         let endpoint = match self.endpoints.get_mut(&to) {
             Some(endpoint) => endpoint,
@@ -251,6 +265,7 @@ impl Cluster {
             }
             return None;
         };
+
         match &mut self.links.get_mut(&id).expect("an endpoint's connection has a link").state {
             LinkState::Open(connection) if connection.is_ready() => Some(connection),
             _ => None,
@@ -280,8 +295,11 @@ impl Cluster {
         else {
             return;
         };
+
         let result = connection.handle_read(count, &mut self.events);
         connection.extend_deadlines(deadline);
+
+        // Responses that preceded an error are still delivered.
         for event in self.events.drain(..) {
             match event {
                 ConnectionEvent::Ready => {
@@ -292,7 +310,7 @@ impl Cluster {
                     endpoint.failure = None;
                     endpoint.ever_connected = true;
                 }
-                ConnectionEvent::Response(tag, response) => self.outcomes.push_back((tag, Ok(response))),
+                ConnectionEvent::Response(tag, response) => self.completed.push_back((tag, Ok(response))),
             }
         }
         if let Err(error) = result {
@@ -319,14 +337,17 @@ impl Cluster {
             }
             error => error,
         };
+
         let endpoint = self.endpoints.get_mut(&link.endpoint).expect("a link has an endpoint");
         endpoint.connection = None;
         endpoint.backoff = (endpoint.backoff * 2).clamp(RETRY_BACKOFF, RECONNECT_BACKOFF_MAX);
         endpoint.not_before = now + endpoint.backoff;
         endpoint.failure = Some(error.clone());
+
+        // The broker may have lost its partitions or moved to another address.
         self.metadata.mark_stale();
         if let LinkState::Open(connection) = link.state {
-            self.outcomes.extend(connection.into_pending_tags().map(|tag| (tag, Err(error.clone()))));
+            self.completed.extend(connection.into_pending_tags().map(|tag| (tag, Err(error.clone()))));
         }
     }
 
@@ -345,6 +366,7 @@ impl Cluster {
             LinkState::Open(connection) => connection.overdue(now).map(ConnectionError::TimedOut),
         };
         let mut failed: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
+
         for (id, link) in &mut self.links {
             // The handshake would wait behind the requests in flight, so it gets their time on top of its own.
             if let LinkState::Open(connection) = &mut link.state
@@ -354,6 +376,7 @@ impl Cluster {
                 failed.push((*id, error));
             }
         }
+
         for (id, error) in failed {
             self.close(now, id, error);
         }
@@ -378,15 +401,13 @@ impl Cluster {
             allow_auto_topic_creation: may_create,
             ..Default::default()
         };
-        let sent = self
-            .metadata_connection(now)
-            .map(|connection| connection.send(&request, i16::MAX, Some(deadline), Tag::Metadata));
-        if let Some(sent) = sent {
-            self.metadata.mark_requested(now);
-            if sent.is_err() {
-                // This broker has no compatible Metadata version; retry later.
-                self.metadata.mark_failed();
-            }
+
+        let Some(connection) = self.metadata_connection(now) else { return };
+        let sent = connection.send(&request, i16::MAX, Some(deadline), Tag::Metadata);
+        self.metadata.mark_requested(now);
+        if sent.is_err() {
+            // This broker has no compatible Metadata version; retry later.
+            self.metadata.mark_failed();
         }
     }
 
@@ -400,8 +421,8 @@ impl Cluster {
     }
 
     /// Returns the next completed request, in completion order.
-    pub(crate) fn next_outcome(&mut self) -> Option<Outcome> {
-        self.outcomes.pop_front()
+    pub(crate) fn next_completed(&mut self) -> Option<CompletedRequest> {
+        self.completed.pop_front()
     }
 
     /// Appends the pending socket operations to `actions`.
@@ -422,15 +443,12 @@ impl Cluster {
             LinkState::Connecting { deadline } => Some(*deadline),
             LinkState::Open(connection) => connection.deadline().into_iter().chain(link.reauthenticate_at).min(),
         });
-        let retries =
-            self.endpoints.values().filter(|endpoint| endpoint.connection.is_none() && endpoint.not_before > now);
+        let disconnected = self.endpoints.values().filter(|endpoint| endpoint.connection.is_none());
+        let reconnect = disconnected.map(|endpoint| endpoint.not_before).filter(|at| *at > now).min();
+
         // A refresh needs a ready connection, and becoming ready triggers a poll anyway.
-        let metadata = self.metadata.due_at().filter(|_| self.is_ready());
-        links
-            .chain(retries.map(|endpoint| endpoint.not_before))
-            .chain(metadata)
-            .chain(self.next_bootstrap_at(now))
-            .min()
+        let refresh = if self.is_ready() { self.metadata.due_at() } else { None };
+        [links.min(), reconnect, refresh, self.next_bootstrap_at(now)].into_iter().flatten().min()
     }
 
     /// Returns the time at which another address is tried because the current attempts are still pending.
@@ -441,7 +459,7 @@ impl Cluster {
         };
         let mut addresses = self.bootstrap.iter().chain(self.metadata.brokers().map(|(_, address)| address));
         let at = self.data_links().map(|link| link.since + NEXT_BOOTSTRAP_AFTER).max()?;
-        (at > now && !self.is_ready() && addresses.any(is_untried)).then_some(at)
+        if at > now && !self.is_ready() && addresses.any(is_untried) { Some(at) } else { None }
     }
 
     /// Returns whether any data connection is ready.
@@ -471,25 +489,28 @@ impl Cluster {
     fn reason(&self, address: &Address, endpoint: &Endpoint) -> Option<String> {
         let failure = endpoint.failure.as_ref()?;
         let is_only_advertised = !endpoint.ever_connected && !self.bootstrap.contains(address);
-        let source = match is_only_advertised {
-            true => " (address advertised by the cluster: check advertised.listeners or `corelog start --advertise`)",
-            false => "",
-        };
-        Some(format!("{failure}{source}"))
+        if !is_only_advertised {
+            return Some(failure.to_string());
+        }
+        let hint = "address advertised by the cluster: check advertised.listeners or `corelog start --advertise`";
+        Some(format!("{failure} ({hint})"))
     }
 
     /// Returns the reason that a partition is unavailable: a topic error, no leader, or an unreachable leader.
     pub(crate) fn stall_reason(&self, topic: &str, partition: i32) -> Option<String> {
-        let error =
-            || self.metadata.topic(topic)?.error.filter(|error| !error.is_none()).map(|error| error.to_string());
+        // Before the topic's first metadata, there is no leader either, but that is not a stall.
+        let code = self.metadata.topic(topic)?.error?;
+        let topic_error = if code.is_none() { None } else { Some(code.to_string()) };
         let Some((leader, _)) = self.metadata.leader(topic, partition) else {
-            self.metadata.topic(topic)?.error?;
-            return Some(error().unwrap_or_else(|| "no leader".to_owned()));
+            return Some(topic_error.unwrap_or_else(|| "no leader".to_owned()));
         };
+
         let address = self.metadata.broker(leader)?;
         let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
-        let failure = endpoint.and_then(|endpoint| self.reason(address, endpoint));
-        failure.map(|failure| format!("broker {leader} at {address}: {failure}")).or_else(error)
+        match endpoint.and_then(|endpoint| self.reason(address, endpoint)) {
+            Some(failure) => Some(format!("broker {leader} at {address}: {failure}")),
+            None => topic_error,
+        }
     }
 
     /// Like [`Self::stall_reason`], but `None` exactly when the leader's connection is ready.
@@ -509,7 +530,7 @@ impl Cluster {
     pub(crate) fn is_unreachable(&self) -> bool {
         let failed = |address: &Address| {
             let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
-            endpoint.is_some_and(|to| to.failure.is_some() && to.connection.is_none())
+            endpoint.is_some_and(Endpoint::is_down)
         };
         !self.is_ready() && self.bootstrap.iter().all(failed)
     }

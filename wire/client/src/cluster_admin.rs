@@ -205,28 +205,32 @@ pub fn describe_quorum() -> Call {
 /// Decodes the response to [`describe_quorum()`].
 pub fn decode_describe_quorum(response: &Response) -> Decoded<Quorum> {
     let response: DescribeQuorumResponse<'_> = response.decode()?;
-    Ok(ApiError::read(response.error_code, response.error_message).and_then(|()| {
-        let Some(quorum) = response.topics.iter().flat_map(|topic| topic.partitions).next() else {
-            let message = Some("the metadata log is missing from the response".to_owned());
-            return Err(ApiError { error: ErrorCode::UNKNOWN_SERVER_ERROR, message });
-        };
-        ApiError::read(quorum.error_code, quorum.error_message)?;
-        let member = |state: ReplicaState, is_voter| QuorumMember {
-            id: state.replica_id,
-            directory_id: state.replica_directory_id,
-            is_voter,
-            log_end_offset: state.log_end_offset,
-        };
-        let voters = quorum.current_voters.iter().map(|state| member(state, true));
-        let mut members: Vec<_> = voters.chain(quorum.observers.iter().map(|state| member(state, false))).collect();
-        members.sort_by_key(|member| member.id);
-        Ok(Quorum {
-            leader: (quorum.leader_id >= 0).then_some(quorum.leader_id),
-            leader_epoch: quorum.leader_epoch,
-            high_watermark: quorum.high_watermark,
-            members,
-        })
-    }))
+    Ok(read_quorum(&response))
+}
+
+fn read_quorum(response: &DescribeQuorumResponse<'_>) -> Result<Quorum, ApiError> {
+    ApiError::read(response.error_code, response.error_message)?;
+    let Some(quorum) = response.topics.iter().flat_map(|topic| topic.partitions).next() else {
+        let message = Some("the metadata log is missing from the response".to_owned());
+        return Err(ApiError { error: ErrorCode::UNKNOWN_SERVER_ERROR, message });
+    };
+    ApiError::read(quorum.error_code, quorum.error_message)?;
+
+    let member = |state: ReplicaState, is_voter| QuorumMember {
+        id: state.replica_id,
+        directory_id: state.replica_directory_id,
+        is_voter,
+        log_end_offset: state.log_end_offset,
+    };
+    let voters = quorum.current_voters.iter().map(|state| member(state, true));
+    let mut members: Vec<_> = voters.chain(quorum.observers.iter().map(|state| member(state, false))).collect();
+    members.sort_by_key(|member| member.id);
+    Ok(Quorum {
+        leader: (quorum.leader_id >= 0).then_some(quorum.leader_id),
+        leader_epoch: quorum.leader_epoch,
+        high_watermark: quorum.high_watermark,
+        members,
+    })
 }
 
 /// Builds an UnregisterBroker request.
@@ -243,9 +247,12 @@ pub fn decode_unregister_broker(response: &Response) -> Decoded<bool> {
 /// Builds a RemoveRaftVoter request.
 pub fn remove_voter(cluster_id: String, voter: QuorumMember) -> Call {
     Call::new(ApiKey::RemoveRaftVoter, move |header| {
-        let voter_id = voter.id;
-        let voter_directory_id = voter.directory_id;
-        encode_request(header, &RemoveRaftVoterRequest { cluster_id: Some(&cluster_id), voter_id, voter_directory_id })
+        let request = RemoveRaftVoterRequest {
+            cluster_id: Some(&cluster_id),
+            voter_id: voter.id,
+            voter_directory_id: voter.directory_id,
+        };
+        encode_request(header, &request)
     })
 }
 

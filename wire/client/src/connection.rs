@@ -69,6 +69,10 @@ impl From<std::io::Error> for ConnectionError {
     }
 }
 
+fn malformed(error: DecodeError) -> ConnectionError {
+    ConnectionError::NotKafka(error.to_string())
+}
+
 /// The reason that a request cannot be sent to a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
@@ -132,6 +136,7 @@ struct Unwritten<T> {
 /// Protocol state of one connection. `T` is the caller's request tag.
 pub struct Connection<T> {
     client_id: String,
+    /// The next correlation id.
     next_id: i32,
     in_flight: VecDeque<InFlight<T>>,
     unwritten: VecDeque<Unwritten<T>>,
@@ -142,7 +147,9 @@ pub struct Connection<T> {
     versions: Option<BTreeMap<i16, VersionRange>>,
     sasl: Option<Sasl>,
     is_authenticating: bool,
+    /// The SASL message that is awaited. `None` during the handshake and outside an authentication.
     expected: Option<Expected>,
+    /// The lifetime of the SASL session, if it expires.
     session_lifetime: Option<Duration>,
     pub(crate) response_bytes_max: usize,
     input: BytesMut,
@@ -172,7 +179,8 @@ impl<T> Connection<T> {
         let versions =
             [ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].map(|api| (api.key(), VersionRange { min: 1, max: 1 }));
         let mut connection = Self { versions: Some(versions.into()), ..Self::new("corelog", Some(sasl)) };
-        connection.authenticate(Duration::MAX).map(|()| connection)
+        connection.authenticate(Duration::MAX)?;
+        Ok(connection)
     }
 
     fn new(client_id: &str, sasl: Option<Sasl>) -> Self {
@@ -235,33 +243,56 @@ impl<T> Connection<T> {
 
     /// Continues the authentication after one of its responses.
     fn handle_sasl(&mut self, response: &Response, deadline: Duration) -> Result<(), ConnectionError> {
-        let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
-        let sasl = self.sasl.as_ref().expect("SASL requests need SASL settings");
-        let next = if let Some(expected) = self.expected.take() {
-            let response: SaslAuthenticateResponse<'_> = response.decode().map_err(malformed)?;
-            let lifetime_ms = u32::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
-            self.session_lifetime = lifetime_ms.map(|ms| Duration::from_millis(ms.into()));
-            match response.error_code {
-                ErrorCode::NONE => sasl.respond(expected, response.auth_bytes),
-                code => Err(response.error_message.map_or(code.to_string(), |message| {
-                    message.trim_start_matches("Authentication failed").trim_start_matches([':', ' ']).to_owned()
-                })),
-            }
-        } else {
-            let response: SaslHandshakeResponse<'_> = response.decode().map_err(malformed)?;
-            let enabled = response.mechanisms.iter().collect::<Vec<_>>().join(", ");
-            match response.error_code {
-                ErrorCode::NONE => sasl.begin().map(Some),
-                ErrorCode::ILLEGAL_SASL_STATE => Err("the listener does not use SASL".to_owned()),
-                _ => Err(format!("{} is not enabled; the listener has {enabled}", sasl.mechanism())),
-            }
+        let next = match self.expected.take() {
+            None => Some(self.handle_sasl_handshake(response)?),
+            Some(expected) => self.handle_sasl_authenticate(response, expected)?,
         };
-        let Some((message, expected)) = next.map_err(ConnectionError::Authentication)? else {
+        let Some((message, expected)) = next else {
             self.is_authenticating = false;
             return Ok(());
         };
+
         self.expected = Some(expected);
         self.send_sasl(&SaslAuthenticateRequest { auth_bytes: &message }, deadline)
+    }
+
+    /// Returns the mechanism's first message, if the broker has accepted the mechanism.
+    fn handle_sasl_handshake(&self, response: &Response) -> Result<(Vec<u8>, Expected), ConnectionError> {
+        let sasl = self.sasl.as_ref().expect("SASL requests need SASL settings");
+        let response: SaslHandshakeResponse<'_> = response.decode().map_err(malformed)?;
+        let first = match response.error_code {
+            ErrorCode::NONE => sasl.begin(),
+            ErrorCode::ILLEGAL_SASL_STATE => Err("the listener does not use SASL".to_owned()),
+            _ => {
+                let enabled = response.mechanisms.iter().collect::<Vec<_>>().join(", ");
+                Err(format!("{} is not enabled; the listener has {enabled}", sasl.mechanism()))
+            }
+        };
+        first.map_err(ConnectionError::Authentication)
+    }
+
+    /// Returns the mechanism's next message, or `None` once the client is authenticated.
+    fn handle_sasl_authenticate(
+        &mut self,
+        response: &Response,
+        expected: Expected,
+    ) -> Result<Option<(Vec<u8>, Expected)>, ConnectionError> {
+        let sasl = self.sasl.as_ref().expect("SASL requests need SASL settings");
+        let response: SaslAuthenticateResponse<'_> = response.decode().map_err(malformed)?;
+        let lifetime_ms = u32::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
+        self.session_lifetime = lifetime_ms.map(|ms| Duration::from_millis(ms.into()));
+
+        if !response.error_code.is_none() {
+            let reason = match response.error_message {
+                // The error's own text starts with these words.
+                Some(message) => {
+                    message.trim_start_matches("Authentication failed").trim_start_matches([':', ' ']).to_owned()
+                }
+                None => response.error_code.to_string(),
+            };
+            return Err(ConnectionError::Authentication(reason));
+        }
+        sasl.respond(expected, response.auth_bytes).map_err(ConnectionError::Authentication)
     }
 
     /// Returns the highest common version of `api`, up to `version_max`.
@@ -342,8 +373,10 @@ impl<T> Connection<T> {
             client_id: Some(&self.client_id),
         };
         let segments = encode(&header).map_err(|error| SendError::Encode(api, error))?;
+
         self.queued += segments.iter().map(|segment| segment.len() as u64).sum::<u64>();
         self.output.extend(segments);
+
         if let Some(deadline) = deadline {
             self.in_flight.push_back(InFlight { correlation_id: self.next_id, api, version, deadline, tag });
         }
@@ -376,7 +409,9 @@ impl<T> Connection<T> {
     /// Extends all response deadlines to at least `deadline`, so that a large response on a slow link does not time
     /// out.
     pub fn extend_deadlines(&mut self, deadline: Duration) {
-        self.in_flight.iter_mut().for_each(|request| request.deadline = request.deadline.max(deadline));
+        for request in &mut self.in_flight {
+            request.deadline = request.deadline.max(deadline);
+        }
     }
 
     /// Returns the earliest request deadline.
@@ -398,11 +433,9 @@ impl<T> Connection<T> {
 
     /// Returns a non-empty buffer for the next socket read. Report the result with [`Self::handle_read`].
     pub fn read_buffer(&mut self) -> &mut [u8] {
-        let rest = self
-            .frame_length()
-            .map_or(LENGTH_PREFIX_BYTES, |length| LENGTH_PREFIX_BYTES + length)
-            .saturating_sub(self.filled)
-            .max(1);
+        // There is room for the rest of the frame, so that it ends up in one piece without being moved again.
+        let frame_end = LENGTH_PREFIX_BYTES + self.frame_length().unwrap_or(0);
+        let rest = frame_end.saturating_sub(self.filled).max(1);
         if self.input.len() - self.filled < rest {
             self.input.truncate(self.filled);
             self.input.resize(self.filled + rest.max(READ_BYTES_MIN), 0);
@@ -417,6 +450,7 @@ impl<T> Connection<T> {
     pub fn handle_read(&mut self, count: usize, events: &mut Vec<ConnectionEvent<T>>) -> Result<(), ConnectionError> {
         assert!(count <= self.input.len() - self.filled, "read exceeds the buffer");
         self.filled += count;
+
         while let Some(length) = self.frame_length() {
             if length > RESPONSE_BYTES_MAX {
                 return Err(self.oversized_frame_error(length));
@@ -430,6 +464,7 @@ impl<T> Connection<T> {
             if self.filled < LENGTH_PREFIX_BYTES + length {
                 break;
             }
+
             let mut frame = self.input.split_to(LENGTH_PREFIX_BYTES + length);
             self.filled -= LENGTH_PREFIX_BYTES + length;
             let frame = frame.split_off(LENGTH_PREFIX_BYTES).freeze();
@@ -463,6 +498,7 @@ impl<T> Connection<T> {
         if id != Some(request.correlation_id) {
             return Err(not_kafka("correlation id mismatch"));
         }
+
         let response = Response { api: request.api, version: request.version, frame };
         match (request.tag, request.api) {
             (Some(tag), _) => return Ok(Some(ConnectionEvent::Response(tag, response))),
@@ -475,13 +511,15 @@ impl<T> Connection<T> {
     /// Stores the broker's version ranges and starts to authenticate. On UNSUPPORTED_VERSION, which is encoded as version 0
     /// (KIP-511), retries with a lower version instead.
     fn handle_api_versions(&mut self, raw_response: Response, deadline: Duration) -> Result<(), ConnectionError> {
-        let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
         let mut decoder = Decoder::new(&raw_response.frame);
         ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, raw_response.version).map_err(malformed)?;
+
+        // The error code comes first in every version, and determines the version of the rest.
         let error = decoder.clone().int16().map(ErrorCode).map_err(malformed)?;
         let rejected = error == ErrorCode::UNSUPPORTED_VERSION && raw_response.version > 0;
         let version = if rejected { 0 } else { raw_response.version };
         let response = ApiVersionsResponse::decode(&mut decoder, version).map_err(malformed)?;
+
         if rejected {
             // Brokers before KIP-511 list no ranges but support version 0.
             let remote = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
@@ -492,10 +530,12 @@ impl<T> Connection<T> {
         if !error.is_none() {
             return Err(ConnectionError::Rejected(error));
         }
-        let range = |api: corelog_wire::api::api_versions::ApiVersion| {
-            (api.api_key, VersionRange { min: api.min_version, max: api.max_version })
-        };
-        self.versions = Some(response.api_keys.iter().map(range).collect());
+
+        let mut versions = BTreeMap::new();
+        for api in response.api_keys {
+            versions.insert(api.api_key, VersionRange { min: api.min_version, max: api.max_version });
+        }
+        self.versions = Some(versions);
         self.authenticate(deadline)
     }
 }

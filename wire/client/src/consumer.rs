@@ -117,16 +117,20 @@ impl ReadEvent {
     }
 }
 
+/// The state of an assigned partition: `Unresolved -> Resolving -> At -> Fetching -> Buffered -> At ...`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum FetchState {
     /// The start position needs a ListOffsets request.
     Unresolved(Position),
+    /// ListOffsets is in flight.
     Resolving(Position),
     /// The next offset to read.
     At(i64),
+    /// A fetch at this offset is in flight.
     Fetching(i64),
-    /// A fetch result awaits the application. Holds its start offset and the next fetch offset.
-    Buffered(i64, i64),
+    /// A fetch result awaits the application. It covers the offsets `from..next`.
+    Buffered { from: i64, next: i64 },
+    /// Stopped until the partition is assigned again.
     Failed,
 }
 
@@ -134,7 +138,7 @@ enum State {
 struct Assignment {
     topic: Arc<str>,
     partition: i32,
-    state: State,
+    state: FetchState,
     /// The topic id that the position belongs to, or zero if unknown.
     topic_id: TopicId,
     /// End of the retry backoff.
@@ -147,7 +151,7 @@ struct Assignment {
 
 /// An in-flight Fetch or ListOffsets request, with the ids of the assignments it covers.
 #[derive(Debug)]
-struct Request {
+struct InFlightRequest {
     broker: i32,
     is_fetch: bool,
     partitions: Vec<u64>,
@@ -160,13 +164,14 @@ pub(crate) struct Consumer {
     assignments: BTreeMap<u64, Assignment>,
     by_name: BTreeMap<(Arc<str>, i32), u64>,
     next_assignment_id: u64,
-    requests: BTreeMap<u64, Request>,
+    requests: BTreeMap<u64, InFlightRequest>,
     next_serial: u64,
     /// Pending events by sequence number, at most one per partition.
     events: BTreeMap<u64, ReadEvent>,
     event_count: u64,
     /// Whether something changed since requests were last sent.
     is_dirty: bool,
+    /// Value of [`Cluster::changes`] at the last poll.
     seen_changes: u64,
 }
 
@@ -190,11 +195,13 @@ impl Consumer {
     pub(crate) fn assign(&mut self, cluster: &mut Cluster, topic: &str, partition: i32, position: Position) {
         let topic = cluster.metadata.track(topic);
         let state = match position {
-            Position::Offset(offset) => State::At(offset),
-            other => State::Unresolved(other),
+            Position::Offset(offset) => FetchState::At(offset),
+            other => FetchState::Unresolved(other),
         };
+
         self.is_dirty = true;
         self.unassign(&topic, partition);
+
         self.by_name.insert((topic.clone(), partition), self.next_assignment_id);
         let topic_id = cluster.metadata.topic_id(&topic).unwrap_or(TopicId::ZERO);
         let assignment = Assignment {
@@ -224,8 +231,10 @@ impl Consumer {
     pub(crate) fn position(&self, topic: &str, partition: i32) -> Option<i64> {
         let assignment_id = self.by_name.get(&(topic.into(), partition))?;
         match self.assignments[assignment_id].state {
-            State::At(offset) | State::Fetching(offset) | State::Buffered(offset, _) => Some(offset),
-            State::Unresolved(_) | State::Resolving(_) | State::Failed => None,
+            FetchState::At(offset) | FetchState::Fetching(offset) | FetchState::Buffered { from: offset, .. } => {
+                Some(offset)
+            }
+            FetchState::Unresolved(_) | FetchState::Resolving(_) | FetchState::Failed => None,
         }
     }
 
@@ -243,11 +252,15 @@ impl Consumer {
 
     /// Describes the first stalled partition.
     pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
-        self.assignments.values().filter(|assignment| assignment.state != State::Failed).find_map(|assignment| {
-            let Assignment { topic, partition, last_failure, .. } = assignment;
-            let reason = cluster.stall_reason(topic, *partition).or_else(|| last_failure.clone())?;
-            Some(format!("partition {partition} of topic {topic} cannot be read: {reason}"))
-        })
+        for Assignment { topic, partition, state, last_failure, .. } in self.assignments.values() {
+            if *state == FetchState::Failed {
+                continue;
+            }
+            if let Some(reason) = cluster.stall_reason(topic, *partition).or_else(|| last_failure.clone()) {
+                return Some(format!("partition {partition} of topic {topic} cannot be read: {reason}"));
+            }
+        }
+        None
     }
 
     pub(crate) fn is_next_out_of_range(&self) -> bool {
@@ -260,9 +273,9 @@ impl Consumer {
         if let ReadEvent::Fetched(fetched) = &event {
             let assignment = self.assignments.get_mut(&fetched.assignment_id);
             if let Some(assignment) = assignment
-                && let State::Buffered(_, next) = assignment.state
+                && let FetchState::Buffered { next, .. } = assignment.state
             {
-                assignment.state = State::At(next);
+                assignment.state = FetchState::At(next);
                 self.is_dirty = true;
             }
         }
@@ -275,9 +288,11 @@ impl Consumer {
             self.seen_changes = cluster.changes;
             self.is_dirty = true;
         }
+
         let is_due = |assignment: &Assignment| {
             assignment.not_before > Duration::ZERO && assignment.not_before <= now && assignment.wants_request()
         };
+
         // The flag is set again if a request has to wait for its connection.
         if self.is_dirty || self.assignments.values().any(is_due) {
             self.is_dirty = false;
@@ -287,16 +302,15 @@ impl Consumer {
 
     fn fail(&mut self, assignment_id: u64, error: ReadError) {
         let Some(assignment) = self.assignments.get_mut(&assignment_id) else { return };
-        assignment.state = State::Failed;
-        let topic = assignment.topic.clone();
-        let partition = assignment.partition;
-        self.emit(assignment_id, ReadEvent::Failed { topic, partition, error });
+        assignment.state = FetchState::Failed;
+        let event = ReadEvent::Failed { topic: assignment.topic.clone(), partition: assignment.partition, error };
+        self.emit(assignment_id, event);
     }
 
     fn emit(&mut self, assignment_id: u64, event: ReadEvent) {
         self.event_count += 1;
-        self.assignments.get_mut(&assignment_id).expect("the partition is assigned").last_event =
-            Some(self.event_count);
+        let assignment = self.assignments.get_mut(&assignment_id).expect("the partition is assigned");
+        assignment.last_event = Some(self.event_count);
         self.events.insert(self.event_count, event);
     }
 
@@ -313,7 +327,12 @@ impl Consumer {
 
 impl Assignment {
     fn wants_request(&self) -> bool {
-        matches!(self.state, State::Unresolved(_) | State::At(_))
+        matches!(self.state, FetchState::Unresolved(_) | FetchState::At(_))
+    }
+
+    /// Returns the epoch of the partition's leader, or -1.
+    fn leader_epoch(&self, cluster: &Cluster) -> i32 {
+        cluster.metadata.leader(&self.topic, self.partition).map_or(-1, |(_, epoch)| epoch)
     }
 
     fn is_topic_recreated(&self, cluster: &Cluster) -> bool {
@@ -325,8 +344,8 @@ impl Assignment {
     fn back_off(&mut self, now: Duration, failure: String) {
         self.last_failure = Some(failure);
         self.state = match self.state {
-            State::Resolving(position) => State::Unresolved(position),
-            State::Fetching(offset) => State::At(offset),
+            FetchState::Resolving(position) => FetchState::Unresolved(position),
+            FetchState::Fetching(offset) => FetchState::At(offset),
             other => other,
         };
         self.not_before = now + RETRY_BACKOFF;

@@ -2,6 +2,82 @@
 //!
 //! Sockets are non-blocking and the driver waits only in poll(2). DNS lookup is the one operation that can exceed a
 //! timeout.
+//!
+//! # Examples
+//!
+//! Creating a topic and producing a record:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use corelog_client::admin::{self, NewTopic};
+//! use corelog_client::client::{Client, ClientConfig};
+//! use corelog_client::driver::Driver;
+//! use corelog_client::wire::record_batch::NewRecord;
+//!
+//! let timeout = Duration::from_secs(30);
+//! let mut driver = Driver::new(ClientConfig::new(vec!["127.0.0.1:9092".parse()?]));
+//! driver.connect(timeout)?;
+//!
+//! let topic = NewTopic { name: "orders".to_owned(), ..Default::default() };
+//! let response = driver.call(admin::create_topics(vec![topic], false))?;
+//! for created in admin::decode_create_topics(&response)? {
+//!     created.result?;
+//! }
+//!
+//! // A record is refused until the partition count of its topic is known.
+//! driver.client_mut().0.track_topic("orders");
+//! driver.until(timeout, |client| client.metadata().partition_count("orders")).ok_or("no metadata")?;
+//!
+//! let record = NewRecord { timestamp: 1_700_000_000_000, value: Some(b"hello"), ..Default::default() };
+//! let token = 1;
+//! let (client, now) = driver.client_mut();
+//! client.produce(now, "orders", None, &record, token).map_err(|error| format!("{error:?}"))?;
+//!
+//! let delivery = driver.until(timeout, Client::take_delivery).ok_or("not delivered yet")?;
+//! assert_eq!(delivery.tokens, [token]);
+//! println!("written at offset {}", delivery.result?);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Consuming in a group until no fetch has completed for a minute:
+//!
+//! ```no_run
+//! use std::ops::ControlFlow;
+//! use std::time::Duration;
+//!
+//! use corelog_client::client::{Client, ClientConfig};
+//! use corelog_client::consumer::ReadEvent;
+//! use corelog_client::driver::Driver;
+//! use corelog_client::group_member::GroupConfig;
+//!
+//! let timeout = Duration::from_secs(60);
+//! let mut driver = Driver::new(ClientConfig::new(vec!["127.0.0.1:9092".parse()?]));
+//! driver.client_mut().0.join_group(GroupConfig::new("billing", vec!["orders".to_owned()]));
+//!
+//! while let Some(event) = driver.until(timeout, Client::take_read) {
+//!     let fetched = match event {
+//!         ReadEvent::Fetched(fetched) => fetched,
+//!         ReadEvent::Failed { error, .. } => return Err(error.into()),
+//!     };
+//!     let _ = fetched.records(|record| {
+//!         println!("{}: {:?}", record.offset, record.value);
+//!         ControlFlow::<()>::Continue(())
+//!     })?;
+//!
+//!     // Only offsets that are marked as consumed are committed.
+//!     let (client, _) = driver.client_mut();
+//!     client.mark_consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
+//!     while let Some(event) = client.take_group_event() {
+//!         println!("{event:?}");
+//!     }
+//! }
+//!
+//! let (client, now) = driver.client_mut();
+//! client.leave_group(now, timeout);
+//! driver.until(timeout, |client| client.is_out_of_group().then_some(()));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -58,6 +134,31 @@ struct Socket {
     /// Remaining resolved addresses of the host.
     fallbacks: VecDeque<SocketAddr>,
     output: VecDeque<Bytes>,
+}
+
+impl Socket {
+    /// Returns the events to wait for. The end of a connection attempt is reported as `POLLOUT`.
+    fn interest(&self) -> PollFlags {
+        if !self.is_open {
+            return PollFlags::POLLOUT;
+        }
+        let can_write = !self.output.is_empty() && !self.stream.awaits_handshake();
+        if can_write { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN }
+    }
+
+    /// Removes `written` bytes from the front of the output.
+    fn advance_output(&mut self, mut written: usize) {
+        while written > 0
+            && let Some(first) = self.output.front_mut()
+        {
+            let part = written.min(first.len());
+            first.advance(part);
+            written -= part;
+            if first.is_empty() {
+                self.output.pop_front();
+            }
+        }
+    }
 }
 
 /// Returns a random number for a member id. Not suitable for secrets.
@@ -164,11 +265,14 @@ impl Driver {
         let is_late = self.started.elapsed() > self.last_poll + POLL_GAP_MAX;
         let is_woken = is_late && self.poll_sockets(Duration::ZERO);
         self.run_actions();
+
+        // The caller must see new events before the driver blocks.
         let now = self.started.elapsed();
         let wait_max = if is_woken || self.client.event_count() > event_count { Duration::ZERO } else { wait_max };
         let deadlines = [self.client.deadline(now), self.next_address_at()].into_iter().flatten();
         let until = deadlines.map(|at| at.saturating_sub(now)).fold(wait_max, Duration::min);
         self.poll_sockets(until);
+
         self.try_fallback_addresses(self.started.elapsed());
         self.run_actions();
         self.last_poll = self.started.elapsed();
@@ -208,13 +312,11 @@ impl Driver {
     /// # Errors
     /// If all bootstrap addresses fail or none responds within `timeout`.
     pub fn connect(&mut self, timeout: Duration) -> Result<(), Unreachable> {
-        let known = self.until(timeout, |client| {
-            (client.metadata().is_known() || client.is_unreachable()).then(|| client.metadata().is_known())
+        let is_known = self.until(timeout, |client| {
+            let is_known = client.metadata().is_known();
+            if is_known || client.is_unreachable() { Some(is_known) } else { None }
         });
-        match known {
-            Some(true) => Ok(()),
-            Some(false) | None => Err(self.unreachable()),
-        }
+        if is_known == Some(true) { Ok(()) } else { Err(self.unreachable()) }
     }
 
     /// Returns the current connection failures.
@@ -265,17 +367,12 @@ impl Driver {
         // Round up to avoid waking just before a deadline.
         let millis = until.as_micros().div_ceil(1000);
         let timeout = PollTimeout::try_from(millis).unwrap_or(PollTimeout::MAX);
+
         let mut ids = Vec::with_capacity(self.sockets.len());
         let mut fds = Vec::with_capacity(self.sockets.len());
         for (id, socket) in &self.sockets {
-            let mut flags = PollFlags::empty();
-            flags.set(PollFlags::POLLIN, socket.is_open);
-            flags.set(
-                PollFlags::POLLOUT,
-                !socket.is_open || !socket.output.is_empty() && !socket.stream.awaits_handshake(),
-            );
             ids.push(*id);
-            fds.push(PollFd::new(socket.stream.socket().as_fd(), flags));
+            fds.push(PollFd::new(socket.stream.socket().as_fd(), socket.interest()));
         }
         if let Some(waker) = &self.waker {
             fds.push(PollFd::new(waker.0.as_fd(), PollFlags::POLLIN));
@@ -284,10 +381,12 @@ impl Driver {
             // POLLERR and POLLHUP are always reported.
             fds.push(PollFd::new(output.as_fd(), PollFlags::empty()));
         }
+
         if poll(&mut fds, timeout).is_err() {
             // Interrupted by a signal; the caller polls again.
             return (Vec::new(), false);
         }
+
         // The read fails with EAGAIN unless the waker fired.
         let is_woken = self.waker.as_ref().is_some_and(|waker| waker.0.read().is_ok());
         let flags: Vec<_> = fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect();
@@ -317,10 +416,15 @@ impl Driver {
                         Ok(stream) => stream,
                         Err(error) => return self.close(id, error.into()),
                     };
-                    let since = self.started.elapsed();
-                    let output = VecDeque::new();
-                    let socket =
-                        Socket { stream, host: host.to_owned(), is_open: false, since, fallbacks: addresses, output };
+
+                    let socket = Socket {
+                        stream,
+                        host: host.to_owned(),
+                        is_open: false,
+                        since: self.started.elapsed(),
+                        fallbacks: addresses,
+                        output: VecDeque::new(),
+                    };
                     self.sockets.insert(id, socket);
                     return;
                 }
@@ -352,6 +456,7 @@ impl Driver {
             self.write(id);
             return;
         }
+
         match getsockopt(socket.stream.socket(), SocketError) {
             Ok(0) => {
                 socket.is_open = true;
@@ -371,16 +476,9 @@ impl Driver {
         while !socket.output.is_empty() {
             let iovecs: Vec<_> = socket.output.iter().take(IOVECS_MAX).map(|bytes| IoSlice::new(bytes)).collect();
             match socket.stream.write_vectored(&iovecs) {
-                Ok(mut written) => {
+                Ok(written) => {
                     self.client.handle_written(self.started.elapsed(), id, written);
-                    while let Some(first) = socket.output.front_mut().filter(|_| written > 0) {
-                        let part = written.min(first.len());
-                        first.advance(part);
-                        written -= part;
-                        if first.is_empty() {
-                            socket.output.pop_front();
-                        }
-                    }
+                    socket.advance_output(written);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -398,6 +496,7 @@ impl Driver {
                 Ok(0) => return self.fail(id, "the broker closed the connection".to_owned()),
                 Ok(count) => {
                     self.client.handle_read(self.started.elapsed(), id, count);
+                    // A short read has emptied the socket.
                     if count < size && !socket.stream.has_buffered_input() {
                         return;
                     }

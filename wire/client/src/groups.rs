@@ -42,7 +42,7 @@ use crate::group_member::{CoordinatorLookup, find_coordinator, read_coordinator,
 use crate::limits::RETRY_BACKOFF;
 
 /// Last OffsetCommit and OffsetFetch version that identifies topics by name.
-const TOPIC_NAME_VERSION_MAX: i16 = 9;
+pub(crate) const TOPIC_NAME_VERSION_MAX: i16 = 9;
 
 /// First OffsetFetch version with batched groups (KIP-709).
 const BATCHED_VERSION: i16 = 8;
@@ -143,7 +143,7 @@ pub fn decode_describe_group(response: &Response) -> Result<Option<GroupDescript
         instance_id: member.group_instance_id.map(str::to_owned),
         client_id: member.client_id.to_owned(),
         host: member.client_host.trim_start_matches('/').to_owned(),
-        assigned: decode_assignment(member.member_assignment).ok().filter(|_| is_consumer_group),
+        assigned: if is_consumer_group { decode_assignment(member.member_assignment).ok() } else { None },
     };
     let mut members: Vec<_> = group.members.iter().map(member).collect();
     members.sort_by(|a, b| a.id.cmp(&b.id));
@@ -204,11 +204,14 @@ pub fn decode_describe_modern_group(response: &Response) -> Result<Option<GroupD
             })
         };
     }
+
     let mut group = match response.api {
         ApiKey::ShareGroupDescribe => decode!(ShareGroupDescribeResponse, "share", |member| None),
         _ => decode!(ConsumerGroupDescribeResponse, "consumer", |member| member.instance_id.map(str::to_owned)),
     };
-    group.iter_mut().for_each(|group| group.members.sort_by(|a, b| a.id.cmp(&b.id)));
+    if let Some(group) = &mut group {
+        group.members.sort_by(|a, b| a.id.cmp(&b.id));
+    }
     Ok(group)
 }
 
@@ -362,11 +365,13 @@ pub(crate) fn read_offset_fetch(raw_response: &Response) -> Result<CommittedOffs
         });
         return Ok(CommittedOffsets { error: response.error_code, partitions: entries.collect() });
     }
+
     let Some(group) = response.groups.first() else { return Ok(CommittedOffsets::default()) };
     let entries = group.topics.iter().flat_map(|topic| {
-        let name = match raw_response.version > TOPIC_NAME_VERSION_MAX {
-            true => TopicRef::Id(topic.topic_id),
-            false => TopicRef::Name(topic.name.to_owned()),
+        let name = if raw_response.version > TOPIC_NAME_VERSION_MAX {
+            TopicRef::Id(topic.topic_id)
+        } else {
+            TopicRef::Name(topic.name.to_owned())
         };
         topic.partitions.iter().map(move |entry| CommittedOffset {
             topic: name.clone(),
@@ -449,13 +454,13 @@ pub fn commit_offsets_with_metadata(
 /// Decodes the response to [`commit_offsets`].
 pub fn decode_commit_offsets(response: &Response) -> Result<Vec<PartitionResult>, DecodeError> {
     let response: OffsetCommitResponse<'_> = response.decode()?;
-    let entries = response.topics.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(move |entry| (topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)))
-    });
-    Ok(entries.collect())
+    let mut results = Vec::new();
+    for topic in response.topics {
+        for entry in topic.partitions {
+            results.push((topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)));
+        }
+    }
+    Ok(results)
 }
 
 /// Builds an OffsetDelete request.
@@ -476,13 +481,13 @@ pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<TopicEn
 /// Decodes the response to [`delete_offsets`] into the group-level error and per-partition results.
 pub fn decode_delete_offsets(response: &Response) -> Result<(ErrorCode, Vec<PartitionResult>), DecodeError> {
     let response: OffsetDeleteResponse<'_> = response.decode()?;
-    let entries = response.topics.iter().flat_map(|topic| {
-        topic
-            .partitions
-            .iter()
-            .map(move |entry| (topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)))
-    });
-    Ok((response.error_code, entries.collect()))
+    let mut results = Vec::new();
+    for topic in response.topics {
+        for entry in topic.partitions {
+            results.push((topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)));
+        }
+    }
+    Ok((response.error_code, results))
 }
 
 fn to_result(error: ErrorCode) -> Result<(), ErrorCode> {
@@ -532,6 +537,7 @@ pub fn call_coordinator_of<T>(
         let response = driver.call(lookup).map_err(CoordinatorError::Call)?;
         let found = read_coordinator(&response)
             .map_err(|error| CoordinatorError::Malformed(ApiKey::FindCoordinator, error.to_string()))?;
+
         match found {
             CoordinatorLookup::Found(id, _) => {
                 let call = call(id);
@@ -541,6 +547,7 @@ pub fn call_coordinator_of<T>(
                     result => result.map_err(CoordinatorError::Call)?,
                 };
                 let value = read(&response).map_err(|error| CoordinatorError::Malformed(api, error.to_string()))?;
+
                 let should_retry = matches!(
                     error(&value),
                     ErrorCode::NOT_COORDINATOR
@@ -556,6 +563,8 @@ pub fn call_coordinator_of<T>(
             }
             CoordinatorLookup::Unavailable(..) => {}
         }
+
+        // The driver keeps polling during the backoff.
         driver.until(RETRY_BACKOFF, |_| None::<()>);
     }
 }

@@ -5,7 +5,7 @@
 //! - Every accepted record and every call completes exactly once, within its timeout.
 //! - A malformed response never causes a panic or unbounded allocation.
 //!
-//! See the crate's `README.md` for usage.
+//! [`client`] has an example without I/O, and [`driver`] has examples with sockets. The README explains the design.
 
 pub mod acls;
 pub mod address;

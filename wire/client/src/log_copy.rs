@@ -59,16 +59,16 @@ fn in_order<'a, T>(
     requested: &[Partition],
     results: impl Iterator<Item = ((&'a str, TopicId, i32), Result<T, ApiError>)>,
 ) -> Vec<Result<T, ApiError>> {
-    let mut by_name = BTreeMap::new();
+    let mut by_name: BTreeMap<(&str, i32), _> = BTreeMap::new();
     let mut by_id = BTreeMap::new();
     for ((name, id, index), result) in results {
         if name.is_empty() {
-            by_id.insert((id, index), result)
+            by_id.insert((id, index), result);
         } else {
-            by_name.insert((name, index), result)
-        };
+            by_name.insert((name, index), result);
+        }
     }
-    let mut by_name: BTreeMap<(&str, i32), _> = by_name;
+
     let mut ordered = Vec::with_capacity(requested.len());
     for it in requested {
         let result = by_name.remove(&(&*it.topic, it.index)).or_else(|| by_id.remove(&(it.topic_id, it.index)));
@@ -139,6 +139,8 @@ impl Chunk {
         let Some(batch) = batches(&self.records).next().transpose()? else { return Ok(None) };
         let is_current = |(first, id): &(i64, i64)| *id == batch.producer_id() && *first <= batch.last_offset();
         let mut is_aborted = batch.attributes().is_transactional() && self.aborted.iter().any(is_current);
+
+        // A marker has no aborted records. An abort marker ends its transaction.
         if batch.attributes().is_control() {
             let record = batch.records(batch.payload()).flatten().next();
             let control = record.as_ref().and_then(ControlRecord::parse);
@@ -147,6 +149,7 @@ impl Chunk {
             }
             is_aborted = false;
         }
+
         let size = batch.size();
         Ok(Some((self.records.split_to(size), is_aborted)))
     }
@@ -215,10 +218,13 @@ pub fn import(partitions: Vec<(Partition, Vec<u8>)>) -> Call {
         let topics: Vec<_> = (topics.iter())
             .map(|(it, data)| TopicProduceData { name: &it.topic, topic_id: it.topic_id, partition_data: data.into() })
             .collect();
-        let acks = ACKS_IMPORT;
-        let timeout_ms = IMPORT_TIMEOUT_MS;
-        let topic_data = (&topics).into();
-        encode_request(header, &ProduceRequest { transactional_id: None, acks, timeout_ms, topic_data })
+        let request = ProduceRequest {
+            transactional_id: None,
+            acks: ACKS_IMPORT,
+            timeout_ms: IMPORT_TIMEOUT_MS,
+            topic_data: (&topics).into(),
+        };
+        encode_request(header, &request)
     })
 }
 

@@ -168,15 +168,17 @@ impl Metadata {
         let Some(known) = index.and_then(|index| self.topics.get_mut(topic)?.partitions.get_mut(index)) else {
             return false;
         };
+
         if leader >= 0 && leader_epoch > known.leader_epoch {
             *known = Partition { leader: Some(leader), leader_epoch };
             return true;
         }
+
         // An earlier response in the pipeline carried the same hint.
         leader != previous && *known == Partition { leader: Some(leader), leader_epoch }
     }
 
-    /// Records the address of a hinted leader.
+    /// Records a broker's address, unless its port is invalid.
     pub(crate) fn apply_endpoint_hint(&mut self, id: i32, host: &str, port: i32) {
         if let Ok(port) = u16::try_from(port) {
             self.brokers.insert(id, Address::new(host, port));
@@ -220,21 +222,24 @@ impl Metadata {
             self.is_stale = true;
             return;
         }
+
         self.updated_at = Some(now);
         self.cluster_id = response.cluster_id.map(str::to_owned).or(self.cluster_id.take());
         self.controller_id = (response.controller_id >= 0).then_some(response.controller_id);
-        let port = |port: i32| u16::try_from(port).ok();
-        let broker = |broker: corelog_wire::api::metadata::MetadataResponseBroker<'_>| {
-            Some((broker.node_id, Address::new(broker.host, port(broker.port)?)))
-        };
-        self.brokers = response.brokers.iter().filter_map(broker).collect();
+
+        self.brokers.clear();
+        for broker in response.brokers {
+            self.apply_endpoint_hint(broker.node_id, broker.host, broker.port);
+        }
+
         for topic in response.topics {
-            if let Some(known) = topic.name.and_then(|name| self.topics.get_mut(name)) {
-                let partitions = std::mem::take(&mut known.partitions);
-                *known = Topic::read(&topic);
-                if known.error.is_some_and(|error| !error.is_none() && error.is_retriable()) && !partitions.is_empty() {
-                    known.partitions = partitions;
-                }
+            let Some(known) = topic.name.and_then(|name| self.topics.get_mut(name)) else { continue };
+            let previous = std::mem::replace(known, Topic::read(&topic));
+
+            // The cached leaders may still be right, and they report it if they are not.
+            let is_retriable = !topic.error_code.is_none() && topic.error_code.is_retriable();
+            if is_retriable && !previous.partitions.is_empty() {
+                known.partitions = previous.partitions;
             }
         }
         self.is_stale |= self.topics.values().any(|topic| !topic.is_resolved());

@@ -11,7 +11,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
-use crate::call::{Call, CallError, CallId, Target};
+use crate::call::{Call, CallError, Target};
 use crate::client::Client;
 use crate::connection::Response;
 use crate::consumer::Position;
@@ -84,14 +84,14 @@ pub fn offsets(
                 by_leader.entry(leader).or_default().push(*partition);
             }
         }
-        let calls: Vec<CallId> = by_leader
-            .into_iter()
-            .map(|(leader, partitions)| {
-                let mut call = list_offsets(leader, &name, partitions, timestamp, read_committed);
-                call.timeout = Some(deadline.saturating_duration_since(Instant::now()));
-                client.call(now, call)
-            })
-            .collect();
+
+        // All calls are started before the first wait, so that the leaders work in parallel.
+        let mut calls = Vec::new();
+        for (leader, partitions) in by_leader {
+            let mut call = list_offsets(leader, &name, partitions, timestamp, read_committed);
+            call.timeout = Some(deadline.saturating_duration_since(Instant::now()));
+            calls.push(client.call(now, call));
+        }
         for id in calls {
             let response = driver
                 .until(Duration::MAX, |client| client.take_response(id))
@@ -102,12 +102,14 @@ pub fn offsets(
                 Err(error) => return Err(OffsetsError::Call(error)),
             }
         }
+
         if partitions.iter().all(|partition| known.contains_key(partition)) {
             return Ok(known);
         }
         if Instant::now() >= deadline {
             return Err(OffsetsError::TimedOut(last_error));
         }
+
         // Back off, but retry as soon as missing leaders become known.
         let has_leaders =
             |client: &Client| partitions.iter().all(|one| client.metadata().leader(topic, *one).is_some());

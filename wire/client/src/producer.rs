@@ -160,10 +160,18 @@ enum ProducerIdState {
 
 /// An in-flight Produce request.
 #[derive(Debug)]
-struct Request {
+struct InFlightProduce {
     broker: i32,
     /// Queue indexes and batches, in request order.
     batches: Vec<(usize, Batch)>,
+}
+
+/// An open batch that waits for more records. The entry stays if the batch closes earlier.
+#[derive(Clone, Copy, Debug)]
+struct Lingering {
+    until: Duration,
+    queue: usize,
+    serial: u64,
 }
 
 /// A topic's queue indexes by partition, and its current sticky partition.
@@ -178,21 +186,26 @@ pub(crate) struct Producer {
     config: ProducerConfig,
     producer_id: ProducerIdState,
     topics: BTreeMap<Arc<str>, TopicQueues>,
+    /// One per partition that was produced to. Never removed, so other fields refer to them by index.
     queues: Vec<PartitionQueue>,
     /// Sendable queues by leader. Each queue appears at most once.
     ready: BTreeMap<i32, VecDeque<usize>>,
     /// Sendable queues whose leader is unknown.
     leaderless: Vec<usize>,
-    /// Open batches as `(linger deadline, queue, serial)`, earliest first.
-    lingering: VecDeque<(Duration, usize, u64)>,
+    /// Earliest deadline first.
+    lingering: VecDeque<Lingering>,
     /// Queues in retry backoff, with its expiry.
     backing_off: VecDeque<(Duration, usize)>,
-    requests: BTreeMap<u64, Request>,
+    /// The requests in flight, by serial.
+    requests: BTreeMap<u64, InFlightProduce>,
+    /// Their number, by broker.
     in_flight: BTreeMap<i32, usize>,
     /// Time of each broker's last acknowledgement.
     acked_at: BTreeMap<i32, Duration>,
+    /// Numbers both batches and requests.
     next_serial: u64,
     buffered_bytes: usize,
+    /// Time of the next check for delivery timeouts.
     next_expiry: Duration,
     /// Value of [`Cluster::changes`] at the last leader lookup.
     seen_changes: u64,
@@ -249,6 +262,7 @@ impl Producer {
         token: u64,
     ) -> Result<(), EnqueueError> {
         let size = partition_queue::record_size(record);
+        // An empty buffer accepts any record, which could otherwise never be sent.
         if self.buffered_bytes > 0 && self.buffered_bytes + size > self.config.buffer_bytes {
             return Err(EnqueueError::Full);
         }
@@ -256,24 +270,28 @@ impl Producer {
             cluster.metadata.track(topic);
             return Err(EnqueueError::MetadataUnavailable);
         };
-        if partition
-            .is_some_and(|partition| usize::try_from(partition).is_ok_and(|index| index >= count) || partition < 0)
-        {
-            return Err(EnqueueError::UnknownPartition);
-        }
+
+        let exists = |partition: i32| usize::try_from(partition).is_ok_and(|index| index < count);
         let partition = match (partition, record.key) {
-            (Some(partition), _) => partition,
+            (Some(partition), _) if exists(partition) => partition,
+            (Some(_), _) => return Err(EnqueueError::UnknownPartition),
             (None, Some(key)) => partition_of(key, count),
             (None, None) => self.sticky(cluster, topic, count),
         };
+
         let index = self.queue(cluster, topic, partition);
         if self.queues[index].would_overflow(size, self.config.batch_bytes) {
             self.close(cluster, index);
         }
+
         self.buffered_bytes += size;
         let queue = &mut self.queues[index];
         if queue.append(now, &self.config, record, size, token, self.next_serial) {
-            self.lingering.push_back((now + self.config.linger, index, self.next_serial));
+            self.lingering.push_back(Lingering {
+                until: now + self.config.linger,
+                queue: index,
+                serial: self.next_serial,
+            });
             self.next_serial += 1;
         }
         if queue.is_full(self.config.batch_bytes) {
@@ -284,21 +302,28 @@ impl Producer {
 
     /// Returns the current sticky partition, skipping partitions without a leader.
     fn sticky(&mut self, cluster: &Cluster, topic: &str, count: usize) -> i32 {
-        let start = self.next_sticky % count;
-        let mut next = (start..count).chain(0..start).map(|index| index as i32);
-        let mut choose =
-            || next.find(|partition| cluster.metadata.leader(topic, *partition).is_some()).unwrap_or(start as i32);
-        match self.topics.get_mut(topic) {
-            Some(queues) => *queues.sticky.get_or_insert_with(choose),
-            None => choose(),
+        let queues = self.topics.get_mut(topic);
+        if let Some(partition) = queues.as_ref().and_then(|queues| queues.sticky) {
+            return partition;
         }
+
+        let start = self.next_sticky % count;
+        let mut rotation = (start..count).chain(0..start).map(|index| index as i32);
+        let with_leader = rotation.find(|partition| cluster.metadata.leader(topic, *partition).is_some());
+        let partition = with_leader.unwrap_or(start as i32);
+        if let Some(queues) = queues {
+            queues.sticky = Some(partition);
+        }
+        partition
     }
 
+    /// Returns the index of a partition's queue, which is created on first use.
     fn queue(&mut self, cluster: &mut Cluster, topic: &str, partition: i32) -> usize {
         let index = partition as usize;
         if let Some(Some(queue)) = self.topics.get(topic).and_then(|topic| topic.queues.get(index)) {
             return *queue;
         }
+
         let name = cluster.metadata.track(topic);
         let topic = self.topics.entry(name.clone()).or_default();
         if topic.queues.len() <= index {
@@ -316,9 +341,9 @@ impl Producer {
         if !queue.close() {
             return;
         }
-        let topic = queue.topic.clone();
+
         let partition = queue.partition;
-        let topic = self.topics.get_mut(&topic).expect("a queue's topic is registered");
+        let topic = self.topics.get_mut(&queue.topic).expect("a queue's topic is registered");
         if topic.sticky == Some(partition) {
             topic.sticky = None;
             self.next_sticky = partition as usize + 1;
@@ -342,8 +367,10 @@ impl Producer {
     /// Handles timers and sends ready batches.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
         self.close_lingering(now, cluster);
-        while self.backing_off.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, index) = self.backing_off.pop_front().expect("checked above");
+        while let Some(&(until, index)) = self.backing_off.front()
+            && until <= now
+        {
+            self.backing_off.pop_front();
             self.queues[index].is_backing_off = false;
             self.enqueue(cluster, index);
         }
@@ -351,6 +378,7 @@ impl Producer {
             self.next_expiry = now + EXPIRY_CHECK_INTERVAL;
             self.expire(now, cluster);
         }
+
         if self.seen_changes != cluster.changes {
             self.seen_changes = cluster.changes;
             self.look_up_leaders(cluster);
@@ -358,6 +386,7 @@ impl Producer {
         if !self.leaderless.is_empty() {
             cluster.metadata.mark_stale();
         }
+
         if self.ready.is_empty() || !self.ensure_producer_id(now, cluster) {
             return;
         }
@@ -368,9 +397,9 @@ impl Producer {
     }
 
     fn close_lingering(&mut self, now: Duration, cluster: &Cluster) {
-        while let Some((at, index, serial)) = self.lingering.front().copied() {
+        while let Some(Lingering { until, queue: index, serial }) = self.lingering.front().copied() {
             let is_open = self.queues[index].open_serial() == Some(serial);
-            if is_open && at > now && !self.is_flushing {
+            if is_open && until > now && !self.is_flushing {
                 break;
             }
             self.lingering.pop_front();
@@ -380,6 +409,7 @@ impl Producer {
         }
     }
 
+    /// Redistributes the sendable queues after their leaders may have changed.
     fn look_up_leaders(&mut self, cluster: &Cluster) {
         let queued = std::mem::take(&mut self.ready).into_values().flatten();
         for index in queued.chain(std::mem::take(&mut self.leaderless)).collect::<Vec<_>>() {
@@ -396,6 +426,7 @@ impl Producer {
             ProducerIdState::Missing { not_before } if now < not_before || !self.requests.is_empty() => return false,
             ProducerIdState::Missing { .. } => {}
         }
+
         let deadline = cluster.request_deadline(now);
         // Brokers validate the timeout even without a transactional id.
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
@@ -413,13 +444,17 @@ impl Producer {
         now: Duration,
         result: &Result<Response, ConnectionError>,
     ) {
+        // Unless the response has an id, the request is repeated after the backoff.
         self.producer_id = ProducerIdState::Missing { not_before: now + RETRY_BACKOFF };
         let Ok(raw_response) = result else { return };
         let Ok(response) = raw_response.decode::<InitProducerIdResponse>() else { return };
+
         match response.error_code {
             ErrorCode::NONE => {
                 self.producer_id = ProducerIdState::Known { id: response.producer_id, epoch: response.producer_epoch };
-                self.queues.iter_mut().for_each(PartitionQueue::reset_sequence);
+                for queue in &mut self.queues {
+                    queue.reset_sequence();
+                }
                 self.fail_in_doubt_batches();
             }
             error if error.is_retriable() => {}
@@ -481,6 +516,7 @@ impl Producer {
     fn deliver(&mut self, index: usize, batch: Batch, result: Result<i64, DeliveryError>) {
         self.buffered_bytes -= batch.record_bytes;
         let may_be_written = batch.may_be_written && result.is_err();
+
         let queue = &self.queues[index];
         self.event_count += 1;
         self.deliveries.push_back(Delivery {
@@ -494,11 +530,16 @@ impl Producer {
 
     /// Describes the first stalled partition.
     pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
-        self.queues.iter().filter(|queue| !queue.is_idle()).find_map(|queue| {
-            let failure = || queue.waiting.front()?.last_failure.clone();
-            let reason = cluster.write_stall_reason(&queue.topic, queue.partition).or_else(failure)?;
-            Some(format!("partition {} of topic {} cannot be written: {reason}", queue.partition, queue.topic))
-        })
+        for queue in self.queues.iter().filter(|queue| !queue.is_idle()) {
+            let last_failure = || queue.waiting.front()?.last_failure.clone();
+            if let Some(reason) = cluster.write_stall_reason(&queue.topic, queue.partition).or_else(last_failure) {
+                return Some(format!(
+                    "partition {} of topic {} cannot be written: {reason}",
+                    queue.partition, queue.topic
+                ));
+            }
+        }
+        None
     }
 
     pub(crate) fn take_delivery(&mut self) -> Option<Delivery> {
@@ -532,7 +573,8 @@ impl Producer {
         if self.buffered_bytes == 0 {
             return None;
         }
-        let lingering = self.lingering.front().map(|(at, ..)| *at);
+
+        let lingering = self.lingering.front().map(|lingering| lingering.until);
         let backing_off = self.backing_off.front().map(|(at, _)| *at);
         let producer_id = match self.producer_id {
             ProducerIdState::Missing { not_before } if self.requests.is_empty() => Some(not_before),

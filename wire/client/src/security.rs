@@ -1,6 +1,5 @@
 //! Security settings of a client, from Kafka's client properties.
 
-mod oauth;
 pub mod sasl;
 
 use std::collections::BTreeMap;
@@ -58,21 +57,15 @@ impl Security {
             "SASL_SSL" => (true, true),
             _ => return Err(SecurityError::new(KEY, "must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")),
         };
-        if let Some(key) = properties.keys().find(|key| is_tls && is_librdkafka_key(key)) {
-            return Err(SecurityError::new(key, "is a librdkafka property; use ssl.truststore.* and ssl.keystore.*"));
-        }
-        let tls = is_tls.then(|| ClientTls::new(&properties.iter().collect())).transpose();
-        let tls = tls.map_err(|error| SecurityError::new(error.key, error.reason))?;
         if !properties.contains_key(KEY)
-            && properties.keys().any(|it| it.starts_with("ssl.") || it.starts_with("sasl."))
+            && properties.keys().any(|key| key.starts_with("ssl.") || key.starts_with("sasl."))
         {
-            return Err(SecurityError::new(
-                KEY,
-                "must be set, because the other security settings have no effect without it",
-            ));
+            let reason = "must be set, because the other security settings have no effect without it";
+            return Err(SecurityError::new(KEY, reason));
         }
 
-        let sasl = is_sasl.then(|| Sasl::from_properties(properties)).transpose()?;
+        let tls = if is_tls { Some(tls_from_properties(properties)?) } else { None };
+        let sasl = if is_sasl { Some(Sasl::from_properties(properties)?) } else { None };
         Ok(Self { tls, sasl })
     }
 
@@ -105,6 +98,13 @@ impl Security {
         let session = self.tls.as_ref().map(|tls| tls.connect(host)).transpose();
         Ok(Stream::new(socket, session.map_err(std::io::Error::other)?))
     }
+}
+
+fn tls_from_properties(properties: &Properties) -> Result<ClientTls, SecurityError> {
+    if let Some(key) = properties.keys().find(|key| is_librdkafka_key(key)) {
+        return Err(SecurityError::new(key, "is a librdkafka property; use ssl.truststore.* and ssl.keystore.*"));
+    }
+    ClientTls::new(&properties.iter().collect()).map_err(|error| SecurityError::new(error.key, error.reason))
 }
 
 /// Whether `key` is one of librdkafka's, without which a connection would trust or present other certificates.

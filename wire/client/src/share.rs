@@ -110,10 +110,8 @@ impl Acquired {
         let mut ranges = self.ranges.iter().peekable();
         self.fetched.records(|record| {
             while ranges.next_if(|range| range.last_offset < record.offset).is_some() {}
-            match ranges.peek().is_some_and(|range| range.first_offset <= record.offset) {
-                true => visit(record),
-                false => ControlFlow::Continue(()),
-            }
+            let is_acquired = ranges.peek().is_some_and(|range| range.first_offset <= record.offset);
+            if is_acquired { visit(record) } else { ControlFlow::Continue(()) }
         })
     }
 }
@@ -142,15 +140,22 @@ pub enum ShareEvent {
 
 type Acknowledgements = BTreeMap<TopicPartition, Vec<Acknowledgement>>;
 
+/// A ShareFetch or ShareAcknowledge request in flight.
+#[derive(Debug)]
+struct InFlightCall {
+    id: CallId,
+    started_at: Duration,
+    acknowledgements: Acknowledgements,
+}
+
 /// The share session with one broker.
 #[derive(Debug, Default)]
-struct Session {
+struct ShareSession {
     /// The epoch of the next request.
     epoch: i32,
     partitions: BTreeSet<TopicPartition>,
     unsent: Acknowledgements,
-    /// The request in flight, with its start time and acknowledgements.
-    call: Option<(CallId, Duration, Acknowledgements)>,
+    in_flight: Option<InFlightCall>,
     retry_at: Option<Duration>,
 }
 
@@ -159,7 +164,7 @@ struct Session {
 pub struct ShareConsumer {
     config: ShareConfig,
     membership: Membership,
-    sessions: BTreeMap<i32, Session>,
+    sessions: BTreeMap<i32, ShareSession>,
     events: VecDeque<ShareEvent>,
     is_paused: bool,
     is_closing: bool,
@@ -183,7 +188,9 @@ impl ShareConsumer {
 
     /// Processes the client's completed calls and returns the next event.
     pub fn take_event(&mut self, now: Duration, client: &mut Client) -> Option<ShareEvent> {
-        self.events.extend(self.membership.receive(now, client).err().map(ShareEvent::Failed));
+        if let Err(error) = self.membership.receive(now, client) {
+            self.events.push_back(ShareEvent::Failed(error));
+        }
         for broker in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.receive(now, client, broker);
         }
@@ -234,94 +241,143 @@ impl ShareConsumer {
     pub fn send(&mut self, now: Duration, client: &mut Client) {
         client.track_topic(&self.config.topic);
         self.membership.send(now, client, &self.config, self.is_closing);
-        let mut wanted = BTreeMap::<i32, BTreeSet<_>>::new();
-        let topic_id = client.metadata().topic_id(&self.config.topic);
-        for &(id, partition) in &self.membership.assignment {
-            match client.metadata().leader(&self.config.topic, partition).filter(|_| topic_id == Some(id)) {
-                Some((leader, _)) => _ = wanted.entry(leader).or_default().insert((id, partition)),
-                None => client.refresh_metadata(),
-            }
+
+        let mut by_leader = self.assignment_by_leader(client);
+        for broker in by_leader.keys() {
+            self.sessions.entry(*broker).or_default();
         }
-        wanted.keys().for_each(|broker| _ = self.sessions.entry(*broker).or_default());
-        self.sessions.retain(|&broker, session| {
-            session.retry_at.take_if(|at| *at <= now);
-            if session.call.is_some() || session.retry_at.is_some() {
-                return true;
-            }
-            let wanted = wanted.remove(&broker).filter(|_| !self.is_closing).unwrap_or_default();
-            let mut sent = std::mem::take(&mut session.unsent);
-            if session.epoch == OPEN_EPOCH {
-                // The records were released with the previous session.
-                report(&mut self.events, broker, std::mem::take(&mut sent), |_| ErrorCode::SHARE_SESSION_NOT_FOUND);
-                if wanted.is_empty() {
-                    return false;
-                }
-            }
-            sent.values_mut().for_each(|all| all.sort_unstable_by_key(|it| it.first));
-            let renews = sent.values().flatten().any(|it| it.kind == RENEW);
-            let call = if self.is_closing || wanted.is_empty() && !self.is_paused {
-                session.epoch = CLOSE_EPOCH;
-                acknowledge(&self.config, CLOSE_EPOCH, sent.clone(), renews)
-            } else if !self.is_paused && !renews {
-                let known = std::mem::replace(&mut session.partitions, wanted);
-                let added = session.partitions.difference(&known).map(|partition| (*partition, Vec::new()));
-                let forgotten = known.difference(&session.partitions).copied().collect();
-                fetch(&self.config, session.epoch, added.chain(sent.clone()).collect(), forgotten)
-            } else if !sent.is_empty() {
-                acknowledge(&self.config, session.epoch, sent.clone(), renews)
-            } else {
-                return true;
-            };
-            session.call = Some((client.call(now, call.to(Target::Broker(broker)).mutating()), now, sent));
-            true
-        });
+        if self.is_closing {
+            by_leader.clear();
+        }
+
+        for broker in self.sessions.keys().copied().collect::<Vec<_>>() {
+            let wanted = by_leader.remove(&broker).unwrap_or_default();
+            self.send_to(now, client, broker, wanted);
+        }
     }
 
+    /// Groups the assigned partitions by leader, and refreshes the metadata for those without one.
+    fn assignment_by_leader(&self, client: &mut Client) -> BTreeMap<i32, BTreeSet<TopicPartition>> {
+        let known_id = client.metadata().topic_id(&self.config.topic);
+        let mut by_leader: BTreeMap<i32, BTreeSet<_>> = BTreeMap::new();
+        for &(topic_id, partition) in &self.membership.assignment {
+            match client.metadata().leader(&self.config.topic, partition) {
+                // With another id, the leader is that of another topic of the same name.
+                Some((leader, _)) if known_id == Some(topic_id) => {
+                    by_leader.entry(leader).or_default().insert((topic_id, partition));
+                }
+                _ => client.refresh_metadata(),
+            }
+        }
+        by_leader
+    }
+
+    /// Starts the next request of a broker's session, which should fetch `wanted`. Removes a session that has ended.
+    fn send_to(&mut self, now: Duration, client: &mut Client, broker: i32, wanted: BTreeSet<TopicPartition>) {
+        let session = self.sessions.get_mut(&broker).expect("listed by the caller");
+        session.retry_at.take_if(|at| *at <= now);
+        if session.in_flight.is_some() || session.retry_at.is_some() {
+            return;
+        }
+
+        if session.epoch == OPEN_EPOCH {
+            // The records were released with the previous session.
+            let unsent = std::mem::take(&mut session.unsent);
+            report(&mut self.events, broker, unsent, |_| ErrorCode::SHARE_SESSION_NOT_FOUND);
+            if wanted.is_empty() {
+                self.sessions.remove(&broker);
+                return;
+            }
+        }
+
+        // Brokers require the acknowledgements of a partition in ascending order.
+        let mut acknowledgements = std::mem::take(&mut session.unsent);
+        for of_partition in acknowledgements.values_mut() {
+            of_partition.sort_unstable_by_key(|acknowledgement| acknowledgement.first);
+        }
+        let renews = acknowledgements.values().flatten().any(|acknowledgement| acknowledgement.kind == RENEW);
+
+        let call = if self.is_closing || (wanted.is_empty() && !self.is_paused) {
+            session.epoch = CLOSE_EPOCH;
+            acknowledge(&self.config, CLOSE_EPOCH, acknowledgements.clone(), renews)
+        } else if !self.is_paused && !renews {
+            // The session remembers its partitions, so a request lists only the changes and the acknowledgements.
+            let known = std::mem::replace(&mut session.partitions, wanted);
+            let added = session.partitions.difference(&known).map(|partition| (*partition, Vec::new()));
+            let forgotten = known.difference(&session.partitions).copied().collect();
+            fetch(&self.config, session.epoch, added.chain(acknowledgements.clone()).collect(), forgotten)
+        } else if !acknowledgements.is_empty() {
+            acknowledge(&self.config, session.epoch, acknowledgements.clone(), renews)
+        } else {
+            return;
+        };
+        let id = client.call(now, call.to(Target::Broker(broker)).mutating());
+        session.in_flight = Some(InFlightCall { id, started_at: now, acknowledgements });
+    }
+
+    /// Handles the response of a broker's session, if it has arrived.
     fn receive(&mut self, now: Duration, client: &mut Client, broker: i32) {
         let session = self.sessions.get_mut(&broker).expect("listed by the caller");
-        let Some(result) = session.call.as_ref().and_then(|(id, ..)| client.take_response(*id)) else { return };
-        let (_, requested_at, sent) = session.call.take().expect("checked above");
-        let read = result.ok().and_then(|response| read(&self.config, broker, requested_at, &response).ok());
-        let Received { error, acknowledged, acquired, fetch_errors, is_fetch } =
-            read.unwrap_or(Received { error: ErrorCode::NETWORK_EXCEPTION, ..Received::default() });
-        let missing = if error.is_none() { ErrorCode::INVALID_RECORD_STATE } else { error };
-        report(&mut self.events, broker, sent, |partition| acknowledged.get(partition).copied().unwrap_or(missing));
+        let Some(result) = session.in_flight.as_ref().and_then(|call| client.take_response(call.id)) else { return };
+        let call = session.in_flight.take().expect("checked above");
+        let decoded =
+            result.ok().and_then(|response| decode_response(&self.config, broker, call.started_at, &response).ok());
+        let ShareResponse { error, acknowledged, acquired, fetch_errors, is_fetch } =
+            decoded.unwrap_or(ShareResponse { error: ErrorCode::NETWORK_EXCEPTION, ..ShareResponse::default() });
+
+        let if_omitted = if error.is_none() { ErrorCode::INVALID_RECORD_STATE } else { error };
+        let code = |partition: &TopicPartition| acknowledged.get(partition).copied().unwrap_or(if_omitted);
+        report(&mut self.events, broker, call.acknowledgements, code);
+
         if error.is_none() && session.epoch != CLOSE_EPOCH {
+            // The epoch wraps to 1, since 0 would open a new session.
             session.epoch = session.epoch.checked_add(1).unwrap_or(1);
         } else {
             session.epoch = OPEN_EPOCH;
             session.partitions = BTreeSet::new();
         }
-        let errors: BTreeSet<_> =
-            fetch_errors.into_iter().chain([error]).filter(|it| !it.is_none()).map(|it| it.0).collect();
+
+        // Many partitions may have the same error, which is reported once.
+        let mut errors = fetch_errors;
+        errors.push(error);
+        errors.retain(|error| !error.is_none());
+        errors.sort_unstable_by_key(|error| error.0);
+        errors.dedup();
         if !errors.is_empty() {
             session.retry_at = Some(now + RETRY_BACKOFF);
             client.refresh_metadata();
         }
+
         let empty_fetches = self.empty_fetches.entry(broker).or_default();
-        *empty_fetches =
-            if acquired.is_empty() && errors.is_empty() { *empty_fetches + u32::from(is_fetch) } else { 0 };
-        let fatal = errors.into_iter().map(ErrorCode).filter(|error| !error.is_retriable());
-        self.events.extend(fatal.map(|error| ShareEvent::Failed(ApiError { error, message: None })));
+        if !acquired.is_empty() || !errors.is_empty() {
+            *empty_fetches = 0;
+        } else if is_fetch {
+            *empty_fetches += 1;
+        }
+
+        for error in errors {
+            if !error.is_retriable() {
+                self.events.push_back(ShareEvent::Failed(ApiError { error, message: None }));
+            }
+        }
         self.events.extend(acquired.into_iter().map(ShareEvent::Acquired));
     }
 }
 
+/// Emits the result of each partition's acknowledgements, which `code` returns.
 fn report(
     events: &mut VecDeque<ShareEvent>,
     broker: i32,
     sent: Acknowledgements,
     code: impl Fn(&TopicPartition) -> ErrorCode,
 ) {
-    for ((topic_id, partition), all) in sent {
-        events.push_back(ShareEvent::Acknowledged(
-            Source { broker, topic_id, partition },
-            all,
-            code(&(topic_id, partition)),
-        ));
+    for ((topic_id, partition), acknowledgements) in sent {
+        let source = Source { broker, topic_id, partition };
+        events.push_back(ShareEvent::Acknowledged(source, acknowledgements, code(&(topic_id, partition))));
     }
 }
 
+/// Converts acknowledgements to their protocol form.
 fn batches(partitions: &Acknowledgements) -> Vec<(TopicPartition, Vec<AcknowledgementBatch<'_>>)> {
     fn batch(it: &Acknowledgement) -> AcknowledgementBatch<'_> {
         let acknowledge_types = std::slice::from_ref(&it.kind).into();
@@ -342,6 +398,7 @@ fn by_topic<T>(items: impl IntoIterator<Item = (TopicId, T)>) -> Vec<(TopicId, V
     topics
 }
 
+/// Builds a ShareFetch request that adds or acknowledges `partitions`, and removes `forgotten` from the session.
 fn fetch(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, forgotten: Vec<TopicPartition>) -> Call {
     let config = config.clone();
     let forgotten = by_topic(forgotten);
@@ -354,6 +411,7 @@ fn fetch(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, forgott
             topics.iter().map(|(id, all)| FetchTopic { topic_id: *id, partitions: all.into() }).collect();
         let forgotten: Vec<_> =
             forgotten.iter().map(|(id, all)| ForgottenTopic { topic_id: *id, partitions: all.into() }).collect();
+
         let request = ShareFetchRequest {
             group_id: Some(&config.group),
             member_id: Some(&config.member),
@@ -382,19 +440,21 @@ fn acknowledge(config: &ShareConfig, epoch: i32, partitions: Acknowledgements, i
         }));
         let topics: Vec<_> =
             topics.iter().map(|(id, all)| AcknowledgeTopic { topic_id: *id, partitions: all.into() }).collect();
-        let group_id = Some(&*group);
-        let member_id = Some(&*member);
-        let topics = (&topics).into();
-        encode_request(
-            header,
-            &ShareAcknowledgeRequest { group_id, member_id, share_session_epoch: epoch, is_renew_ack, topics },
-        )
+
+        let request = ShareAcknowledgeRequest {
+            group_id: Some(&group),
+            member_id: Some(&member),
+            share_session_epoch: epoch,
+            is_renew_ack,
+            topics: (&topics).into(),
+        };
+        encode_request(header, &request)
     })
 }
 
 /// The contents of a ShareFetch or ShareAcknowledge response.
 #[derive(Default)]
-struct Received {
+struct ShareResponse {
     error: ErrorCode,
     acknowledged: BTreeMap<TopicPartition, ErrorCode>,
     acquired: Vec<Acquired>,
@@ -402,22 +462,29 @@ struct Received {
     is_fetch: bool,
 }
 
-fn read(config: &ShareConfig, broker: i32, requested_at: Duration, raw: &Response) -> Result<Received, DecodeError> {
+fn decode_response(
+    config: &ShareConfig,
+    broker: i32,
+    requested_at: Duration,
+    raw: &Response,
+) -> Result<ShareResponse, DecodeError> {
     if raw.api == ApiKey::ShareAcknowledge {
         let response: ShareAcknowledgeResponse<'_> = raw.decode()?;
         let codes = response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(move |it| ((topic.topic_id, it.partition_index), it.error_code))
         });
-        return Ok(Received { error: response.error_code, acknowledged: codes.collect(), ..Received::default() });
+        return Ok(ShareResponse { error: response.error_code, acknowledged: codes.collect(), ..Received::default() });
     }
+
     let response: ShareFetchResponse<'_> = raw.decode()?;
-    let mut received = Received { error: response.error_code, is_fetch: true, ..Received::default() };
+    let mut received = ShareResponse { error: response.error_code, is_fetch: true, ..Received::default() };
     let lock_duration = Duration::from_millis(response.acquisition_lock_timeout_ms.max(0).unsigned_abs().into());
     for topic in response.responses {
         for it in topic.partitions {
             let source = Source { broker, topic_id: topic.topic_id, partition: it.partition_index };
             received.acknowledged.insert((source.topic_id, source.partition), it.acknowledge_error_code);
             received.fetch_errors.push(it.error_code);
+
             let Some(first) = it.acquired_records.first() else { continue };
             let data = fetch::PartitionData {
                 partition_index: source.partition,

@@ -40,11 +40,11 @@ pub fn decode_list_users(response: &Response) -> Result<Result<Vec<UserCredentia
     let response: DescribeUserScramCredentialsResponse<'_> = response.decode()?;
     let mut credentials = Vec::new();
     for result in response.results {
-        credentials.extend(result.credential_infos.iter().filter_map(|info| {
-            let hash = ScramHash::from_code(info.mechanism)?;
+        for info in result.credential_infos {
+            let Some(hash) = ScramHash::from_code(info.mechanism) else { continue };
             let iterations = info.iterations.unsigned_abs();
-            Some(UserCredential { user: result.user.to_owned(), hash, iterations })
-        }));
+            credentials.push(UserCredential { user: result.user.to_owned(), hash, iterations });
+        }
     }
     credentials.sort();
     Ok(ApiError::read(response.error_code, response.error_message).map(|()| credentials))

@@ -53,15 +53,23 @@ impl Fetched {
     /// Builds the result of a fetch at offset `from`. `data` must borrow from `frame`.
     pub fn new(topic: Arc<str>, from: i64, frame: &Bytes, data: &PartitionData<'_>, read_committed: bool) -> Self {
         let records = data.records.and_then(|records| records.as_slice()).unwrap_or(&[]);
+
         // Parse only the batch headers here. Records are decoded on demand.
-        let valid = batches(records).map_while(Result::ok);
-        let (next, leader_epoch) =
-            valid.fold((from, -1), |(next, _), batch| (next.max(batch.next_offset()), batch.partition_leader_epoch()));
-        let end = match (read_committed, data.last_stable_offset) {
-            (true, stable) if stable >= 0 => stable,
-            _ => data.high_watermark,
-        };
-        let aborted = data.aborted_transactions.iter().flat_map(|aborted| aborted.iter());
+        let mut next = from;
+        let mut leader_epoch = -1;
+        for batch in batches(records).map_while(Result::ok) {
+            next = next.max(batch.next_offset());
+            leader_epoch = batch.partition_leader_epoch();
+        }
+
+        let has_stable_end = read_committed && data.last_stable_offset >= 0;
+        let end = if has_stable_end { data.last_stable_offset } else { data.high_watermark };
+
+        let mut aborted = Vec::new();
+        if read_committed && let Some(transactions) = data.aborted_transactions {
+            aborted.extend(transactions.iter().map(|aborted| (aborted.first_offset, aborted.producer_id)));
+        }
+
         Self {
             topic,
             partition: data.partition_index,
@@ -73,10 +81,7 @@ impl Fetched {
             log_start: data.log_start_offset,
             records: frame.slice_ref(records),
             decompressed_bytes_max: DECOMPRESSED_BATCH_BYTES_MAX,
-            aborted: match read_committed {
-                true => aborted.map(|aborted| (aborted.first_offset, aborted.producer_id)).collect(),
-                false => Vec::new(),
-            },
+            aborted,
             check_crcs: true,
             assignment_id: 0,
         }
@@ -96,10 +101,12 @@ impl Fetched {
         &self,
         mut visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, RecordsError> {
+        // In descending order, so that the transaction that starts next is the last element.
         let mut aborted = self.aborted.clone();
         aborted.sort_unstable_by(|a, b| b.cmp(a));
         // Producers that are inside an aborted transaction at the current offset.
         let mut aborting = BTreeSet::new();
+
         let mut offset = self.from;
         for batch in batches(&self.records) {
             let batch = batch.map_err(|error| RecordsError { offset, reason: error.to_string() })?;
@@ -108,14 +115,18 @@ impl Fetched {
             if self.check_crcs && !batch.has_valid_crc() {
                 return Err(fault("CRC mismatch".to_owned()));
             }
-            while aborted.last().is_some_and(|(first, _)| *first <= batch.last_offset()) {
-                aborting.insert(aborted.pop().expect("checked above").1);
+
+            while let Some((_, producer_id)) = aborted.pop_if(|(first, _)| *first <= batch.last_offset()) {
+                aborting.insert(producer_id);
             }
+
+            // The marker of an aborted transaction is read, because it ends the transaction.
             let attributes = batch.attributes();
             let is_aborted = attributes.is_transactional() && aborting.contains(&batch.producer_id());
-            if is_aborted && !attributes.is_control() || batch.last_offset() < self.from {
+            if (is_aborted && !attributes.is_control()) || batch.last_offset() < self.from {
                 continue;
             }
+
             let payload =
                 batch.decompressed_payload(self.decompressed_bytes_max).map_err(|error| fault(error.to_string()))?;
             for record in batch.records(&payload) {

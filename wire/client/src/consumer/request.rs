@@ -12,9 +12,9 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::fetched::Fetched;
-use super::{Assignment, Consumer, Position, ReadError, ReadEvent, Request, State};
+use super::{Assignment, Consumer, FetchState, InFlightRequest, Position, ReadError, ReadEvent};
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{ConnectionError, Response};
+use crate::connection::{ConnectionError, Response, SendError};
 
 /// First Fetch version that identifies topics by id.
 const FETCH_TOPIC_ID_VERSION: i16 = 13;
@@ -28,22 +28,8 @@ impl Consumer {
         for (assignment_id, offset) in self.invalidated(cluster) {
             self.fail(assignment_id, ReadError::OutOfRange(offset));
         }
-        let mut by_leader: BTreeMap<(i32, bool), Vec<u64>> = BTreeMap::new();
-        for (assignment_id, assignment) in &self.assignments {
-            if !assignment.wants_request() || assignment.not_before > now {
-                continue;
-            }
-            match cluster.metadata.leader(&assignment.topic, assignment.partition) {
-                Some((leader, _)) => {
-                    let is_fetch = matches!(assignment.state, State::At(_));
-                    by_leader.entry((leader, is_fetch)).or_default().push(*assignment_id);
-                }
-                None => cluster.metadata.mark_stale(),
-            }
-        }
-        for request in self.requests.values() {
-            by_leader.remove(&(request.broker, request.is_fetch));
-        }
+        let by_leader = self.due_by_leader(now, cluster);
+
         // Bound the memory held by buffered results.
         let is_full =
             self.events.values().map(ReadEvent::bytes).sum::<usize>() >= self.config.bytes_max.max(1) as usize;
@@ -56,28 +42,58 @@ impl Consumer {
                 self.is_dirty = true;
                 continue;
             }
-            let name = |assignment_id: &u64| {
-                (&self.assignments[assignment_id].topic, self.assignments[assignment_id].partition)
-            };
-            partitions.sort_by(|a, b| name(a).cmp(&name(b)));
-            // Rotate for fairness, since the first partitions may fill the response.
-            let first = (self.next_serial as usize).wrapping_mul(ROTATION_STEP) % partitions.len();
-            partitions.rotate_left(first);
-            // Partitions of one topic stay together.
-            let topic = &self.assignments[&partitions[0]].topic;
-            partitions.sort_by_key(|assignment_id| self.assignments[assignment_id].topic != *topic);
-            match is_fetch {
-                true => self.fetch(now, cluster, broker, partitions),
-                false => self.list_offsets(now, cluster, broker, partitions),
+
+            self.order_for_request(&mut partitions);
+            if is_fetch {
+                self.fetch(now, cluster, broker, partitions);
+            } else {
+                self.list_offsets(now, cluster, broker, partitions);
             }
         }
+    }
+
+    /// Returns the assignments that can be requested now, by leader and by whether the request is a Fetch.
+    fn due_by_leader(&self, now: Duration, cluster: &mut Cluster) -> BTreeMap<(i32, bool), Vec<u64>> {
+        let mut by_leader: BTreeMap<(i32, bool), Vec<u64>> = BTreeMap::new();
+        for (assignment_id, assignment) in &self.assignments {
+            if !assignment.wants_request() || assignment.not_before > now {
+                continue;
+            }
+            match cluster.metadata.leader(&assignment.topic, assignment.partition) {
+                Some((leader, _)) => {
+                    let is_fetch = matches!(assignment.state, FetchState::At(_));
+                    by_leader.entry((leader, is_fetch)).or_default().push(*assignment_id);
+                }
+                None => cluster.metadata.mark_stale(),
+            }
+        }
+
+        for request in self.requests.values() {
+            by_leader.remove(&(request.broker, request.is_fetch));
+        }
+        by_leader
+    }
+
+    /// Sorts the assignments of one request, of which there must be at least one.
+    fn order_for_request(&self, partitions: &mut [u64]) {
+        let name =
+            |assignment_id: &u64| (&self.assignments[assignment_id].topic, self.assignments[assignment_id].partition);
+        partitions.sort_by(|a, b| name(a).cmp(&name(b)));
+
+        // Rotate for fairness, since the first partitions may fill the response.
+        let first = (self.next_serial as usize).wrapping_mul(ROTATION_STEP) % partitions.len();
+        partitions.rotate_left(first);
+
+        // The rotation may have split the first topic. Partitions of one topic must be adjacent.
+        let topic = &self.assignments[&partitions[0]].topic;
+        partitions.sort_by_key(|assignment_id| self.assignments[assignment_id].topic != *topic);
     }
 
     /// Returns the assignments, with their offsets, whose topic was recreated after the position was resolved.
     fn invalidated(&mut self, cluster: &Cluster) -> Vec<(u64, i64)> {
         let mut invalidated = Vec::new();
         for (assignment_id, assignment) in &mut self.assignments {
-            let State::At(offset) = assignment.state else { continue };
+            let FetchState::At(offset) = assignment.state else { continue };
             if assignment.is_topic_recreated(cluster) && offset > 0 {
                 // The new topic may not have this partition, or no leader for it yet.
                 if cluster.metadata.leader(&assignment.topic, assignment.partition).is_some() {
@@ -105,40 +121,36 @@ impl Consumer {
     }
 
     fn list_offsets(&mut self, now: Duration, cluster: &mut Cluster, broker: i32, partitions: Vec<u64>) {
-        let leader_epoch = |assignment: &Assignment| {
-            cluster.metadata.leader(&assignment.topic, assignment.partition).map_or(-1, |(_, epoch)| epoch)
-        };
         let topics = self.by_topic(&partitions, |assignment| ListOffsetsPartition {
             partition_index: assignment.partition,
-            current_leader_epoch: leader_epoch(assignment),
+            current_leader_epoch: assignment.leader_epoch(cluster),
             timestamp: match assignment.state {
-                State::Unresolved(position) => position.timestamp(),
+                FetchState::Unresolved(position) => position.timestamp(),
                 _ => panic!("only unresolved positions are looked up"),
             },
         });
         let topics: Vec<_> =
             topics.iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions: partitions.into() }).collect();
+
         let request = ListOffsetsRequest {
             replica_id: -1,
             isolation_level: i8::from(self.config.read_committed),
             topics: (&topics).into(),
             timeout_ms: 0,
         };
+
         let deadline = Some(cluster.request_deadline(now));
         let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, i16::MAX, deadline, Tag::Offsets(self.next_serial));
-        self.sent(broker, false, partitions, sent.map(|_| ()));
+        self.record_sent(broker, false, partitions, sent);
     }
 
     fn fetch(&mut self, now: Duration, cluster: &mut Cluster, broker: i32, partitions: Vec<u64>) {
-        let leader_epoch = |assignment: &Assignment| {
-            cluster.metadata.leader(&assignment.topic, assignment.partition).map_or(-1, |(_, epoch)| epoch)
-        };
         let topics = self.by_topic(&partitions, |assignment| FetchPartition {
             partition: assignment.partition,
-            current_leader_epoch: leader_epoch(assignment),
+            current_leader_epoch: assignment.leader_epoch(cluster),
             fetch_offset: match assignment.state {
-                State::At(offset) => offset,
+                FetchState::At(offset) => offset,
                 _ => panic!("only resolved positions are fetched"),
             },
             partition_max_bytes: self.config.partition_bytes_max,
@@ -149,6 +161,7 @@ impl Consumer {
             .iter()
             .map(|(topic, partitions)| FetchTopic { topic, topic_id: id(topic), partitions: partitions.into() })
             .collect();
+
         let request = FetchRequest {
             max_wait_ms: i32::try_from(self.config.wait_max.as_millis()).unwrap_or(i32::MAX),
             min_bytes: self.config.bytes_min,
@@ -157,34 +170,33 @@ impl Consumer {
             topics: (&topics).into(),
             ..Default::default()
         };
+
         let version_max =
             if topics.iter().all(|topic| !topic.topic_id.is_zero()) { i16::MAX } else { FETCH_TOPIC_ID_VERSION - 1 };
         let deadline = Some(cluster.request_deadline(now) + self.config.wait_max);
         let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, version_max, deadline, Tag::Fetch(self.next_serial));
-        self.sent(broker, true, partitions, sent.map(|_| ()));
+        self.record_sent(broker, true, partitions, sent);
     }
 
-    fn sent(
-        &mut self,
-        broker: i32,
-        is_fetch: bool,
-        partitions: Vec<u64>,
-        result: Result<(), crate::connection::SendError>,
-    ) {
+    /// Records a request as in flight, or fails its partitions if it could not be sent.
+    fn record_sent(&mut self, broker: i32, is_fetch: bool, partitions: Vec<u64>, result: Result<i16, SendError>) {
         if let Err(error) = result {
-            partitions.into_iter().for_each(|assignment_id| self.fail(assignment_id, ReadError::Unsendable(error)));
+            for assignment_id in partitions {
+                self.fail(assignment_id, ReadError::Unsendable(error));
+            }
             return;
         }
+
         for assignment_id in &partitions {
             let Some(Assignment { state, .. }) = self.assignments.get_mut(assignment_id) else { continue };
             *state = match *state {
-                State::Unresolved(position) => State::Resolving(position),
-                State::At(offset) => State::Fetching(offset),
+                FetchState::Unresolved(position) => FetchState::Resolving(position),
+                FetchState::At(offset) => FetchState::Fetching(offset),
                 other => other,
             };
         }
-        self.requests.insert(self.next_serial, Request { broker, is_fetch, partitions });
+        self.requests.insert(self.next_serial, InFlightRequest { broker, is_fetch, partitions });
         self.next_serial += 1;
     }
 
@@ -197,6 +209,7 @@ impl Consumer {
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
+
         let response =
             result.as_ref().ok().and_then(|raw_response| raw_response.decode::<ListOffsetsResponse<'_>>().ok());
         let mut responses: BTreeMap<&str, BTreeMap<i32, _>> = BTreeMap::new();
@@ -206,20 +219,22 @@ impl Consumer {
                 .or_default()
                 .extend(topic.partitions.iter().map(|entry| (entry.partition_index, entry)));
         }
+
         for assignment_id in request.partitions {
             let Some(assignment) = self.assignments.get_mut(&assignment_id) else { continue };
-            let State::Resolving(position) = assignment.state else { continue };
+            let FetchState::Resolving(position) = assignment.state else { continue };
             let response =
                 responses.get(&*assignment.topic).and_then(|by_partition| by_partition.get(&assignment.partition));
             match response {
                 Some(response) if response.error_code.is_none() && response.offset >= 0 => {
-                    assignment.state = State::At(response.offset);
+                    assignment.state = FetchState::At(response.offset);
                     assignment.not_before = Duration::ZERO;
                     assignment.topic_id = cluster.metadata.topic_id(&assignment.topic).unwrap_or(TopicId::ZERO);
                     assignment.last_failure = None;
                 }
+                // No record is at or after the timestamp.
                 Some(response) if response.error_code.is_none() && matches!(position, Position::Timestamp(_)) => {
-                    assignment.state = State::Unresolved(Position::End);
+                    assignment.state = FetchState::Unresolved(Position::End);
                 }
                 Some(response) if !response.error_code.is_none() && !response.error_code.is_retriable() => {
                     self.fail(assignment_id, ReadError::Rejected(response.error_code));
@@ -241,6 +256,7 @@ impl Consumer {
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
+
         let frame = result.as_ref().ok().map(|response| &response.frame);
         let response = result.as_ref().ok().and_then(|raw_response| raw_response.decode::<FetchResponse<'_>>().ok());
         let error = response.as_ref().map(|response| response.error_code).filter(|error| !error.is_none());
@@ -248,6 +264,7 @@ impl Consumer {
         for node in response.iter().flat_map(|response| response.node_endpoints) {
             cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
         }
+
         // A response has either topic names or ids, in any order.
         let mut responses = Vec::with_capacity(request.partitions.len());
         for topic in response.iter().flat_map(|response| response.responses) {
@@ -255,13 +272,16 @@ impl Consumer {
             responses.extend(topic.partitions.iter().map(|data| (key(&data), data)));
         }
         responses.sort_unstable_by_key(|(key, _)| *key);
+
         for assignment_id in request.partitions {
             let Some(assignment) = self.assignments.get_mut(&assignment_id) else { continue };
-            let State::Fetching(offset) = assignment.state else { continue };
+            let FetchState::Fetching(offset) = assignment.state else { continue };
             let find =
                 |id, name| responses.binary_search_by(|(key, _)| key.cmp(&(assignment.partition, id, name))).ok();
             let by_id = cluster.metadata.topic_id(&assignment.topic).and_then(|id| find(id, ""));
-            match by_id.or_else(|| find(TopicId::ZERO, &assignment.topic)).map(|at| &responses[at].1) {
+            let found = by_id.or_else(|| find(TopicId::ZERO, &assignment.topic));
+
+            match found.map(|at| &responses[at].1) {
                 Some(data) if data.error_code.is_none() => {
                     self.buffer_records(assignment_id, offset, frame.expect("a response was decoded"), data);
                 }
@@ -274,11 +294,11 @@ impl Consumer {
                 data => {
                     cluster.metadata.mark_stale();
                     assignment.back_off(now, failure(result, data.map(|data| data.error_code).or(error)));
-                    let topic = &assignment.topic;
-                    let partition = assignment.partition;
-                    let hint = data.map(|data| (data.current_leader.leader_id, data.current_leader.leader_epoch));
-                    if hint
-                        .is_some_and(|hint| cluster.metadata.apply_leader_hint(topic, partition, hint, request.broker))
+
+                    // A response that names a newer leader allows a retry without the backoff (KIP-951).
+                    let Some(data) = data else { continue };
+                    let hint = (data.current_leader.leader_id, data.current_leader.leader_epoch);
+                    if cluster.metadata.apply_leader_hint(&assignment.topic, assignment.partition, hint, request.broker)
                     {
                         assignment.not_before = now;
                         cluster.changes += 1;
@@ -293,7 +313,8 @@ impl Consumer {
         let mut fetched = Fetched::new(assignment.topic.clone(), offset, frame, data, self.config.read_committed);
         fetched.check_crcs = self.config.check_crcs;
         fetched.assignment_id = assignment_id;
-        assignment.state = State::Buffered(offset, fetched.next);
+
+        assignment.state = FetchState::Buffered { from: offset, next: fetched.next };
         assignment.last_failure = None;
         self.emit(assignment_id, ReadEvent::Fetched(fetched));
     }

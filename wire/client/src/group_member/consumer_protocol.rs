@@ -233,8 +233,9 @@ impl ConsumerProtocol {
         let kind = if is_leaving { RequestKind::PhaseChange } else { RequestKind::Heartbeat };
         let options = RequestOptions::new(kind, now, cluster);
         if let GroupProtocol::Streams { process_id, .. } = &membership.config.protocol {
+            let active = &offsets.partitions().cloned().collect();
             let standby = &self.standby_tasks;
-            let heartbeat = StreamsHeartbeat { membership, offsets, standby, process_id, epoch, reports_owned };
+            let heartbeat = StreamsHeartbeat { membership, active, standby, process_id, epoch, reports_owned };
             coordinator
                 .send_with(now, cluster, options, ApiKey::StreamsGroupHeartbeat, |header| heartbeat.encode(header))
         } else {

@@ -18,10 +18,7 @@ use super::{GroupError, GroupEvent};
 use crate::cluster::Cluster;
 use crate::connection::Response;
 use crate::consumer::{Consumer, Position};
-use crate::groups::{self, TopicPartitions, TopicRef};
-
-/// Last OffsetCommit and OffsetFetch version that identifies topics by name.
-const TOPIC_NAME_VERSION_MAX: i16 = 9;
+use crate::groups::{self, TOPIC_NAME_VERSION_MAX, TopicPartitions, TopicRef};
 
 /// A topic name and a partition index.
 type PartitionKey = (Arc<str>, i32);

@@ -16,7 +16,6 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 
 use super::membership::{Membership, millis};
-use super::offsets::OwnedOffsets;
 use super::subscription::{Partitions, by_topic};
 
 /// Converts tasks to the partitions that they read. `inputs` returns the source topics of a subtopology.
@@ -48,8 +47,8 @@ impl TaskAssignment {
 /// The contents of a StreamsGroupHeartbeat request.
 pub(super) struct StreamsHeartbeat<'a> {
     pub(super) membership: &'a Membership,
-    /// The owned partitions, which are the active tasks.
-    pub(super) offsets: &'a OwnedOffsets,
+    /// The owned partitions.
+    pub(super) active: &'a Partitions,
     pub(super) standby: &'a Partitions,
     pub(super) process_id: &'a str,
     pub(super) epoch: i32,
@@ -78,7 +77,7 @@ impl StreamsHeartbeat<'_> {
             });
         }
 
-        let active_by_topic = by_topic(self.offsets.partitions());
+        let active_by_topic = by_topic(self.active);
         let standby_by_topic = by_topic(self.standby);
         let active = task_ids(&active_by_topic);
         let standby = task_ids(&standby_by_topic);

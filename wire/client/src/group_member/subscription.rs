@@ -36,11 +36,15 @@ impl Subscription {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = VERSION.to_be_bytes().to_vec();
         put_count(&mut bytes, self.topics.len());
-        self.topics.iter().for_each(|topic| put_string(&mut bytes, topic));
+        for topic in &self.topics {
+            put_string(&mut bytes, topic);
+        }
+
         // Older Java and librdkafka assignors read the generation from the user data.
         let user_data = self.generation.unwrap_or(-1).to_be_bytes();
         put_count(&mut bytes, user_data.len());
         bytes.extend(user_data);
+
         put_partitions(&mut bytes, &self.owned);
         bytes.extend(self.generation.unwrap_or(-1).to_be_bytes());
         // No rack.
@@ -56,10 +60,11 @@ impl Subscription {
         let topics = (0..count).map(|_| string(&mut decoder)).collect::<Result<_, _>>()?;
         let user_data = decoder.byte_string(false)?.unwrap_or(&[]);
         let owned = if version >= OWNED_PARTITIONS_VERSION { partitions(&mut decoder)? } else { Partitions::new() };
-        let generation = match version >= GENERATION_VERSION {
-            true => decoder.int32()?,
+        let generation = if version >= GENERATION_VERSION {
+            decoder.int32()?
+        } else {
             // Both Java and librdkafka put it at the end of the user data.
-            false => user_data.last_chunk().map_or(-1, |bytes| i32::from_be_bytes(*bytes)),
+            user_data.last_chunk().map_or(-1, |bytes| i32::from_be_bytes(*bytes))
         };
         Ok(Self { topics, owned, generation: (generation >= 0).then_some(generation) })
     }
@@ -135,7 +140,9 @@ fn put_partitions(bytes: &mut Vec<u8>, partitions: &Partitions) {
     for (topic, partitions) in topics {
         put_string(bytes, topic);
         put_count(bytes, partitions.len());
-        partitions.iter().for_each(|partition| bytes.extend(partition.to_be_bytes()));
+        for partition in partitions {
+            bytes.extend(partition.to_be_bytes());
+        }
     }
 }
 

@@ -32,6 +32,20 @@ enum Content {
     Built(Bytes),
 }
 
+impl Content {
+    fn open(config: &ProducerConfig) -> Self {
+        Self::Open(Box::new(BatchBuilder::new().compression(config.compression, config.compression_level)))
+    }
+}
+
+/// The header fields by which a broker recognizes a duplicate batch.
+#[derive(Clone, Copy, Debug)]
+struct Sequencing {
+    producer_id: i64,
+    epoch: i16,
+    base_sequence: i32,
+}
+
 /// A record batch and its retry state.
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -49,8 +63,8 @@ pub(super) struct Batch {
     /// Whether the connection failed during the last attempt.
     pub(super) was_disconnected: bool,
     pub(super) attempts: u32,
-    /// Producer id and base sequence, once assigned.
-    sequencing: Option<(i64, i32)>,
+    /// Assigned when an idempotent producer first sends the batch.
+    sequencing: Option<Sequencing>,
     content: Content,
 }
 
@@ -79,6 +93,7 @@ impl Batch {
         if first_count == 0 {
             return None;
         }
+
         let (batch, _) = RecordBatch::split_from(bytes).expect("a locally built batch is valid");
         let payload = batch.decompressed_payload(usize::MAX).expect("a locally built batch is valid");
         let empty = |sequencing, tokens: &[u64]| Self {
@@ -86,14 +101,17 @@ impl Batch {
             tokens: tokens.to_vec(),
             last_failure: None,
             sequencing,
-            content: Content::Open(Box::new(
-                BatchBuilder::new().compression(config.compression, config.compression_level),
-            )),
+            content: Content::open(config),
             ..*self
         };
+
         let (first_tokens, second_tokens) = self.tokens.split_at(first_count);
-        let advanced = |(id, sequence)| (id, advance_sequence(sequence, first_count as i32));
+        let advanced = |first: Sequencing| Sequencing {
+            base_sequence: advance_sequence(first.base_sequence, first_count as i32),
+            ..first
+        };
         let mut split = [empty(self.sequencing, first_tokens), empty(self.sequencing.map(advanced), second_tokens)];
+
         for (index, record) in batch.records(&payload).enumerate() {
             let record = record.expect("a locally built batch is valid");
             let headers: Vec<_> = record.headers.collect();
@@ -106,6 +124,22 @@ impl Batch {
             }
         }
         Some(split.into())
+    }
+
+    /// Encodes the batch for sending. An encoded batch changes only if its producer id has.
+    fn build(&mut self, sequencing: Option<Sequencing>) {
+        let previous_id = self.sequencing.map(|previous| previous.producer_id);
+        let content = std::mem::replace(&mut self.content, Content::Built(Bytes::new()));
+        let bytes = match (content, sequencing) {
+            (Content::Open(builder), Some(new)) => {
+                builder.producer(new.producer_id, new.epoch, new.base_sequence).build().into()
+            }
+            (Content::Open(builder), None) => builder.build().into(),
+            (Content::Built(bytes), Some(new)) if previous_id != Some(new.producer_id) => renumbered(&bytes, new),
+            (Content::Built(bytes), _) => bytes,
+        };
+        self.content = Content::Built(bytes);
+        self.sequencing = sequencing;
     }
 
     fn record_count(&self) -> i32 {
@@ -125,6 +159,7 @@ pub(super) struct PartitionQueue {
     pub(super) in_flight: usize,
     /// The broker that the last batch was sent to.
     pub(super) sent_to: i32,
+    /// Whether the queue is in one of the producer's lists of sendable queues.
     pub(super) is_queued: bool,
     pub(super) is_backing_off: bool,
     next_sequence: i32,
@@ -132,6 +167,7 @@ pub(super) struct PartitionQueue {
     has_ack: bool,
     /// Time of the last acknowledgement.
     acked_at: Duration,
+    /// The highest serial of an acknowledged batch.
     newest_acked: u64,
     /// Whether the last batch failed with a retriable error.
     pub(super) is_rejected: bool,
@@ -205,10 +241,9 @@ impl PartitionQueue {
             was_disconnected: false,
             attempts: 0,
             sequencing: None,
-            content: Content::Open(Box::new(
-                BatchBuilder::new().compression(config.compression, config.compression_level),
-            )),
+            content: Content::open(config),
         });
+
         match &mut batch.content {
             Content::Open(builder) => builder.append(record),
             Content::Built(_) => panic!("an open batch is not built"),
@@ -232,7 +267,8 @@ impl PartitionQueue {
     pub(super) fn can_send(&self, config: &ProducerConfig) -> bool {
         let Some(next) = self.waiting.front() else { return false };
         let no_pipelining = next.attempts > 0 || !self.has_ack;
-        !self.is_backing_off && self.in_flight < if no_pipelining { 1 } else { config.requests_in_flight }
+        let in_flight_max = if no_pipelining { 1 } else { config.requests_in_flight };
+        !self.is_backing_off && self.in_flight < in_flight_max
     }
 
     pub(super) fn record_ack(&mut self, now: Duration, serial: u64) {
@@ -250,44 +286,45 @@ impl PartitionQueue {
     /// Returns the time of the last acknowledgement for this partition or its leader. Unsent batches time out relative
     /// to it, so a slow link or a quota does not expire them.
     pub(super) fn last_progress(&self, cluster: &Cluster, by_broker: &BTreeMap<i32, Duration>) -> Duration {
+        // The progress of other partitions says nothing about one whose batches the leader rejects.
+        if self.is_rejected {
+            return self.acked_at;
+        }
+
         let leader = cluster.metadata.leader(&self.topic, self.partition);
-        let leader_acked_at =
-            leader.filter(|_| !self.is_rejected).and_then(|(leader, _)| by_broker.get(&leader).copied());
+        let leader_acked_at = leader.and_then(|(leader, _)| by_broker.get(&leader).copied());
         self.acked_at.max(leader_acked_at.unwrap_or_default())
     }
 
     /// Dequeues the next batch, assigns its sequence, encodes it and counts it as in flight.
-    pub(super) fn take_next(&mut self, identity: ProducerIdState, progress: Duration) -> Option<Batch> {
+    pub(super) fn take_next(&mut self, producer_id: ProducerIdState, progress: Duration) -> Option<Batch> {
         let mut batch = self.waiting.pop_front()?;
         batch.opened_at = batch.timeout_start(progress);
-        let identity = match identity {
-            ProducerIdState::Known { id, epoch } => Some((id, epoch)),
-            _ => None,
+
+        let sequencing = match producer_id {
+            ProducerIdState::Known { id, epoch } => {
+                Some(Sequencing { producer_id: id, epoch, base_sequence: self.assign_sequence(&batch, id) })
+            }
+            ProducerIdState::Disabled | ProducerIdState::Missing { .. } | ProducerIdState::Requested => None,
         };
-        let sequencing = identity.map(|(id, epoch)| match batch.sequencing {
-            Some((previous_id, sequence)) if previous_id == id => (id, epoch, sequence),
-            _ => {
-                let sequence = self.next_sequence;
-                self.next_sequence = advance_sequence(sequence, batch.record_count());
-                (id, epoch, sequence)
-            }
-        });
-        let old = std::mem::replace(&mut batch.content, Content::Built(Bytes::new()));
-        let bytes = match (old, sequencing) {
-            (Content::Open(builder), Some((id, epoch, sequence))) => {
-                builder.producer(id, epoch, sequence).build().into()
-            }
-            (Content::Open(builder), None) => builder.build().into(),
-            (Content::Built(bytes), Some((id, epoch, sequence))) if batch.sequencing != Some((id, sequence)) => {
-                renumbered(&bytes, id, epoch, sequence)
-            }
-            (Content::Built(bytes), _) => bytes,
-        };
-        batch.content = Content::Built(bytes);
-        batch.sequencing = sequencing.map(|(id, _, sequence)| (id, sequence));
+        batch.build(sequencing);
+
         batch.attempts += 1;
         self.in_flight += 1;
         Some(batch)
+    }
+
+    /// Returns the base sequence of `batch`. A retry keeps its own, so that the broker can recognize a duplicate.
+    fn assign_sequence(&mut self, batch: &Batch, producer_id: i64) -> i32 {
+        if let Some(previous) = batch.sequencing
+            && previous.producer_id == producer_id
+        {
+            return previous.base_sequence;
+        }
+
+        let base_sequence = self.next_sequence;
+        self.next_sequence = advance_sequence(base_sequence, batch.record_count());
+        base_sequence
     }
 
     /// Reverses [`Self::take_next`]. The batch keeps its sequence.
@@ -316,11 +353,13 @@ impl PartitionQueue {
 }
 
 /// Copies a batch with a new producer id, epoch and base sequence, and updates its CRC.
-fn renumbered(batch: &[u8], id: i64, epoch: i16, sequence: i32) -> Bytes {
+fn renumbered(batch: &[u8], sequencing: Sequencing) -> Bytes {
+    let Sequencing { producer_id, epoch, base_sequence } = sequencing;
     let mut bytes = batch.to_vec();
-    bytes[PRODUCER_ID_AT..PRODUCER_EPOCH_AT].copy_from_slice(&id.to_be_bytes());
+    bytes[PRODUCER_ID_AT..PRODUCER_EPOCH_AT].copy_from_slice(&producer_id.to_be_bytes());
     bytes[PRODUCER_EPOCH_AT..BASE_SEQUENCE_AT].copy_from_slice(&epoch.to_be_bytes());
-    bytes[BASE_SEQUENCE_AT..BASE_SEQUENCE_AT + 4].copy_from_slice(&sequence.to_be_bytes());
+    bytes[BASE_SEQUENCE_AT..BASE_SEQUENCE_AT + 4].copy_from_slice(&base_sequence.to_be_bytes());
+
     let crc = RecordBatch::split_from(&bytes).expect("a locally built batch is valid").0.computed_crc();
     bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
     bytes.into()

@@ -9,13 +9,27 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::partition_queue::Batch;
-use super::{Acks, DeliveryError, Producer, ProducerIdState, Request};
+use super::{Acks, DeliveryError, InFlightProduce, Producer, ProducerIdState};
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{ConnectionError, Response};
 use crate::limits::{RETRY_BACKOFF, SPLIT_BATCH_BYTES_MIN};
 
 /// First Produce version that identifies topics by id.
 const PRODUCE_TOPIC_ID_VERSION: i16 = 13;
+
+/// The batches of one topic in a request.
+struct TopicBatches<'a> {
+    name: &'a str,
+    id: TopicId,
+    partitions: Vec<PartitionProduceData<'a>>,
+}
+
+/// One partition's entry in a response, which has either the name or the id of the topic.
+struct PartitionEntry<'a> {
+    topic: &'a str,
+    topic_id: TopicId,
+    response: PartitionProduceResponse<'a>,
+}
 
 impl Producer {
     /// Sends ready batches to a broker, up to the in-flight limit.
@@ -42,28 +56,32 @@ impl Producer {
             let index = *queue.front().expect("the loop is bounded by the queue length");
             // A broker recognizes only a producer's last five batches as duplicates, so later batches must not run
             // ahead of one that the previous leader still holds.
-            let is_split = self.queues[index].in_flight > 0 && self.queues[index].sent_to != broker;
-            if !self.queues[index].can_send(&self.config) || is_split && self.config.idempotent {
+            let has_moved = self.queues[index].in_flight > 0 && self.queues[index].sent_to != broker;
+            if !self.queues[index].can_send(&self.config) || (has_moved && self.config.idempotent) {
                 // It becomes ready again with its next batch or response, or when its back-off ends.
                 queue.pop_front();
                 self.queues[index].is_queued = false;
                 continue;
             }
+
             let progress = self.queues[index].last_progress(cluster, &self.acked_at);
             let batch = self.queues[index].take_next(self.producer_id, progress).expect("a sendable queue has a batch");
             if bytes > 0 && bytes + batch.bytes().len() > self.config.request_bytes_max {
                 self.queues[index].undo_take(batch);
                 break;
             }
+
             queue.pop_front();
             self.queues[index].is_queued = false;
             self.queues[index].sent_to = broker;
             bytes += batch.bytes().len();
             taken.push((index, batch));
         }
+
         for (index, _) in &taken {
             self.enqueue(cluster, *index);
         }
+
         // Group by topic.
         taken.sort_by(|(a, _), (b, _)| {
             let key = |index: usize| (&self.queues[index].topic, self.queues[index].partition);
@@ -73,19 +91,24 @@ impl Producer {
     }
 
     fn send_batches(&mut self, now: Duration, cluster: &mut Cluster, broker: i32, batches: Vec<(usize, Batch)>) {
-        let mut topics: Vec<(&str, TopicId, Vec<PartitionProduceData<'_>>)> = Vec::new();
+        let mut topics: Vec<TopicBatches<'_>> = Vec::new();
         for (index, batch) in &batches {
             let queue = &self.queues[*index];
-            if topics.last().is_none_or(|(name, ..)| *name != &*queue.topic) {
+            if topics.last().is_none_or(|topic| topic.name != &*queue.topic) {
                 let id = cluster.metadata.topic_id(&queue.topic).unwrap_or(TopicId::ZERO);
-                topics.push((&queue.topic, id, Vec::new()));
+                topics.push(TopicBatches { name: &queue.topic, id, partitions: Vec::new() });
             }
             let data = PartitionProduceData { index: queue.partition, records: Some(batch.bytes()) };
-            topics.last_mut().expect("just pushed").2.push(data);
+            topics.last_mut().expect("just pushed").partitions.push(data);
         }
+
         let topic_data: Vec<_> = topics
             .iter()
-            .map(|(name, topic_id, data)| TopicProduceData { name, topic_id: *topic_id, partition_data: data.into() })
+            .map(|topic| TopicProduceData {
+                name: topic.name,
+                topic_id: topic.id,
+                partition_data: (&topic.partitions).into(),
+            })
             .collect();
         let request = ProduceRequest {
             transactional_id: None,
@@ -94,25 +117,30 @@ impl Producer {
             topic_data: (&topic_data).into(),
         };
         let version_max =
-            if topics.iter().all(|(_, id, _)| !id.is_zero()) { i16::MAX } else { PRODUCE_TOPIC_ID_VERSION - 1 };
+            if topics.iter().all(|topic| !topic.id.is_zero()) { i16::MAX } else { PRODUCE_TOPIC_ID_VERSION - 1 };
+
         let expects_response = self.config.acks != Acks::None;
         let deadline = cluster.request_deadline(now);
         let serial = self.next_serial;
-        let tag = Tag::Produce(self.next_serial);
+        let tag = Tag::Produce(serial);
         let connection = cluster.broker(now, broker).expect("checked by the caller");
-        let sent = match expects_response || !self.tracks_writes {
-            true => connection.send(&request, version_max, expects_response.then_some(deadline), tag),
-            false => connection.send_one_way(&request, version_max, deadline, tag),
+        let sent = if expects_response {
+            connection.send(&request, version_max, Some(deadline), tag)
+        } else if self.tracks_writes {
+            connection.send_one_way(&request, version_max, deadline, tag)
+        } else {
+            connection.send(&request, version_max, None, tag)
         };
         self.next_serial += 1;
+
         match sent {
             Ok(_) if expects_response || self.tracks_writes => {
                 *self.in_flight.entry(broker).or_default() += 1;
-                self.requests.insert(serial, Request { broker, batches });
+                self.requests.insert(serial, InFlightProduce { broker, batches });
             }
-            result => {
-                self.complete_batches(now, cluster, batches, &result.map(|_| -1).map_err(DeliveryError::Unsendable))
-            }
+            // With acks=0 and no reports of socket writes, queued bytes count as delivered.
+            Ok(_) => self.complete_batches(now, cluster, batches, &Ok(-1)),
+            Err(error) => self.complete_batches(now, cluster, batches, &Err(DeliveryError::Unsendable(error))),
         }
     }
 
@@ -154,6 +182,7 @@ impl Producer {
         for (index, _) in &request.batches {
             self.queues[*index].in_flight -= 1;
         }
+
         let response = match result {
             Ok(raw_response) => raw_response.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -161,10 +190,15 @@ impl Producer {
         for node in response.iter().flat_map(|response| response.node_endpoints) {
             cluster.metadata.apply_endpoint_hint(node.node_id, node.host, node.port);
         }
+
         // Brokers normally respond in request order. Search only if they do not.
         let all = || {
             response.iter().flat_map(|response| response.responses.iter()).flat_map(|topic| {
-                topic.partition_responses.iter().map(move |partition| (topic.name, topic.topic_id, partition))
+                topic.partition_responses.iter().map(move |response| PartitionEntry {
+                    topic: topic.name,
+                    topic_id: topic.topic_id,
+                    response,
+                })
             })
         };
         let mut responses = all();
@@ -172,38 +206,53 @@ impl Producer {
         for (index, mut batch) in request.batches {
             let queue = &self.queues[index];
             let id = cluster.metadata.topic_id(&queue.topic);
-            let is_match = |(name, topic_id, partition): &(&str, TopicId, PartitionProduceResponse<'_>)| {
-                partition.index == queue.partition && (**name == *queue.topic || Some(*topic_id) == id)
+            let is_match = |entry: &PartitionEntry<'_>| {
+                entry.response.index == queue.partition && (*entry.topic == *queue.topic || Some(entry.topic_id) == id)
             };
             let found = responses.next().filter(&is_match).or_else(|| all().find(&is_match));
-            match (&response, found) {
-                (Ok(_), Some((.., partition))) => {
-                    if partition.error_code.is_none() {
-                        self.acked_at.insert(request.broker, now);
-                    }
-                    batch.may_be_written |= !is_definitely_unwritten(partition.error_code);
-                    batch.was_disconnected = false;
-                    self.handle_partition_response(now, cluster, request.broker, index, batch, &partition);
+
+            if let Some(PartitionEntry { response: partition, .. }) = found {
+                if partition.error_code.is_none() {
+                    self.acked_at.insert(request.broker, now);
                 }
-                (unknown, _) => {
-                    let reason = unknown.as_ref().err().cloned();
-                    let reason = reason.unwrap_or_else(|| "partition missing from the response".to_owned());
-                    batch.may_be_written = true;
-                    let size = batch.bytes().len();
-                    // Brokers close the connection on oversized requests, so further retries are futile.
-                    let is_disconnected = matches!(result, Err(ConnectionError::Broken(_)));
-                    let was_disconnected = std::mem::replace(&mut batch.was_disconnected, is_disconnected);
-                    if is_disconnected && was_disconnected && size > self.config.request_bytes_max {
-                        self.fail_batch(now, index, batch, DeliveryError::TooLarge(size, reason));
-                    } else {
-                        self.retry(now, index, batch, reason);
-                    }
-                }
+                batch.may_be_written |= !is_definitely_unwritten(partition.error_code);
+                batch.was_disconnected = false;
+                self.handle_partition_response(now, cluster, request.broker, index, batch, &partition);
+            } else {
+                let reason = match &response {
+                    Ok(_) => "partition missing from the response".to_owned(),
+                    Err(error) => error.clone(),
+                };
+                let is_disconnected = matches!(result, Err(ConnectionError::Broken(_)));
+                self.handle_unknown_outcome(now, index, batch, reason, is_disconnected);
             }
             queues.push(index);
         }
+
         for index in queues {
             self.enqueue(cluster, index);
+        }
+    }
+
+    /// Retries or fails a batch for which there is no response.
+    fn handle_unknown_outcome(
+        &mut self,
+        now: Duration,
+        index: usize,
+        mut batch: Batch,
+        reason: String,
+        is_disconnected: bool,
+    ) {
+        batch.may_be_written = true;
+        let is_second_disconnect = is_disconnected && batch.was_disconnected;
+        batch.was_disconnected = is_disconnected;
+
+        // Brokers close the connection on oversized requests, so further retries are futile.
+        let size = batch.bytes().len();
+        if is_second_disconnect && size > self.config.request_bytes_max {
+            self.fail_batch(now, index, batch, DeliveryError::TooLarge(size, reason));
+        } else {
+            self.retry(now, index, batch, reason);
         }
     }
 
@@ -251,6 +300,8 @@ impl Producer {
                 let queue = &mut self.queues[index];
                 queue.is_rejected = true;
                 cluster.metadata.mark_stale();
+
+                // A response that names a newer leader allows a retry without the backoff (KIP-951).
                 let hint = (response.current_leader.leader_id, response.current_leader.leader_epoch);
                 if cluster.metadata.apply_leader_hint(&queue.topic, queue.partition, hint, broker) {
                     cluster.changes += 1;
@@ -277,11 +328,13 @@ impl Producer {
         self.retry(now, index, first, ErrorCode::MESSAGE_TOO_LARGE.to_string());
     }
 
+    /// Requeues a batch and starts the backoff of its queue, or fails it if its delivery timeout has expired.
     fn retry(&mut self, now: Duration, index: usize, mut batch: Batch, reason: String) {
         if batch.timeout_start(Duration::ZERO) + self.config.delivery_timeout <= now {
             self.fail_batch(now, index, batch, DeliveryError::TimedOut(Some(reason)));
             return;
         }
+
         batch.last_failure = Some(reason);
         let queue = &mut self.queues[index];
         queue.requeue(batch);

@@ -1,5 +1,7 @@
 //! The client side of PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
 
+mod oauth;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash, escape, printable};
 use corelog_wire::sasl::{Mechanism, SecretBytes, derive, jaas};
 
-use super::{Properties, SecurityError, oauth};
+use super::{Properties, SecurityError};
 
 const MECHANISM: &str = "sasl.mechanism";
 const JAAS: &str = "sasl.jaas.config";
@@ -37,8 +39,14 @@ struct Shared {
     credential: Credential,
     entropy: [u8; 32],
     nonces: AtomicU64,
-    /// The last salt and iteration count, and the salted password for them.
-    salted: Mutex<((Vec<u8>, u32), SecretBytes)>,
+    /// The result for the last salt and iteration count. It is slow to compute by design, and every connection needs it.
+    salted: Mutex<Option<SaltedPassword>>,
+}
+
+struct SaltedPassword {
+    salt: Vec<u8>,
+    iterations: u32,
+    password: SecretBytes,
 }
 
 impl fmt::Debug for Sasl {
@@ -52,10 +60,43 @@ impl fmt::Debug for Sasl {
 pub(crate) enum Expected {
     /// An empty message. OAUTHBEARER may send an error instead.
     Empty,
-    /// SCRAM's first message. Holds the client's, without its GS2 header, and the nonce in it.
-    ScramFirst(ScramHash, SecretBytes, String, String),
+    /// SCRAM's first message.
+    ScramFirst(ScramExchange),
     /// Exactly this message, which proves that the server knows the credential.
     ScramFinal(SecretBytes),
+}
+
+/// The client's side of a SCRAM exchange after its first message.
+#[derive(Debug)]
+pub(crate) struct ScramExchange {
+    hash: ScramHash,
+    password: SecretBytes,
+    /// The client's first message without its GS2 header.
+    first_bare: String,
+    nonce: String,
+}
+
+/// The server's first SCRAM message.
+struct ScramChallenge<'a> {
+    nonce: &'a str,
+    salt: Vec<u8>,
+    iterations: u32,
+}
+
+impl<'a> ScramChallenge<'a> {
+    /// Returns `None` if the message is malformed, does not extend `client_nonce`, or has an unacceptable iteration count.
+    fn parse(text: &'a str, client_nonce: &str) -> Option<Self> {
+        let mut attributes = text.split(',');
+        let nonce = attributes.next()?.strip_prefix("r=")?;
+        let salt = BASE64.decode(attributes.next()?.strip_prefix("s=")?).ok()?;
+        let iterations = attributes.next()?.strip_prefix("i=")?.parse().ok()?;
+
+        let extends_nonce = nonce.len() > client_nonce.len() && nonce.starts_with(client_nonce);
+        if !extends_nonce || !ITERATIONS.contains(&iterations) {
+            return None;
+        }
+        Some(Self { nonce, salt, iterations })
+    }
 }
 
 impl Sasl {
@@ -71,13 +112,17 @@ impl Sasl {
             let supported = Mechanism::ALL.map(Mechanism::name).join(", ");
             SecurityError::new(MECHANISM, format!("{name} is not supported; use one of {supported}"))
         })?;
-        let module = properties.get(JAAS).map(|text| jaas::parse_module(text)).transpose();
-        let options = module.map_err(|error| SecurityError::new(JAAS, error))?.map(|it| it.options).unwrap_or_default();
+
+        let options = match properties.get(JAAS) {
+            Some(text) => jaas::parse_module(text).map_err(|error| SecurityError::new(JAAS, error))?.options,
+            None => Properties::new(),
+        };
         let option = |name: &str| {
             let value = options.get(name).or(properties.get(&format!("sasl.{name}")));
             value.cloned().ok_or_else(|| SecurityError::new(JAAS, format!("{mechanism} needs the option {name}")))
         };
         let password = || option("password").map(SecretBytes::new);
+
         let credential = match mechanism {
             Mechanism::Plain => Credential::Plain(option("username")?, password()?),
             Mechanism::Scram(hash) if option("tokenauth").is_ok_and(|it| it.eq_ignore_ascii_case("true")) => {
@@ -105,21 +150,29 @@ impl Sasl {
 
     /// Returns the first message of an authentication.
     pub(crate) fn begin(&self) -> Result<(Vec<u8>, Expected), String> {
-        let scram = |hash: &ScramHash, name: &str, password: &SecretBytes, extensions: &str| {
-            let count = self.0.nonces.fetch_add(1, Ordering::Relaxed);
-            let nonce = printable(derive(&self.0.entropy, &[&count.to_le_bytes()]));
-            let bare = format!("n={},r={nonce}{extensions}", escape(name));
-            (format!("n,,{bare}").into_bytes(), Expected::ScramFirst(*hash, password.clone(), bare, nonce))
-        };
         Ok(match &self.0.credential {
             Credential::Plain(user, password) => ([&[], user.as_bytes(), password.expose()].join(&0), Expected::Empty),
-            Credential::Scram(hash, user, password) => scram(hash, user, password, ""),
-            Credential::DelegationToken(hash, id, hmac) => scram(hash, id, hmac, ",tokenauth=true"),
+            Credential::Scram(hash, user, password) => self.begin_scram(*hash, user, password, ""),
+            Credential::DelegationToken(hash, id, hmac) => self.begin_scram(*hash, id, hmac, ",tokenauth=true"),
             Credential::OAuthBearer(source, extensions) => {
                 let extensions: String = extensions.iter().map(|(key, value)| format!("{key}={value}\x01")).collect();
                 (format!("n,,\x01auth=Bearer {}\x01{extensions}\x01", source()?).into_bytes(), Expected::Empty)
             }
         })
+    }
+
+    fn begin_scram(
+        &self,
+        hash: ScramHash,
+        name: &str,
+        password: &SecretBytes,
+        extensions: &str,
+    ) -> (Vec<u8>, Expected) {
+        let count = self.0.nonces.fetch_add(1, Ordering::Relaxed);
+        let nonce = printable(derive(&self.0.entropy, &[&count.to_le_bytes()]));
+        let first_bare = format!("n={},r={nonce}{extensions}", escape(name));
+        let message = format!("n,,{first_bare}").into_bytes();
+        (message, Expected::ScramFirst(ScramExchange { hash, password: password.clone(), first_bare, nonce }))
     }
 
     /// Processes a message from the server. Returns the next one to send, or `None` once the client is authenticated.
@@ -130,28 +183,32 @@ impl Sasl {
             Expected::Empty => Err(format!("{text:.200}")),
             Expected::ScramFinal(last) if last == SecretBytes::new(message) => Ok(None),
             Expected::ScramFinal(_) => Err("the broker's SCRAM signature is wrong".to_owned()),
-            Expected::ScramFirst(hash, password, bare, client_nonce) => {
-                let parse = || {
-                    let mut attributes = text.split(',');
-                    let mut next = |prefix| attributes.next()?.strip_prefix(prefix);
-                    let nonce =
-                        next("r=").filter(|it| it.len() > client_nonce.len() && it.starts_with(&client_nonce))?;
-                    let salt = BASE64.decode(next("s=")?).ok()?;
-                    Some((nonce, salt, next("i=")?.parse().ok().filter(|count| ITERATIONS.contains(count))?))
-                };
-                let (nonce, salt, iterations) = parse().ok_or("the broker's SCRAM challenge is invalid")?;
-                let mut cached = self.0.salted.lock().unwrap_or_else(PoisonError::into_inner);
-                if cached.0 != (salt.clone(), iterations) {
-                    *cached = ((salt.clone(), iterations), hash.salt_password(password.expose(), &salt, iterations));
-                }
-                let salted = cached.1.expose();
-                let auth_message = format!("{bare},{text},c=biws,r={nonce}").into_bytes();
-                let proof = BASE64.encode(hash.client_proof(salted, &auth_message));
-                let signature = ScramCredential::new(hash, salted, &salt, iterations).server_signature(&auth_message);
-                let last = SecretBytes::new(format!("v={}", BASE64.encode(signature.expose())));
-                Ok(Some((format!("c=biws,r={nonce},p={proof}").into_bytes(), Expected::ScramFinal(last))))
-            }
+            Expected::ScramFirst(exchange) => self.prove_scram(&exchange, &text).map(Some),
         }
+    }
+
+    /// Returns the client's final SCRAM message in response to `server_first`.
+    fn prove_scram(&self, exchange: &ScramExchange, server_first: &str) -> Result<(Vec<u8>, Expected), String> {
+        let challenge = ScramChallenge::parse(server_first, &exchange.nonce);
+        let ScramChallenge { nonce, salt, iterations } = challenge.ok_or("the broker's SCRAM challenge is invalid")?;
+        let hash = exchange.hash;
+
+        let mut cached = self.0.salted.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|cached| cached.salt != salt || cached.iterations != iterations);
+        let salted = cached.get_or_insert_with(|| {
+            let password = hash.salt_password(exchange.password.expose(), &salt, iterations);
+            SaltedPassword { salt: salt.clone(), iterations, password }
+        });
+        let salted_password = salted.password.expose();
+
+        // `biws` is the base64 form of the GS2 header `n,,`, which declines channel binding.
+        let without_proof = format!("c=biws,r={nonce}");
+        let auth_message = format!("{},{server_first},{without_proof}", exchange.first_bare).into_bytes();
+        let proof = BASE64.encode(hash.client_proof(salted_password, &auth_message));
+
+        let signature = ScramCredential::new(hash, salted_password, &salt, iterations).server_signature(&auth_message);
+        let server_final = SecretBytes::new(format!("v={}", BASE64.encode(signature.expose())));
+        Ok((format!("{without_proof},p={proof}").into_bytes(), Expected::ScramFinal(server_final)))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use corelog_wire::api::consumer_group_heartbeat::{JOIN_EPOCH, LEAVE_EPOCH};
 use corelog_wire::api::find_coordinator::GROUP_KEY;
 use corelog_wire::api::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use corelog_wire::api_key::ApiKey;
@@ -26,6 +27,7 @@ pub(super) struct Membership {
     coordinator: Option<i32>,
     epoch: i32,
     call: Option<CallId>,
+    /// The time at which the next request is due.
     next_at: Duration,
     is_leaving: bool,
 }
@@ -40,33 +42,23 @@ impl Membership {
     }
 
     pub(super) fn send(&mut self, now: Duration, client: &mut Client, config: &ShareConfig, should_leave: bool) {
-        if self.deadline().is_none_or(|at| at > now && !should_leave) {
+        let Some(due_at) = self.deadline() else { return };
+        if due_at > now && !should_leave {
             return;
         }
+
         self.is_leaving = should_leave;
-        let ShareConfig { group, member, topic, .. } = config.clone();
-        let member_epoch = if should_leave { -1 } else { self.epoch };
         let call = match self.coordinator {
+            Some(coordinator) => {
+                let member_epoch = if should_leave { LEAVE_EPOCH } else { self.epoch };
+                heartbeat(config.clone(), member_epoch).to(Target::Broker(coordinator)).mutating()
+            }
+            // Leaving is not worth a lookup: the session expires.
             None if should_leave => return,
-            None => Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, GROUP_KEY, &group)),
-            Some(coordinator) => Call::new(ApiKey::ShareGroupHeartbeat, move |header| {
-                let group_id = &*group;
-                let member_id = &*member;
-                let topics = [&*topic];
-                let subscribed_topic_names = (member_epoch == 0).then_some((&topics).into());
-                encode_request(
-                    header,
-                    &ShareGroupHeartbeatRequest {
-                        group_id,
-                        member_id,
-                        member_epoch,
-                        rack_id: None,
-                        subscribed_topic_names,
-                    },
-                )
-            })
-            .to(Target::Broker(coordinator))
-            .mutating(),
+            None => {
+                let group = config.group.clone();
+                Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, GROUP_KEY, &group))
+            }
         };
         self.call = Some(client.call(now, call));
     }
@@ -76,29 +68,35 @@ impl Membership {
         let Some(result) = self.call.and_then(|id| client.take_response(id)) else { return Ok(()) };
         self.call = None;
         self.next_at = now + RETRY_BACKOFF;
+
         let result = match result {
-            Ok(response) => self.read(now, &response),
+            Ok(response) => self.handle_response(now, &response),
             Err(CallError::Unsendable(error)) => Err(failure(ErrorCode::UNSUPPORTED_VERSION, &error)),
             Err(error) => Err(failure(ErrorCode::NETWORK_EXCEPTION, &error)),
         };
         let Err(error) = result else { return Ok(()) };
+
         if matches!(error.error, ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_MEMBER_EPOCH) {
-            self.epoch = 0;
+            self.epoch = JOIN_EPOCH;
             return Ok(());
         }
         self.coordinator = None;
         if error.error.is_retriable() || self.is_leaving { Ok(()) } else { Err(error) }
     }
 
-    fn read(&mut self, now: Duration, raw: &Response) -> Result<(), ApiError> {
+    fn handle_response(&mut self, now: Duration, raw: &Response) -> Result<(), ApiError> {
         let malformed = |error: &dyn ToString| failure(ErrorCode::UNKNOWN_SERVER_ERROR, error);
         if raw.api == ApiKey::FindCoordinator {
             match read_coordinator(raw).map_err(|error| malformed(&error))? {
-                CoordinatorLookup::Found(id, _) => (self.coordinator, self.next_at) = (Some(id), now),
+                CoordinatorLookup::Found(id, _) => {
+                    self.coordinator = Some(id);
+                    self.next_at = now;
+                }
                 CoordinatorLookup::Unavailable(error, message) => return Err(ApiError { error, message }),
             }
             return Ok(());
         }
+
         let response: ShareGroupHeartbeatResponse<'_> = raw.decode().map_err(|error| malformed(&error))?;
         ApiError::read(response.error_code, response.error_message)?;
         self.epoch = response.member_epoch;
@@ -107,10 +105,26 @@ impl Membership {
             self.assignment =
                 topics.flat_map(|it| it.partitions.iter().map(move |index| (it.topic_id, index))).collect();
         }
+
         let interval = Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into()).max(RETRY_BACKOFF);
         self.next_at = now + if self.assignment.is_empty() { interval.min(JOINING_INTERVAL) } else { interval };
         Ok(())
     }
+}
+
+fn heartbeat(config: ShareConfig, member_epoch: i32) -> Call {
+    Call::new(ApiKey::ShareGroupHeartbeat, move |header| {
+        let topics = [&*config.topic];
+        let request = ShareGroupHeartbeatRequest {
+            group_id: &config.group,
+            member_id: &config.member,
+            member_epoch,
+            rack_id: None,
+            // Null means that the subscription is unchanged.
+            subscribed_topic_names: if member_epoch == JOIN_EPOCH { Some((&topics).into()) } else { None },
+        };
+        encode_request(header, &request)
+    })
 }
 
 fn failure(error: ErrorCode, cause: &dyn ToString) -> ApiError {

@@ -51,18 +51,19 @@ pub fn decode_describe(response: &Response) -> Result<(ErrorCode, Vec<ShareOffse
     let mut offsets = Vec::new();
     for group in response.groups {
         errors.push(group.error_code);
-        for (topic, it) in
-            group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic.topic_name, it)))
-        {
-            errors.push(it.error_code);
-            offsets.push(ShareOffset {
-                topic: topic.to_owned(),
-                partition: it.partition_index,
-                start_offset: it.start_offset,
-                lag: it.lag,
-            });
+        for topic in group.topics {
+            for partition in topic.partitions {
+                errors.push(partition.error_code);
+                offsets.push(ShareOffset {
+                    topic: topic.topic_name.to_owned(),
+                    partition: partition.partition_index,
+                    start_offset: partition.start_offset,
+                    lag: partition.lag,
+                });
+            }
         }
     }
+
     offsets.sort();
     Ok((first_error(errors), offsets))
 }

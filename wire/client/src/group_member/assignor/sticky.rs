@@ -15,7 +15,8 @@ type TopicPartition = (Arc<str>, i32);
 /// A class of members with identical subscriptions, as `(partition count, rank)`.
 type ByLoad = BTreeSet<(usize, usize)>;
 
-/// Partition counts per member, indexed by rank.
+/// Partition counts per member, indexed by rank. Members with identical subscriptions form a class, so that finding the
+/// least loaded subscriber of a topic does not visit every member.
 struct Balance {
     loads: Vec<usize>,
     class_of: Vec<usize>,
@@ -76,10 +77,15 @@ pub(super) fn assign(members: &[Member], order: &[usize], counts: &PartitionCoun
     let subscriptions: Vec<BTreeSet<&Arc<str>>> =
         ranked.iter().map(|member| member.subscription.topics.iter().filter(exists).collect()).collect();
     let owners = balanced(&ranked, &subscriptions, counts);
+
     let mut held_by: BTreeMap<&TopicPartition, Vec<usize>> = BTreeMap::new();
     for (rank, member) in ranked.iter().enumerate() {
-        member.subscription.owned.iter().for_each(|key| held_by.entry(key).or_default().push(rank));
+        for key in &member.subscription.owned {
+            held_by.entry(key).or_default().push(rank);
+        }
     }
+
+    // A partition that moves is withheld until its holder has revoked it.
     let mut assigned = vec![Partitions::new(); members.len()];
     for (key, rank) in owners {
         if held_by.get(&key).is_none_or(|holders| holders.contains(&rank)) {
@@ -97,7 +103,10 @@ fn balanced(
 ) -> BTreeMap<TopicPartition, usize> {
     let mut balance = Balance::new(subscriptions);
     let mut owners = holders(ranked, subscriptions, counts);
-    owners.values().for_each(|rank| balance.add(*rank));
+    for rank in owners.values() {
+        balance.add(*rank);
+    }
+
     // Assign the most constrained topics first.
     let mut topics: Vec<(&Arc<str>, i32)> = counts.iter().map(|(topic, count)| (topic, *count)).collect();
     let eligible = |topic: &Arc<str>| subscriptions.iter().filter(|topics| topics.contains(topic)).count();
@@ -113,6 +122,7 @@ fn balanced(
             }
         }
     }
+
     // Terminates, since every move reduces the sum of squared loads.
     loop {
         let mut has_moved = false;
@@ -131,6 +141,14 @@ fn balanced(
     }
 }
 
+/// A member's claim to own a partition.
+#[derive(Clone, Copy)]
+struct Claim {
+    generation: Option<i32>,
+    /// `None` if several members claim the partition in this generation.
+    rank: Option<usize>,
+}
+
 /// Returns the valid current owners. Conflicting claims go to the highest generation; a tie leaves the partition
 /// unowned.
 fn holders(
@@ -138,20 +156,22 @@ fn holders(
     subscriptions: &[BTreeSet<&Arc<str>>],
     counts: &PartitionCounts,
 ) -> BTreeMap<TopicPartition, usize> {
-    let mut claims: BTreeMap<TopicPartition, (Option<i32>, Option<usize>)> = BTreeMap::new();
+    let mut claims: BTreeMap<TopicPartition, Claim> = BTreeMap::new();
     for (rank, member) in ranked.iter().enumerate() {
-        let generation = member.subscription.generation;
+        let own = Claim { generation: member.subscription.generation, rank: Some(rank) };
         for key in &member.subscription.owned {
-            if !subscriptions[rank].contains(&key.0) || key.1 >= counts[&key.0] {
+            let (topic, partition) = key;
+            if !subscriptions[rank].contains(topic) || *partition >= counts[topic] {
                 continue;
             }
-            let claim = claims.entry(key.clone()).or_insert((generation, Some(rank)));
-            if generation > claim.0 {
-                *claim = (generation, Some(rank));
-            } else if generation == claim.0 && claim.1 != Some(rank) {
-                claim.1 = None;
+
+            let best = claims.entry(key.clone()).or_insert(own);
+            if own.generation > best.generation {
+                *best = own;
+            } else if own.generation == best.generation && best.rank != own.rank {
+                best.rank = None;
             }
         }
     }
-    claims.into_iter().filter_map(|(key, (_, rank))| Some((key, rank?))).collect()
+    claims.into_iter().filter_map(|(key, claim)| Some((key, claim.rank?))).collect()
 }

@@ -163,7 +163,12 @@ fn sticky_balances_random_subscriptions() {
         let topics = counts(&names.map(|name| (name, random(9) as i32)));
         let mut members: Vec<Member> = (0..=random(6))
             .map(|id| {
-                let topics: Vec<_> = names.into_iter().filter(|_| random(2) == 0).collect();
+                let mut topics = Vec::new();
+                for name in names {
+                    if random(2) == 0 {
+                        topics.push(name);
+                    }
+                }
                 member(&id.to_string(), &topics)
             })
             .collect();

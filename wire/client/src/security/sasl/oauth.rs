@@ -8,10 +8,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corelog_tls::http;
 
-use super::sasl::TokenSource;
-use super::{Properties, SecurityError};
+use super::TokenSource;
+use crate::security::{Properties, SecurityError};
 
 const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+
+/// The provider's last token.
+struct CachedToken {
+    token: String,
+    loaded_at: Instant,
+    reusable_for: Duration,
+}
 
 /// The source blocks while it loads a token. A file is read for each login. A provider's token is reused for half of its
 /// lifetime, so that a re-authentication gets a new one.
@@ -21,25 +28,37 @@ pub(super) fn token_source(properties: &Properties, options: &Properties) -> Res
     if url.starts_with("file:") {
         return Ok(Box::new(move || Ok(String::from_utf8_lossy(&client.get()?).trim().to_owned())));
     }
+
     let setting = |key: &str, option: &str| {
         let key = format!("sasl.oauthbearer.{key}");
         properties.get(&key).or(options.get(option)).ok_or_else(|| SecurityError::new(&key, "is required"))
     };
     let id = setting("client.credentials.client.id", "clientId")?;
     let secret = setting("client.credentials.client.secret", "clientSecret")?;
+
     let authorization = format!("Basic {}", BASE64.encode(format!("{id}:{secret}")));
     let mut form = vec![("grant_type", "client_credentials".to_owned())];
-    form.extend(setting("scope", "scope").ok().map(|scope| ("scope", scope.clone())));
-    let cached = Mutex::new((String::new(), Instant::now(), Duration::ZERO));
+    if let Ok(scope) = setting("scope", "scope") {
+        form.push(("scope", scope.clone()));
+    }
+
+    let cached =
+        Mutex::new(CachedToken { token: String::new(), loaded_at: Instant::now(), reusable_for: Duration::ZERO });
     Ok(Box::new(move || {
-        let (token, since, reusable) = &mut *cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if since.elapsed() >= *reusable {
+        let mut cached = cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.loaded_at.elapsed() >= cached.reusable_for {
             let response = client.post(&authorization, &form).map_err(|error| format!("{URL}: {error}"))?;
-            let response: serde_json::Value = serde_json::from_slice(&response).unwrap_or_default();
-            *token = response["access_token"].as_str().ok_or(format!("{URL}: no access_token in the response"))?.into();
-            *since = Instant::now();
-            *reusable = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0)) / 2;
+            *cached = parse_token(&response)?;
         }
-        Ok(token.clone())
+        Ok(cached.token.clone())
     }))
+}
+
+fn parse_token(response: &[u8]) -> Result<CachedToken, String> {
+    let response: serde_json::Value = serde_json::from_slice(response).unwrap_or_default();
+    let Some(token) = response["access_token"].as_str() else {
+        return Err(format!("{URL}: no access_token in the response"));
+    };
+    let lifetime = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0));
+    Ok(CachedToken { token: token.to_owned(), loaded_at: Instant::now(), reusable_for: lifetime / 2 })
 }
