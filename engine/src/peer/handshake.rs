@@ -20,7 +20,7 @@ use corelog_base::io::{PeerIdentity, PeerTarget};
 use corelog_base::types::ShardId;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_tls::SessionError;
-use hmac_sha256::HMAC;
+use ring::hmac;
 
 use crate::tls::channel::Channel;
 
@@ -151,10 +151,12 @@ pub(super) async fn authenticate(
     local: &Hello,
     secret: &[u8],
 ) -> Result<Hello, HandshakeError> {
-    let (sent, mut received) = (local.encode(), [0; HELLO_BYTES]);
+    let sent = local.encode();
+    let mut received = [0; HELLO_BYTES];
     if role == Role::Initiator {
         stream.send(&sent).await?;
     }
+
     // The magic is checked first, because a Kafka request may be shorter than a hello.
     let (magic, rest) = received.split_at_mut(MAGIC.len());
     stream.receive(magic).await?;
@@ -163,28 +165,33 @@ pub(super) async fn authenticate(
     }
     stream.receive(rest).await?;
     let remote = Hello::decode(&received).ok_or(HandshakeError::NotAPeer)?;
-    let mac = |sender: Role, first: &[u8], second: &[u8]| {
-        let mut mac = HMAC::new(secret);
-        mac.update([&[sender as u8], first, second].concat());
-        mac
-    };
+
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
     let mut proof = [0; PROOF_BYTES];
     let is_authentic = match role {
         Role::Initiator => {
-            stream.send(&mac(Role::Initiator, &sent, &received).finalize()).await?;
+            let own_proof = hmac::sign(&key, &transcript(Role::Initiator, &sent, &received));
+            stream.send(own_proof.as_ref()).await?;
             stream.receive(&mut proof).await?;
-            mac(Role::Responder, &sent, &received).finalize_verify(&proof)
+            hmac::verify(&key, &transcript(Role::Responder, &sent, &received), &proof).is_ok()
         }
         Role::Responder => {
             stream.send(&sent).await?;
             stream.receive(&mut proof).await?;
-            let is_authentic = mac(Role::Initiator, &received, &sent).finalize_verify(&proof);
-            let own = mac(Role::Responder, &received, &sent).finalize();
-            stream.send(if is_authentic { &own } else { &[0; PROOF_BYTES] }).await?;
+            let is_authentic = hmac::verify(&key, &transcript(Role::Initiator, &received, &sent), &proof).is_ok();
+
+            // Anyone can connect, and could use a real proof to guess the secret offline.
+            let own_proof = hmac::sign(&key, &transcript(Role::Responder, &received, &sent));
+            stream.send(if is_authentic { own_proof.as_ref() } else { &[0; PROOF_BYTES] }).await?;
             is_authentic
         }
     };
     if is_authentic { Ok(remote) } else { Err(HandshakeError::WrongSecret) }
+}
+
+/// Returns the message that `sender` signs. It includes the role, so that a proof cannot be reflected to its sender.
+fn transcript(sender: Role, initiator_hello: &[u8], responder_hello: &[u8]) -> Vec<u8> {
+    [&[sender as u8], initiator_hello, responder_hello].concat()
 }
 
 /// Decides whether two authenticated nodes may communicate, and returns the other node's identity.
@@ -252,14 +259,16 @@ pub(super) mod tests {
         block_on(async {
             let (near, far) = tokio::io::duplex(1024);
             let side = |mut stream: tokio::io::DuplexStream, role: Role| {
-                let (local, secret) = (hellos[role as usize], secrets[role as usize]);
+                let local = hellos[role as usize];
+                let secret = secrets[role as usize];
                 tokio::spawn(async move {
                     let remote = authenticate(&mut stream, role, &local, secret.as_bytes()).await?;
                     assert_eq!(remote, hellos[1 - role as usize]);
                     admit(role, &local, &remote)
                 })
             };
-            let (initiator, responder) = (side(near, Role::Initiator), side(far, Role::Responder));
+            let initiator = side(near, Role::Initiator);
+            let responder = side(far, Role::Responder);
             [initiator.await, responder.await].map(|result| result.unwrap().map_err(|error| error.to_string()))
         })
     }
@@ -276,7 +285,8 @@ pub(super) mod tests {
 
     #[test]
     fn both_sides_report_the_same_rejection() {
-        let (one, two) = (hello(1), hello(2));
+        let one = hello(1);
+        let two = hello(2);
         for (hellos, secrets, expected) in [
             ([one, two], ["a", "b"], "same peer secret"),
             ([one, two], ["", "b"], "same peer secret"),
@@ -314,7 +324,9 @@ pub(super) mod tests {
 
     #[test]
     fn released_encodings_are_unchanged() {
-        let (founder, expected, target) = (Some(BrokerId(3)), Some(BrokerId(2)), Some(PeerTarget::Shard(ShardId(1))));
+        let founder = Some(BrokerId(3));
+        let expected = Some(BrokerId(2));
+        let target = Some(PeerTarget::Shard(ShardId(1)));
         let initiator = Hello { versions: (1, 4), instance: 5, founder, expected, target, nonce: [6; 16], ..hello(1) };
         let (_, sent) = replay(Role::Initiator, initiator, &hello(2).encode());
         let (received, responded) = replay(Role::Responder, hello(2), &sent);
