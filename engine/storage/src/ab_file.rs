@@ -43,6 +43,7 @@ pub enum DecodeError {
 
 /// One unusable slot.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SlotError {
     #[error(transparent)]
     Unreadable(IoError),
@@ -52,6 +53,7 @@ pub enum SlotError {
 
 /// Failure to read an A/B file.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ReadError {
     #[error(transparent)]
     Io(#[from] IoError),
@@ -108,6 +110,7 @@ impl Kind {
         header[40..48].copy_from_slice(&slot.incarnation.to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&header[8..]), &slot.content);
         header[4..8].copy_from_slice(&crc.to_le_bytes());
+
         let len = (HEADER_BYTES + slot.content.len()).next_multiple_of(block);
         let mut out = AlignedBuf::with_capacity_and_align(len, block.max(ALIGN));
         out.extend_from_slice(&header);
@@ -127,17 +130,20 @@ impl Kind {
         if bytes.len() < HEADER_BYTES || bytes[..4] != self.magic {
             return Err(DecodeError::Magic);
         }
+
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let len = u64_at(24);
         let available = (bytes.len() - HEADER_BYTES) as u64;
         if len > CONTENT_BYTES_MAX || len > available {
             return Err(DecodeError::Truncated { len, available });
         }
+
         let end = HEADER_BYTES + len as usize;
         let crc = u32::from_le_bytes(bytes[4..8].try_into().expect("four bytes"));
         if crc32c::crc32c(&bytes[8..end]) != crc {
             return Err(DecodeError::Checksum);
         }
+
         // After the checksum, which is the same in all versions, so that a corrupt slot is not taken for a newer one.
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
         if !(self.oldest..=self.version).contains(&version) {
@@ -146,6 +152,7 @@ impl Kind {
         if [u64_at(16), u64_at(32), u64_at(40)].into_iter().any(|count| count > COUNT_MAX) {
             return Err(DecodeError::OutOfRange);
         }
+
         let content = bytes.slice(HEADER_BYTES..end);
         Ok(Some(Slot { version, generation: u64_at(16), first_ordinal: u64_at(32), incarnation: u64_at(40), content }))
     }
@@ -174,6 +181,7 @@ impl Kind {
         if paths.iter().all(has_space) {
             return Ok(());
         }
+
         let mut allocate = |path| {
             let file = ids.file();
             disk.run(Step::Open { file, path, mode: OpenMode::WRITE })?;
@@ -181,8 +189,15 @@ impl Kind {
             disk.run(Step::Close { file })?;
             allocated.and_then(|_| disk.run(Step::SyncDir { path: String::from(dir) }))
         };
-        let failure = paths.into_iter().find_map(|path| allocate(path).err().filter(|error| !is_full(error)));
-        failure.map_or(Ok(()), Err)
+
+        for path in paths {
+            if let Err(error) = allocate(path)
+                && !is_full(&error)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the newest valid slot and the error of an unusable one.
@@ -216,6 +231,7 @@ impl Kind {
                 Err(error) => errors.push(SlotError::Corrupt { path, error }),
             }
         }
+
         match <[SlotError; 2]>::try_from(errors) {
             Ok([a, b]) => Err(ReadError::NoValidSlot(a, b)),
             Err(errors) => Ok((found, errors)),
@@ -234,6 +250,7 @@ pub fn read_file(disk: &mut dyn Disk, path: &str, ids: &mut Ids, synced: bool) -
     let Some(entry) = disk.list(dir)?.into_iter().find(|e| e.name == name && !e.is_dir) else { return Ok(None) };
     let file = ids.file();
     let len = (entry.len.min(CONTENT_BYTES_MAX + HEADER_BYTES as u64) as usize).next_multiple_of(disk.block_size());
+
     disk.run(Step::Open { file, path: String::from(path), mode: OpenMode::READ })?;
     let sync = if synced { disk.run(Step::Sync { file }) } else { Ok(Bytes::new()) };
     let bytes = sync.and_then(|_| disk.run(Step::Read { file, offset: 0, len }));

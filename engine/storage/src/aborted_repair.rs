@@ -16,7 +16,8 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 use smallvec::smallvec;
 
 use crate::index_repair::{CHUNK_BYTES, RepairContext, WAITING_MAX};
-use crate::log::aborted::{AbortedFile, AbortedSummary, AbortedTransaction};
+use crate::log::aborted::{AbortedSummary, AbortedTransaction};
+use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
@@ -36,30 +37,29 @@ pub(crate) struct AbortedRepair {
     waiting: BTreeSet<Key>,
     /// The time at which each failed rebuild may be repeated.
     failed: BTreeMap<Key, Instant>,
-    job: Option<Job>,
+    job: Option<AbortedRebuild>,
     /// The job's operation in flight, with the files that it opens.
     pending: Option<(OpId, Vec<FileId>)>,
 }
 
 #[derive(Debug)]
-struct Job {
+struct AbortedRebuild {
     id: PartitionId,
     file: AbortedFile,
     file_generation: u64,
     /// The open transactions at the position of the scan.
     producers: ProducerState,
     entries: Vec<AbortedTransaction>,
-    stage: Stage,
+    stage: RebuildStage,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Stage {
+enum RebuildStage {
+    /// Reading the producer snapshot at the segment's base offset.
     Snapshot,
     /// Reading `len` bytes of the segment, from the batch at `position`.
-    Batches {
-        position: u64,
-        len: u64,
-    },
+    Batches { position: u64, len: u64 },
+    /// Writing the rebuilt file, with a job slot.
     Write,
 }
 
@@ -90,45 +90,51 @@ impl AbortedRepair {
         if self.pending.is_some() || cx.slots.is_stopping {
             return;
         }
+
         self.job.take_if(|job| !cx.partitions.get(job.id).is_some_and(|log| job.is_current(log)));
         while self.job.is_none() {
             let Some(key) = self.waiting.pop_first() else { return };
-            self.job = Job::begin(key, cx);
+            self.job = AbortedRebuild::begin(key, cx);
         }
+
         let job = self.job.as_ref().expect("set above");
         let log = &mut cx.partitions[job.id];
-        if matches!(job.stage, Stage::Write) {
+        if matches!(job.stage, RebuildStage::Write) {
             if log.busy || cx.slots.is_full() {
                 return;
             }
             cx.slots.acquire(log);
         }
+
         let steps = job.steps(log, &mut cx.io);
         let opened = opened_files(&steps);
         self.pending = Some((cx.io.submit(StorageTask::IndexRepair, steps), opened));
     }
 
     pub(crate) fn handle_completion(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
-        let ((_, opened), mut job) = self.pending.take().zip(self.job.take()).expect("an operation is in flight");
+        let (_, opened) = self.pending.take().expect("an operation is in flight");
+        let mut job = self.job.take().expect("a job outlives its I/O");
         if result.is_err() {
             cx.io.close(opened);
         }
-        if matches!(job.stage, Stage::Write) {
+        if matches!(job.stage, RebuildStage::Write) {
             cx.slots.release(job.id, cx.partitions, cx.removals);
         }
+
         let Some(log) = cx.partitions.get(job.id).filter(|log| job.is_current(log)) else { return };
         let data = result.map(|read| read.into_iter().next().unwrap_or_default()).map_err(|error| error.to_string());
         let next = match job.stage {
             // Without a snapshot, the result is still right if no transaction was open.
-            Stage::Snapshot => {
-                job.producers =
-                    data.ok().and_then(|data| producer_snapshot::restore(&data, job.file.segment)).unwrap_or_default();
-                Ok(Stage::Batches { position: 0, len: CHUNK_BYTES })
+            RebuildStage::Snapshot => {
+                let snapshot = data.ok().and_then(|data| producer_snapshot::restore(&data, job.file.segment));
+                job.producers = snapshot.unwrap_or_default();
+                Ok(RebuildStage::Batches { position: 0, len: CHUNK_BYTES })
             }
-            Stage::Batches { position, len } => data.and_then(|data| {
-                job.scan(log, position, len, data.get((position % cx.io.block as u64) as usize..).unwrap_or_default())
+            RebuildStage::Batches { position, len } => data.and_then(|data| {
+                let skipped = (position % cx.io.block as u64) as usize;
+                job.scan(log, position, len, data.get(skipped..).unwrap_or_default())
             }),
-            Stage::Write => match data {
+            RebuildStage::Write => match data {
                 Ok(_) => {
                     cx.io.actions.push(Action::Mark(Mark::TransactionIndexRebuilt));
                     return cx.io.log(LogLevel::Info, format!("rebuilt {}", job.file.path(log)));
@@ -136,8 +142,9 @@ impl AbortedRepair {
                 Err(reason) => Err(reason),
             },
         };
+
         match next {
-            Ok(stage) => self.job = Some(Job { stage, ..job }),
+            Ok(stage) => self.job = Some(AbortedRebuild { stage, ..job }),
             Err(reason) => {
                 cx.io.log(LogLevel::Error, format!("cannot rebuild {}: {reason}", job.file.path(log)));
                 cx.events.corrupt.push(job.id);
@@ -147,22 +154,28 @@ impl AbortedRepair {
     }
 }
 
-impl Job {
+impl AbortedRebuild {
     /// Returns `None` if there is nothing to rebuild.
     fn begin((id, segment): Key, cx: &mut RepairContext<'_>) -> Option<Self> {
         let log = cx.partitions.get_mut(id).filter(|log| !log.is_truncating && !log.compaction.is_swapping)?;
         let at = log.segment_of(segment);
-        let file = Some(AbortedFile::of(log, at)).filter(|file| file.segment == segment && file.summary.count > 0)?;
+        let file = AbortedFile::of(log, at);
+        if file.segment != segment || file.summary.count == 0 {
+            return None;
+        }
+
         if log.segments[at].cleaned > 0 {
             // The entries cannot be derived, but compaction has removed their records. Only reads in flight can have them.
             log.segments[at].aborted = AbortedSummary::EMPTY;
             cx.io.log(LogLevel::Info, format!("ignoring {}: its transactions have no records left", file.path(log)));
-            let io = Io { ids: &mut *cx.io.ids, actions: &mut *cx.io.actions, block: cx.io.block };
-            cx.reads.remove_partition(id, ErrorCode::KAFKA_STORAGE_ERROR, &mut ReadContext { io, events: cx.events });
+            let reads_cx = &mut ReadContext { io: cx.io.reborrow(), events: cx.events };
+            cx.reads.remove_partition(id, ErrorCode::KAFKA_STORAGE_ERROR, reads_cx);
             return None;
         }
-        let (file_generation, producers) = (log.compaction.file_generation, ProducerState::default());
-        Some(Self { id, file, file_generation, producers, entries: Vec::new(), stage: Stage::Snapshot })
+
+        let file_generation = log.compaction.file_generation;
+        let producers = ProducerState::default();
+        Some(Self { id, file, file_generation, producers, entries: Vec::new(), stage: RebuildStage::Snapshot })
     }
 
     /// Returns false if the segment was deleted, compacted or truncated.
@@ -173,20 +186,21 @@ impl Job {
     }
 
     fn steps(&self, log: &PartitionLog, io: &mut Io<'_>) -> Vec<Step> {
-        let (file, block) = (io.ids.file(), io.block as u64);
+        let file = io.ids.file();
+        let block = io.block as u64;
         let read = |extension, mode, offset, len: u64| {
             let path = paths::file(&log.dir(), self.file.segment, extension);
             vec![Step::Open { file, path, mode }, Step::Read { file, offset, len: len as usize }, Step::Close { file }]
         };
         match self.stage {
-            Stage::Snapshot => read("snapshot", OpenMode::READ_BUFFERED, 0, CHUNK_BYTES),
-            Stage::Batches { position, len } => {
-                let (offset, end) =
-                    (position - position % block, on_disk_len(log, self.file.segment).min(position + len));
+            RebuildStage::Snapshot => read("snapshot", OpenMode::READ_BUFFERED, 0, CHUNK_BYTES),
+            RebuildStage::Batches { position, len } => {
+                let offset = position - position % block;
+                let end = on_disk_len(log, self.file.segment).min(position + len);
                 read("log", OpenMode::READ, offset, end.next_multiple_of(block) - offset)
             }
             // Write-back may have appended entries since the job began, so the length stays.
-            Stage::Write => {
+            RebuildStage::Write => {
                 let content: Vec<u8> = self.entries.iter().flat_map(AbortedTransaction::encode).collect();
                 vec![
                     Step::Open { file, path: self.file.path(log), mode: OpenMode::BUFFERED },
@@ -200,8 +214,9 @@ impl Job {
     }
 
     /// Applies the batches in `data`, the result of reading `len` bytes at `start`. Returns the next stage.
-    fn scan(&mut self, log: &PartitionLog, start: u64, len: u64, mut data: &[u8]) -> Result<Stage, String> {
-        let (mut position, end) = (start, on_disk_len(log, self.file.segment));
+    fn scan(&mut self, log: &PartitionLog, start: u64, len: u64, mut data: &[u8]) -> Result<RebuildStage, String> {
+        let mut position = start;
+        let end = on_disk_len(log, self.file.segment);
         let offsets = self.file.segment.0..log.flushed.offset.0;
         while position < end && self.entries.len() < self.file.summary.count as usize {
             let batch = match RecordBatch::split_from(data) {
@@ -211,10 +226,11 @@ impl Job {
                 {
                     // Only the producers with open transactions matter.
                     self.producers.remove(|_| true);
-                    return Ok(Stage::Batches { position, len: CHUNK_BYTES.max(needed as u64) });
+                    return Ok(RebuildStage::Batches { position, len: CHUNK_BYTES.max(needed as u64) });
                 }
                 _ => return Err(format!("the batch at byte {position} of its segment is corrupt")),
             };
+
             if let Some(producer) = ProducerBatch::of(&batch) {
                 let ended = self.producers.append(
                     producer,
@@ -225,11 +241,13 @@ impl Job {
                 );
                 self.entries.extend(ended.and_then(|ended| ended.aborted));
             }
-            (position, data) = (position + batch.size() as u64, &data[batch.size()..]);
+            position = position + batch.size() as u64;
+            data = &data[batch.size()..];
         }
-        match AbortedSummary::EMPTY.extended(&self.entries) == self.file.summary {
-            true => Ok(Stage::Write),
-            false => Err("its segment and producer snapshot do not yield the same entries".into()),
+
+        if AbortedSummary::EMPTY.extended(&self.entries) != self.file.summary {
+            return Err("its segment and producer snapshot do not yield the same entries".into());
         }
+        Ok(RebuildStage::Write)
     }
 }

@@ -29,11 +29,40 @@ use crate::{
 /// Position of the CRC in a record batch header.
 const CRC_FIELD: Range<usize> = 17..21;
 
+/// `flush.ms` values from here on mean never. Their deadline in microseconds could overflow.
+const FLUSH_MS_NEVER: u64 = u64::MAX / 2_000;
+
+/// The way in which a batch's bytes get into the journal. It depends only on their size.
+#[derive(Clone, Copy)]
+enum PayloadPlacement {
+    /// The batch is copied into the commit buffer.
+    Copied,
+    /// The journal writes the batch's whole blocks from the tail cache, so the entry follows the append to the tail.
+    ZeroCopy,
+    /// Like [`Self::ZeroCopy`], but as several entries, which may span commits and files.
+    Fragmented,
+}
+
+impl PayloadPlacement {
+    #[inline(always)]
+    fn of(journal: &Journal, size: usize) -> Self {
+        if size > journal.geometry().whole_batch_max() {
+            Self::Fragmented
+        } else if journal.is_zero_copy(size) {
+            Self::ZeroCopy
+        } else {
+            Self::Copied
+        }
+    }
+}
+
 /// A batch whose header has its final offsets and leader epoch.
 struct StampedBatch<'a> {
     new: NewBatch,
+    /// The header and the records. A leader patches a copy of the header, so they need not be adjacent.
     pieces: [&'a [u8]; 2],
     leader_epoch: LeaderEpoch,
+    /// The number of records, for `flush.messages`.
     records: u64,
     /// The base offset, if compaction has removed records from the batch or directly before it.
     after_gap: Option<Offset>,
@@ -69,8 +98,13 @@ pub(crate) struct Appender {
 
 impl Appender {
     pub(crate) fn new(reached: JournalWatermarks) -> Self {
-        let (awaiting_durable, awaiting_written) = (VecDeque::new(), VecDeque::new());
-        Self { awaiting_durable, awaiting_written, slices: Vec::new(), flush_due: None, reached }
+        Self {
+            awaiting_durable: VecDeque::new(),
+            awaiting_written: VecDeque::new(),
+            slices: Vec::new(),
+            flush_due: None,
+            reached,
+        }
     }
 
     /// See [`crate::LogStore::append`]. With `is_reserved`, the free disk space is not checked.
@@ -86,9 +120,11 @@ impl Appender {
     ) -> Result<Appended, AppendError> {
         assert!(validated.size == batch.size(), "the validation result belongs to this batch");
         assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
+
         let producer = ProducerBatch::of(batch);
         let partition = &cx.partitions[id];
         assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
+
         if let Some(producer) = producer {
             match partition.producers.check(producer) {
                 Ok(SequenceCheck::New) => {}
@@ -100,6 +136,7 @@ impl Appender {
                         return Err(AppendError::TooManyProducers);
                     }
                 }
+                // The original may not be durable yet, so the retry waits for everything appended so far.
                 Ok(SequenceCheck::Duplicate(original)) => {
                     return Ok(Appended {
                         base_offset: original.base_offset,
@@ -111,16 +148,19 @@ impl Appender {
                 // After a fail-over, a client may send any number of batches to the new leader while an earlier one awaits
                 // its timeout at the old one. It would retry that batch until its delivery timeout.
                 Err(_) if partition.is_replicated && partition.producers.is_earlier_duplicate(producer) => {
-                    let (log_start_offset, ack) = (partition.log_start, partition.durable_at);
+                    let ack = partition.durable_at;
+                    let log_start_offset = partition.log_start;
                     return Ok(Appended { base_offset: Offset::NONE, log_append_time_ms: -1, log_start_offset, ack });
                 }
                 Err(error @ (AppendError::OutOfOrderSequence(..) | AppendError::NewEpochSequence(_))) => {
+                    // The gap is not the producer's fault if this broker refused the preceding batch.
                     cx.refusals.check(now.monotonic, partition, producer)?;
                     return Err(error);
                 }
                 Err(error) => return Err(error),
             }
         }
+
         if validated.is_transactional
             && partition.open_transaction(validated.producer_id).is_none()
             && !cx.producer_limit.can_open(cx.partitions)
@@ -133,8 +173,10 @@ impl Appender {
         if lacks_journal_files(cx.journal, validated.size) {
             return Err(AppendError::DiskFull);
         }
+
         let partition = &mut cx.partitions[id];
-        let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
+        let base_offset = partition.log_end;
+        let leader_epoch = partition.leader_epoch;
         let patch = HeaderPatch {
             base_offset: base_offset.0,
             leader_epoch: leader_epoch.0,
@@ -151,6 +193,7 @@ impl Appender {
             crc,
             producer,
         };
+
         partition.counts.produce_requests += 1;
         if partition.is_replicated {
             cx.events.appended.push(id);
@@ -158,12 +201,9 @@ impl Appender {
         let records = validated.record_count.unsigned_abs().into();
         partition.counts.bytes_in += u64::from(new.size);
         partition.counts.records_in += records;
-        Ok(self.store(
-            now,
-            id,
-            StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false },
-            cx,
-        ))
+
+        let stamped = StampedBatch { new, pieces, leader_epoch, records, after_gap: None, is_historic: false };
+        Ok(self.store(now, id, stamped, cx))
     }
 
     /// Appends a marker that passed the checks of [`crate::LogStore::append_marker`].
@@ -183,21 +223,29 @@ impl Appender {
             coordinator_epoch,
             now.wall_ms,
         );
+
         let log = &cx.partitions[id];
         let leader_epoch = log.leader_epoch;
         let timestamp = log.config.log_append_time.then_some((TimestampType::LogAppendTime, now.wall_ms));
         let patch = HeaderPatch { base_offset: log.log_end.0, leader_epoch: leader_epoch.0, timestamp };
-        let header = record_batch::patched_header(&RecordBatch::split_from(&bytes).expect("it is valid").0, &patch);
+        let (unstamped, _) = RecordBatch::split_from(&bytes).expect("a marker is a valid batch");
+        let header = record_batch::patched_header(&unstamped, &patch);
         bytes[..header.len()].copy_from_slice(&header);
-        let (batch, _) = RecordBatch::split_from(&bytes).expect("it is valid");
-        cx.events.appended.extend(log.is_replicated.then_some(id));
-        let (new, pieces) = (NewBatch::of(&batch), [batch.header(), batch.payload()]);
-        self.store(
-            now,
-            id,
-            StampedBatch { new, pieces, leader_epoch, records: 1, after_gap: None, is_historic: false },
-            cx,
-        )
+        let (batch, _) = RecordBatch::split_from(&bytes).expect("a marker is a valid batch");
+
+        if log.is_replicated {
+            cx.events.appended.push(id);
+        }
+
+        let stamped = StampedBatch {
+            new: NewBatch::of(&batch),
+            pieces: [batch.header(), batch.payload()],
+            leader_epoch,
+            records: 1,
+            after_gap: None,
+            is_historic: false,
+        };
+        self.store(now, id, stamped, cx)
     }
 
     /// See [`crate::LogStore::append_as_follower`] and [`Self::append`].
@@ -211,20 +259,24 @@ impl Appender {
         cx: &mut AppendContext<'_>,
     ) -> Result<Appended, FollowerAppendError> {
         let log = &mut cx.partitions[id];
-        let (base, next) = (Offset(batch.base_offset()), Offset(batch.next_offset()));
+        let base = Offset(batch.base_offset());
+        let next = Offset(batch.next_offset());
         let leader_epoch = LeaderEpoch(batch.partition_leader_epoch());
+
         if !batch.has_valid_crc() {
             return Err(FollowerAppendError::Checksum);
         }
         if base < log.log_end || base == next || !can_span(base, next) {
             return Err(FollowerAppendError::Offset);
         }
-        if !(log.epochs.latest().unwrap_or(LeaderEpoch(0))..=log.leader_epoch).contains(&leader_epoch) {
+        let oldest_epoch = log.epochs.latest().unwrap_or(LeaderEpoch(0));
+        if !(oldest_epoch..=log.leader_epoch).contains(&leader_epoch) {
             return Err(FollowerAppendError::LeaderEpoch);
         }
         if batch.size() > log.config.stored_batch_bytes_max() || !cx.journal.geometry().can_hold(batch.size()) {
             return Err(FollowerAppendError::TooLarge);
         }
+
         if lacks_journal_files(cx.journal, batch.size()) {
             return Err(FollowerAppendError::DiskFull);
         }
@@ -238,16 +290,20 @@ impl Appender {
         {
             return Err(FollowerAppendError::TooManyProducers);
         }
+
         // A batch that is committed without this replica, or imported, may be of any age.
         let is_historic = base < log.replicated_end || log.config.is_migrating;
         let is_sparse = base > log.log_end || i64::from(batch.record_count()) < next - base;
         let after_gap = is_sparse.then_some(base);
+
+        // Index entries have 32-bit relative offsets, so a wide gap needs a new segment.
         if base > log.log_end && !can_span(log.active().base_offset, next) {
             log.roll_at(base, now.wall_ms);
-            cx.tails.closed_chunks.push(id, 1);
-            cx.tails.dirty_bytes += log.tail.segment_memory();
+            cx.tails.account_roll(log);
         }
-        let (new, records) = (NewBatch::of(batch), batch.record_count().unsigned_abs().into());
+
+        let new = NewBatch::of(batch);
+        let records = batch.record_count().unsigned_abs().into();
         let pieces = [batch.header(), batch.payload()];
         Ok(self.store(now, id, StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic }, cx))
     }
@@ -256,16 +312,19 @@ impl Appender {
     #[inline(always)]
     fn store(&mut self, now: Now, id: PartitionId, batch: StampedBatch<'_>, cx: &mut AppendContext<'_>) -> Appended {
         let StampedBatch { new, pieces, leader_epoch, records, after_gap, is_historic } = batch;
-        let (partition, size) = (&mut cx.partitions[id], new.size as usize);
+        let size = new.size as usize;
+        let partition = &mut cx.partitions[id];
         assert!(!partition.is_truncating, "nothing is appended during a truncation");
+
+        // The journal entry names the batch's segment and offsets, so these are settled first.
         if partition.roll_if_due(&new, now.wall_ms) {
-            cx.tails.closed_chunks.push(id, 1);
-            cx.tails.dirty_bytes += partition.tail.segment_memory();
+            cx.tails.account_roll(partition);
         }
         if let Some(offset) = after_gap {
             partition.skip_to(offset);
         }
         let base_offset = partition.log_end;
+
         let mut level = partition.next_durability(records);
         match new.producer {
             None | Some(ProducerBatch { kind: BatchKind::Idempotent, .. }) => {}
@@ -282,10 +341,11 @@ impl Appender {
                 level = Durability::Fsync;
             }
         }
-        if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
-            let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
-            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
+        if level != Durability::Fsync {
+            self.schedule_flush(now.monotonic, partition.config.flush_ms);
         }
+
+        // The tail records each batch's location in the journal, so that is reserved first.
         let entry = NewEntry {
             kind: if after_gap.is_some() { EntryKind::SparseRecords } else { EntryKind::Records },
             level,
@@ -297,53 +357,54 @@ impl Appender {
             segment_base_offset: partition.active().base_offset,
             payload_crc: new.crc,
         };
-        let is_zero_copy = cx.journal.is_zero_copy(size);
-        let is_fragmented = size > cx.journal.geometry().whole_batch_max();
-        let mut placed = match (is_fragmented, is_zero_copy) {
-            (true, _) => cx.journal.reserve_fragment(),
-            (false, true) => cx.journal.reserve_zero_copy(size),
-            (false, false) => cx.journal.append(entry, &pieces),
+        let payload_placement = PayloadPlacement::of(cx.journal, size);
+        let mut location = match payload_placement {
+            PayloadPlacement::Copied => cx.journal.append(entry, &pieces),
+            PayloadPlacement::ZeroCopy => cx.journal.reserve_zero_copy(size),
+            PayloadPlacement::Fragmented => cx.journal.reserve_fragment(),
         };
-        let memory = partition.tail.memory();
+
+        let memory_before = partition.tail.memory();
         let last_write = if is_historic { LastWrite::Before(now.monotonic) } else { LastWrite::At(now.monotonic) };
-        let placement =
-            JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch, last_write };
+        let placement = JournalPlacement {
+            ordinal: location.ordinal,
+            sequence: location.sequence,
+            level,
+            leader_epoch,
+            last_write,
+        };
         let position = partition.active().len;
-        let producers = partition.producers.len();
-        let closed = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
-        if is_fragmented {
-            placed.sequence = cx.journal.append_fragments(&entry, (position, size), |from, to| {
-                let mut slices = Vec::new();
-                partition.tail.slices(entry.segment_base_offset, from, to, &mut slices);
-                slices
-            });
-            partition.tail.set_last_sequence(placed.sequence);
-            partition.durable_at = partition.durable_at.and(AckPoint::of(placed.sequence, level));
-        } else if is_zero_copy {
-            // The journal writes large batches straight from the tail cache, avoiding a copy.
-            let end = position + u64::from(new.size);
-            self.slices.clear();
-            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
-            cx.journal.push_zero_copy(&entry, position, &self.slices);
-            self.slices.clear();
+        let producers_before = partition.producers.len();
+        let filled_chunks = partition.append(&new, placement, &pieces, now.wall_ms, &mut cx.tails.pool);
+
+        match payload_placement {
+            PayloadPlacement::Copied => {}
+            PayloadPlacement::ZeroCopy => self.journal_zero_copy(partition, &entry, position, size, cx.journal),
+            PayloadPlacement::Fragmented => {
+                location.sequence = journal_fragments(partition, &entry, position, size, cx.journal);
+            }
         }
+
         // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
         partition.durable_at = self.reached.remaining(partition.durable_at);
-        cx.producer_limit.add(partition.producers.len() - producers);
+
+        cx.producer_limit.add(partition.producers.len() - producers_before);
         if !cx.refusals.is_empty()
             && let Some(producer) = new.producer
         {
             cx.refusals.handle_append(partition, producer);
         }
-        cx.tails.closed_chunks.push(id, closed);
-        cx.tails.memory += partition.tail.memory() - memory;
+
+        cx.tails.closed_chunks.push(id, filled_chunks);
+        cx.tails.memory += partition.tail.memory() - memory_before;
         cx.tails.dirty_bytes += u64::from(new.size);
         cx.tails.set_dirty(partition, true);
         cx.disk.available = cx.disk.available.saturating_sub(new.size.into());
-        if partition.tracked_ordinal != placed.ordinal {
-            partition.tracked_ordinal = placed.ordinal;
-            cx.write_back.track(placed.ordinal, id);
+        if partition.tracked_ordinal != location.ordinal {
+            partition.tracked_ordinal = location.ordinal;
+            cx.write_back.track(location.ordinal, id);
         }
+
         let appended = Appended {
             base_offset,
             log_append_time_ms: append_time(partition, new.max_timestamp_ms),
@@ -351,13 +412,40 @@ impl Appender {
             ack: partition.durable_at,
         };
         match level {
-            Durability::Fsync => push_once(&mut self.awaiting_durable, (placed.sequence, id)),
-            Durability::Write => push_once(&mut self.awaiting_written, (placed.sequence, id)),
+            Durability::Fsync => push_once(&mut self.awaiting_durable, (location.sequence, id)),
+            Durability::Write => push_once(&mut self.awaiting_written, (location.sequence, id)),
             Durability::Memory => self.advance(id, cx),
         }
         appended
     }
 
+    /// Ensures a journal sync within `flush_ms` milliseconds.
+    #[inline(always)]
+    fn schedule_flush(&mut self, now: Instant, flush_ms: u64) {
+        if flush_ms < FLUSH_MS_NEVER {
+            let due_at = now + Micros::from_millis(flush_ms);
+            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
+        }
+    }
+
+    /// Completes the reserved entry of the newest batch, which has `size` bytes at `position` of its segment.
+    #[inline(always)]
+    fn journal_zero_copy(
+        &mut self,
+        log: &PartitionLog,
+        entry: &NewEntry,
+        position: u64,
+        size: usize,
+        journal: &mut Journal,
+    ) {
+        log.tail.slices(entry.segment_base_offset, position, position + size as u64, &mut self.slices);
+        journal.push_zero_copy(entry, position, &self.slices);
+
+        // A remaining reference would keep the chunk from being reused.
+        self.slices.clear();
+    }
+
+    /// Advances a partition's durable end offset as far as the journal has reached.
     fn advance(&self, id: PartitionId, cx: &mut AppendContext<'_>) {
         let reached = self.reached;
         let Some(partition) = cx.partitions.get_mut(id) else { return };
@@ -382,17 +470,41 @@ impl Appender {
     }
 }
 
+/// Journals the newest batch, which has `size` bytes at `position` of its segment, as fragments. Returns the sequence of
+/// the last commit.
+#[cold]
+fn journal_fragments(
+    log: &mut PartitionLog,
+    entry: &NewEntry,
+    position: u64,
+    size: usize,
+    journal: &mut Journal,
+) -> u64 {
+    let sequence = journal.append_fragments(entry, (position, size), |from, to| {
+        let mut slices = Vec::new();
+        log.tail.slices(entry.segment_base_offset, from, to, &mut slices);
+        slices
+    });
+
+    // The batch was appended with the sequence of its first fragment, but recovery needs all of them.
+    log.tail.set_last_sequence(sequence);
+    log.durable_at = log.durable_at.and(AckPoint::of(sequence, entry.level));
+    sequence
+}
+
 /// Returns whether a batch was admitted only because the disk has no space for the journal files that it needs.
 fn lacks_journal_files(journal: &Journal, bytes: usize) -> bool {
     bytes > journal.geometry().whole_batch_max() && !journal.has_capacity_for_batch(bytes)
 }
 
+/// Queues `item` unless it repeats the last one, as consecutive batches of a partition in one commit do.
 fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {
     if queue.back() != Some(&item) {
         queue.push_back(item);
     }
 }
 
+/// Returns the `log_append_time_ms` of a Produce response.
 fn append_time(partition: &PartitionLog, now_ms: i64) -> i64 {
     if partition.config.log_append_time { now_ms } else { -1 }
 }

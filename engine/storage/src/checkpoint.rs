@@ -4,6 +4,7 @@
 //! files are released only after the newer slot is durable. Journal commits record the checkpoint generation, so later
 //! corruption of the newer slot is detected. The crate's README specifies the format.
 
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -18,9 +19,9 @@ use crate::journal::format::COUNT_MAX;
 use crate::log::aborted::{self, AbortedSummary};
 use crate::log::compaction_state::CompactionState;
 use crate::log::index::SegmentIndex;
-use crate::log::leader_epochs::EpochStart;
+use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::log::partition_log::PartitionLog;
-use crate::log::producer_state::{AppendedBatch, LastWrite, Producer, ProducerState};
+use crate::log::producer_state::{AppendedBatch, BATCHES_KEPT, LastWrite, Producer, ProducerState};
 use crate::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 
 /// Magic number and format version of the checkpoint file.
@@ -109,9 +110,15 @@ struct Extended<T>(T, Vec<(u32, TransactionsCheckpoint)>);
 #[derive(Archive, Serialize)]
 struct ExtendedRef<'a, T>(#[rkyv(with = Inline)] &'a T, Vec<(u32, TransactionsCheckpoint)>);
 
+/// Returns the transaction state of the partitions that have any, with their positions.
 fn transactions_of(partitions: &[PartitionCheckpoint]) -> Vec<(u32, TransactionsCheckpoint)> {
-    let used = (0..).zip(partitions).filter(|(_, p)| p.transactions != TransactionsCheckpoint::default());
-    used.map(|(position, p)| (position, p.transactions.clone())).collect()
+    let mut used = Vec::new();
+    for (position, partition) in (0..).zip(partitions) {
+        if partition.transactions != TransactionsCheckpoint::default() {
+            used.push((position, partition.transactions.clone()));
+        }
+    }
+    used
 }
 
 /// Adds the transaction state to decoded partitions, and validates them.
@@ -122,12 +129,16 @@ fn complete(
     for (position, state) in transactions {
         partitions.get_mut(position as usize).ok_or(CheckpointError::Malformed)?.transactions = state;
     }
-    let check = |p: &PartitionCheckpoint| {
-        p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))
-    };
-    partitions.iter().try_for_each(check)
+
+    for partition in partitions {
+        if let Err(reason) = partition.check() {
+            return Err(CheckpointError::Inconsistent(partition.topic.clone(), partition.index, reason));
+        }
+    }
+    Ok(())
 }
 
+/// Copies an archive to the alignment that `rkyv` requires.
 fn aligned(bytes: &[u8]) -> rkyv::util::AlignedVec<16> {
     let mut body = rkyv::util::AlignedVec::with_capacity(bytes.len());
     body.extend_from_slice(bytes);
@@ -182,13 +193,15 @@ impl PartitionCheckpoint {
             && !partition.has_dir
             && partition.assigned_at == 0
             && partition.high_watermark_hint == Offset(0);
-        (!is_new).then(|| Self::capture(partition))
+        if is_new { None } else { Some(Self::capture(partition)) }
     }
 
+    /// Captures a partition's state, even if it is new.
     pub(crate) fn capture(partition: &PartitionLog) -> Self {
         let flushed = partition.flushed;
         let segments = &partition.segments;
         let current = partition.segment_of(flushed.segment);
+
         Self {
             topic_id: partition.topic_id.0,
             topic: partition.topic.clone(),
@@ -238,11 +251,16 @@ impl PartitionCheckpoint {
     /// The archive is malformed or inconsistent.
     pub fn decode(payload: &[u8]) -> Result<Self, CheckpointError> {
         // Version 3 has no version byte. The length of an archive is always even.
-        let decoded = match payload.split_last().filter(|_| !payload.len().is_multiple_of(2)) {
-            None => rkyv::from_bytes::<Self, rancor::Error>(&aligned(payload)).map(|state| Extended(state, Vec::new())),
-            Some((&version, body)) if u16::from(version) == KIND.version => rkyv::from_bytes(&aligned(body)),
-            Some(_) => return Err(CheckpointError::Malformed),
+        let decoded = match payload.split_last() {
+            Some((&version, body)) if !payload.len().is_multiple_of(2) => {
+                if u16::from(version) != KIND.version {
+                    return Err(CheckpointError::Malformed);
+                }
+                rkyv::from_bytes(&aligned(body))
+            }
+            _ => rkyv::from_bytes::<Self, rancor::Error>(&aligned(payload)).map(|state| Extended(state, Vec::new())),
         };
+
         let Extended(mut state, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
         complete(core::slice::from_mut(&mut state), transactions)?;
         Ok(state)
@@ -260,6 +278,7 @@ impl PartitionCheckpoint {
         {
             return Err("the flushed offset is outside its segment");
         }
+
         let mut end = Offset(0);
         for segment in &self.sealed {
             if segment.base_offset < end || !segment.is_valid() {
@@ -270,17 +289,26 @@ impl PartitionCheckpoint {
         if end > self.flushed_segment {
             return Err("sealed segments overlap the flushed segment");
         }
-        let mut before = (-1, Offset::NONE);
+
+        let mut previous_epoch = -1;
+        let mut previous_start = Offset::NONE;
         for &(epoch, start_offset) in &self.epochs {
-            if epoch <= before.0 || start_offset <= before.1 || start_offset > self.flushed_offset {
+            if epoch <= previous_epoch || start_offset <= previous_start || start_offset > self.flushed_offset {
                 return Err("leader epochs are out of order");
             }
-            before = (epoch, start_offset);
+            previous_epoch = epoch;
+            previous_start = start_offset;
         }
+
         let mut batches = self.producers.iter().flat_map(|producer| &producer.batches);
         if batches.any(|&(_, _, base_offset, last_offset, _)| !can_span(base_offset, last_offset)) {
             return Err("a producer batch has an invalid offset range");
         }
+
+        self.check_transactions()
+    }
+
+    fn check_transactions(&self) -> Result<(), &'static str> {
         let TransactionsCheckpoint { unstable_markers, indexes, .. } = &self.transactions;
         let is_flushed = |offset: Offset| (Offset(0)..self.flushed_offset).contains(&offset);
         let mut open = self.producers.iter().map(|p| p.transaction_first_offset).filter(|first| *first != Offset::NONE);
@@ -290,6 +318,7 @@ impl PartitionCheckpoint {
         {
             return Err("a transaction is outside the log");
         }
+
         let is_segment = |base: Offset| {
             base == self.flushed_segment || self.sealed.binary_search_by_key(&base, |s| s.base_offset).is_ok()
         };
@@ -322,6 +351,8 @@ impl PartitionCheckpoint {
         partition.flushed = flushed;
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
+
+        // The flushed segment becomes the active one, and ends at the flushed offset until replay extends it.
         partition.segments = self.sealed.iter().map(SealedSegment::restore).collect();
         let index_loaded = flushed.position == 0;
         let index = if flushed.offset_position == 0 { SegmentIndex::default() } else { SegmentIndex::resume() };
@@ -336,23 +367,34 @@ impl PartitionCheckpoint {
             has_gaps: self.has_gaps,
             ..Segment::new(flushed.segment, self.created_ms)
         });
-        partition.epochs = crate::log::leader_epochs::LeaderEpochs::restore(
-            self.epochs
-                .iter()
-                .map(|&(epoch, start_offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset })
-                .collect(),
-        );
-        let mut producers = ProducerState::default();
-        self.producers.iter().for_each(|p| producers.restore(p.id, p.producer()));
-        producers.transactional_end = self.transactions.end;
-        partition.unstable_markers = self.transactions.unstable_markers.iter().copied().collect();
         for &(base_offset, summary) in &self.transactions.indexes {
             let at = partition.segment_of(base_offset);
             partition.segments[at].aborted = summary;
         }
-        partition.compaction = CompactionState::restore(self);
+
+        let starts =
+            self.epochs.iter().map(|&(epoch, start_offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset });
+        partition.epochs = LeaderEpochs::restore(starts.collect());
+        partition.unstable_markers = self.transactions.unstable_markers.iter().copied().collect();
+        partition.compaction =
+            CompactionState::restore(self.cleanings, self.first_dirty, self.compacted_end(), self.flushed_segment);
+
+        let mut producers = ProducerState::default();
+        for saved in &self.producers {
+            producers.restore(saved.id, saved.producer());
+        }
+        producers.transactional_end = self.transactions.end;
         partition.flushed_producers = producers.clone();
         partition.producers = producers;
+    }
+
+    /// Returns an upper bound on [`CompactionState::compacted_end`]. The checkpoint tells only which segments are
+    /// affected, so it may be too high by part of a segment.
+    fn compacted_end(&self) -> Offset {
+        let compacted = self.sealed.iter().rfind(|segment| segment.cleaned > 0 || segment.has_gaps);
+        let sealed_end = compacted.map_or(Offset(0), |segment| segment.next_offset);
+        let segments_end = if self.has_gaps { self.flushed_offset } else { sealed_end };
+        segments_end.max(self.first_dirty)
     }
 }
 
@@ -362,6 +404,7 @@ impl SealedSegment {
         can_span(self.base_offset, self.next_offset) && self.len <= SEGMENT_BYTES_MAX
     }
 
+    /// Captures a segment's metadata, apart from its indexes.
     pub fn of(segment: &Segment) -> Self {
         Self {
             base_offset: segment.base_offset,
@@ -376,6 +419,7 @@ impl SealedSegment {
         }
     }
 
+    /// Returns the segment's metadata. Its indexes are not loaded, and its transaction index is empty.
     pub fn restore(&self) -> Segment {
         Segment {
             next_offset: self.next_offset,
@@ -406,18 +450,17 @@ impl ProducerCheckpoint {
     }
 
     fn producer(&self) -> Producer {
-        let batch =
-            |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(
-                i32,
-                i32,
-                Offset,
-                Offset,
-                i64,
-            )| { AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms } };
+        let mut batches = VecDeque::with_capacity(self.batches.len().min(BATCHES_KEPT));
+        for &(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms) in
+            self.batches.iter().take(BATCHES_KEPT)
+        {
+            batches.push_back(AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms });
+        }
+
         Producer {
             earlier_sequences: 0,
             epoch: self.epoch,
-            batches: self.batches.iter().take(crate::log::producer_state::BATCHES_KEPT).map(batch).collect(),
+            batches,
             last_timestamp_ms: self.last_timestamp_ms,
             last_write: LastWrite::Unknown,
             coordinator_epoch: self.coordinator_epoch,
@@ -445,6 +488,7 @@ impl Checkpoint {
             }
             _ => rkyv::from_bytes(&body),
         };
+
         let Extended(mut checkpoint, transactions) = decoded.map_err(|_| CheckpointError::Malformed)?;
         complete(&mut checkpoint.partitions, transactions)?;
         Ok(checkpoint)

@@ -30,7 +30,7 @@ use alloc::format;
 use corelog_base::config::{CleanerConfig, Ratio};
 use corelog_base::io::{IoResult, LogLevel};
 use corelog_base::types::{Instant, Micros, Now};
-use job::{Job, Stage, StepResult};
+use job::{CompactionJob, CompactionStage, StepResult};
 use offset_map::OffsetMap;
 pub use replacement::Replacement;
 use selection::Priority;
@@ -75,7 +75,7 @@ pub(crate) struct Compactor {
     /// Time of the next scan.
     due_at: Instant,
     scan: Option<Scan>,
-    job: Option<Box<Job>>,
+    job: Option<Box<CompactionJob>>,
     pacer: Pacer,
     /// Earliest start of the next round.
     next_round_at: Instant,
@@ -114,9 +114,12 @@ pub(crate) struct CompactionContext<'a> {
 /// An incremental scan for the dirtiest partition.
 #[derive(Debug, Default)]
 struct Scan {
+    /// The partition id at which the next poll continues.
     next: usize,
     begins_round: bool,
+    /// The partition to compact.
     best: Option<(Priority, PartitionId)>,
+    /// This and the next three fields are published in [`CleanerStats`].
     dirtiest: Ratio,
     cleanable: u64,
     uncleanable: u64,
@@ -142,14 +145,19 @@ impl Pacer {
 impl Compactor {
     /// Creates an idle compactor. `seed` keys the offset map's hash and must be secret.
     pub(crate) fn new(config: CleanerConfig, map_bytes_max: u64, seed: u64) -> Self {
-        let (throttle, stats) = Default::default();
         Self {
             map_bytes_max,
             secret: (seed.rotate_left(32) ^ 0x7365_676d_656e_7473, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             due_at: Instant::ZERO,
             scan: None,
             job: None,
-            pacer: Pacer { config, throttle, retry_at: Instant::ZERO, wake_at: None, stats },
+            pacer: Pacer {
+                config,
+                throttle: Throttle::default(),
+                retry_at: Instant::ZERO,
+                wake_at: None,
+                stats: CleanerStats::default(),
+            },
             next_round_at: Instant::ZERO,
             checkpoints_left: 0,
             awaited_generation: None,
@@ -178,7 +186,10 @@ impl Compactor {
 
     /// Returns whether a journaled replacement is incomplete, which blocks checkpoints.
     pub(crate) fn is_replacing(&self) -> bool {
-        matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Journaled { .. } | Stage::Swapping { .. }))
+        matches!(
+            self.job.as_ref().map(|job| &job.stage),
+            Some(CompactionStage::Journaled { .. } | CompactionStage::Swapping { .. })
+        )
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -216,6 +227,7 @@ impl Compactor {
             }
             return;
         }
+
         if self.scan.is_none() {
             if self.awaited_generation.take_if(|awaited| *awaited <= cx.write_back.generation()).is_some() {
                 self.scan = Some(Scan::default());
@@ -247,8 +259,7 @@ impl Compactor {
             // Appends roll a segment that exceeds `max.compaction.lag.ms`, but an idle partition has none.
             if scan.begins_round && selection::is_active_overdue(partition, now.wall_ms) {
                 partition.roll(now.wall_ms);
-                cx.tails.dirty_bytes += partition.tail.segment_memory();
-                cx.tails.closed_chunks.push(partition.id, 1);
+                cx.tails.account_roll(partition);
                 cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), partition.id);
             }
 
@@ -279,11 +290,13 @@ impl Compactor {
                 scan.best = Some((ready.priority(), partition.id));
             }
         }
+
         if let Some(next) = next {
             scan.next = next;
             self.scan = Some(scan);
             return self.pacer.wake_at(Instant::ZERO);
         }
+
         self.pacer.stats.cleanable_partitions = scan.cleanable;
         self.pacer.stats.uncleanable_partitions = scan.uncleanable;
         self.pacer.stats.uncleanable_bytes = scan.uncleanable_bytes;
@@ -316,7 +329,8 @@ impl Compactor {
         let offsets = (range.bound - range.first_dirty).unsigned_abs();
         let offset_map = OffsetMap::new(offsets, bytes, config.load_factor.parts(), range.first_dirty, self.secret);
         let first = (p.segments.iter()).find(|s| s.next_offset > range.first_dirty).expect("something is dirty");
-        let job = Job {
+
+        let job = CompactionJob {
             id,
             now_ms: now.wall_ms,
             delete_retention_ms: p.config.delete_retention_ms,
@@ -326,7 +340,7 @@ impl Compactor {
             transactions: Transactions::default(),
             source: Source::new(first.base_offset),
             groups: VecDeque::new(),
-            stage: Stage::Mapping,
+            stage: CompactionStage::Mapping,
             bytes_read: 0,
             bytes_written: 0,
             writing: None,
@@ -334,7 +348,7 @@ impl Compactor {
         self.run_job(now, Box::new(job), cx);
     }
 
-    fn run_job(&mut self, now: Now, mut job: Box<Job>, cx: &mut CompactionContext<'_>) {
+    fn run_job(&mut self, now: Now, mut job: Box<CompactionJob>, cx: &mut CompactionContext<'_>) {
         let mut budget = WORK_BYTES_PER_POLL as isize;
         let end = loop {
             match job.step(now, &mut budget, &mut self.pacer, cx) {
@@ -349,12 +363,16 @@ impl Compactor {
         self.finish_job(now, *job, end, cx);
     }
 
-    fn finish_job(&mut self, now: Now, job: Job, end: StepResult, cx: &mut CompactionContext<'_>) {
+    fn finish_job(&mut self, now: Now, job: CompactionJob, end: StepResult, cx: &mut CompactionContext<'_>) {
         let Some(p) = cx.partitions.get_mut(job.id) else { return };
-        if let Stage::Copying { output, .. } | Stage::Writing { output, .. } | Stage::Written(output) = &job.stage {
+        if let CompactionStage::Copying { output, .. }
+        | CompactionStage::Writing { output, .. }
+        | CompactionStage::Written(output) = &job.stage
+        {
             let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
             cx.removals.remove_files(job.id, steps, &mut cx.io);
         }
+
         match end {
             StepResult::Complete => {
                 p.compaction.ran_out_of_space = false;
@@ -376,7 +394,8 @@ impl Compactor {
                 cx.io.log(LogLevel::Error, message);
             }
             // Back off, since the cause of the abort may persist.
-            _ => self.due_at = now.monotonic.saturating_add(self.pacer.backoff()),
+            StepResult::Aborted => self.due_at = now.monotonic.saturating_add(self.pacer.backoff()),
+            StepResult::Continue | StepResult::Wait => unreachable!("the job has ended"),
         }
     }
 }

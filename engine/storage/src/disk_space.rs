@@ -12,6 +12,7 @@ use crate::{AppendError, Volume};
 /// Space that a follower keeps for the records that its leaders accept before they learn that it is nearly full.
 const FOLLOWER_HEADROOM_BYTES_MAX: u64 = 32 << 20;
 
+/// The disk space that one shard may use.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
     /// Bytes that may still be written before the next measurement.
@@ -29,11 +30,13 @@ impl DiskSpace {
     }
 
     /// Returns whether a batch was rejected and would still not fit.
+    #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.rejected_bytes > 0
     }
 
     /// Returns whether leaders should stop accepting records that this disk must store.
+    #[inline]
     pub(crate) fn is_low(&self) -> bool {
         self.is_full() || self.available < self.reserve_bytes.min(FOLLOWER_HEADROOM_BYTES_MAX)
     }
@@ -55,8 +58,10 @@ impl DiskSpace {
         let may_grow = usable / 2 >= growth;
         journal.set_may_grow(may_grow);
         self.available = if may_grow { usable - growth } else { usable };
+
         if self.is_reported && self.available >= self.rejected_bytes {
-            (self.rejected_bytes, self.is_reported) = (0, false);
+            self.rejected_bytes = 0;
+            self.is_reported = false;
             let message = String::from("the disk has free space again: accepting produce requests");
             actions.push(Action::Log { level: LogLevel::Warn, message });
         }
@@ -64,13 +69,15 @@ impl DiskSpace {
 
     /// Logs an error once each time the disk becomes full.
     pub(crate) fn report_if_full(&mut self, actions: &mut Vec<Action>) {
-        if self.is_full() && !core::mem::replace(&mut self.is_reported, true) {
-            let message = format!(
-                "the data directory's file system is full ({} MiB reserved): rejecting produce requests until space \
-                 is freed",
-                self.reserve_bytes >> 20
-            );
-            actions.push(Action::Log { level: LogLevel::Error, message });
+        if !self.is_full() || self.is_reported {
+            return;
         }
+
+        self.is_reported = true;
+        let message = format!(
+            "the data directory's file system is full ({} MiB reserved): rejecting produce requests until space is freed",
+            self.reserve_bytes >> 20
+        );
+        actions.push(Action::Log { level: LogLevel::Error, message });
     }
 }

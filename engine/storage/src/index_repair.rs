@@ -37,7 +37,7 @@ const BACKOFF_MAX: Micros = Micros::from_secs(3_600);
 pub(crate) struct IndexRepair {
     /// Start time, partition and base offset of each queued segment.
     waiting: BTreeSet<(Instant, PartitionId, Offset)>,
-    job: Option<Job>,
+    job: Option<IndexRebuild>,
     /// Index writes in flight: partition, segment base offset and opened files.
     writes: BTreeMap<OpId, (PartitionId, Offset, Vec<FileId>)>,
 }
@@ -53,17 +53,17 @@ pub(crate) struct RepairContext<'a> {
 }
 
 #[derive(Debug)]
-struct Job {
+struct IndexRebuild {
     id: PartitionId,
     /// The partition's file generation when the last read started.
     file_generation: u64,
     /// The scanned prefix of the segment, with its new index.
     rebuilt: Segment,
-    stage: Stage,
+    stage: RebuildStage,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum RebuildStage {
     /// Reading the `len` bytes that follow `rebuilt`.
     Reading { file: FileId, len: u64 },
     /// Waiting for a job slot to write the index files.
@@ -72,7 +72,7 @@ enum Stage {
 
 /// The result of scanning one chunk.
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
+enum ChunkResult {
     /// Read this many more bytes.
     Read(u64),
     Complete,
@@ -81,7 +81,7 @@ enum Next {
 
 impl IndexRepair {
     pub(crate) fn is_reading(&self) -> bool {
-        self.job.as_ref().is_some_and(|job| matches!(job.stage, Stage::Reading { .. }))
+        self.job.as_ref().is_some_and(|job| matches!(job.stage, RebuildStage::Reading { .. }))
     }
 
     /// Returns the start time of the next rebuild. While one is running, a completion triggers the next poll.
@@ -105,7 +105,7 @@ impl IndexRepair {
             return;
         }
 
-        if let Some(job) = self.job.take_if(|job| matches!(job.stage, Stage::Complete)) {
+        if let Some(job) = self.job.take_if(|job| matches!(job.stage, RebuildStage::Complete)) {
             self.write(now, job, cx);
         }
         while self.next_deadline().is_some_and(|start_at| start_at <= now) {
@@ -157,7 +157,7 @@ impl IndexRepair {
 
     /// Returns whether the segment's file is still the one that was read. Otherwise retries if the segment still exists,
     /// because the generation also changes when another segment is compacted.
-    fn check_current(&mut self, now: Instant, job: &Job, partitions: &mut Partitions) -> bool {
+    fn check_current(&mut self, now: Instant, job: &IndexRebuild, partitions: &mut Partitions) -> bool {
         let Some(p) = partitions.get(job.id).filter(|p| p.sealed(job.rebuilt.base_offset).is_some()) else {
             return false;
         };
@@ -168,7 +168,7 @@ impl IndexRepair {
         is_current
     }
 
-    fn write(&mut self, now: Instant, job: Job, cx: &mut RepairContext<'_>) {
+    fn write(&mut self, now: Instant, job: IndexRebuild, cx: &mut RepairContext<'_>) {
         if !self.check_current(now, &job, cx.partitions) {
             return;
         }
@@ -177,6 +177,7 @@ impl IndexRepair {
             self.job = Some(job);
             return;
         }
+
         cx.slots.acquire(p);
         let steps = rewrite_steps(&p.dir(), &job.rebuilt, cx.io.ids);
         let write = (job.id, job.rebuilt.base_offset, opened_files(&steps));
@@ -187,11 +188,11 @@ impl IndexRepair {
         let p = &cx.partitions[id];
         let end = (rebuilt.len + len).min(p.sealed(rebuilt.base_offset).expect("the segment exists").len);
         let file = cx.io.read(StorageTask::IndexRepair, p.segment_path(rebuilt.base_offset), rebuilt.len, end);
-        self.job = Some(Job {
+        self.job = Some(IndexRebuild {
             id,
             file_generation: p.compaction.file_generation,
             rebuilt,
-            stage: Stage::Reading { file, len },
+            stage: RebuildStage::Reading { file, len },
         });
     }
 
@@ -202,6 +203,7 @@ impl IndexRepair {
         }
         cx.slots.release(id, cx.partitions, cx.removals);
         let Some(path) = cx.partitions.get(id).map(|p| p.segment_path(base_offset)) else { return };
+
         match result {
             Ok(_) => {
                 // Reads may find the new index corrupt too, which must not cause a loop.
@@ -214,7 +216,7 @@ impl IndexRepair {
     }
 
     fn handle_read(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
-        let Some(job @ Job { stage: Stage::Reading { file, len }, .. }) = self.job.take() else {
+        let Some(job @ IndexRebuild { stage: RebuildStage::Reading { file, len }, .. }) = self.job.take() else {
             unreachable!("the only other operation is the job's read")
         };
         if result.is_err() {
@@ -224,7 +226,7 @@ impl IndexRepair {
             return;
         }
 
-        let Job { id, file_generation, mut rebuilt, .. } = job;
+        let IndexRebuild { id, file_generation, mut rebuilt, .. } = job;
         let block = cx.io.block as u64;
         let p = &cx.partitions[id];
         let target = p.sealed(rebuilt.base_offset).expect("the job is current");
@@ -239,12 +241,15 @@ impl IndexRepair {
                 };
                 index_chunk(&mut rebuilt, target, &data[skipped..], len, limits)
             }
-            Err(error) => Next::Corrupt(format!("{error}")),
+            Err(error) => ChunkResult::Corrupt(format!("{error}")),
         };
+
         match next {
-            Next::Read(len) => self.read_for_repair(id, rebuilt, len, cx),
-            Next::Complete => self.job = Some(Job { id, file_generation, rebuilt, stage: Stage::Complete }),
-            Next::Corrupt(reason) => self.fail(now, id, rebuilt.base_offset, &reason, cx),
+            ChunkResult::Read(len) => self.read_for_repair(id, rebuilt, len, cx),
+            ChunkResult::Complete => {
+                self.job = Some(IndexRebuild { id, file_generation, rebuilt, stage: RebuildStage::Complete })
+            }
+            ChunkResult::Corrupt(reason) => self.fail(now, id, rebuilt.base_offset, &reason, cx),
         }
     }
 }
@@ -272,7 +277,7 @@ struct Limits {
 }
 
 /// Verifies and indexes `data`, the result of reading `requested` bytes after the `rebuilt` prefix.
-fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: u64, limits: Limits) -> Next {
+fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: u64, limits: Limits) -> ChunkResult {
     let mut left = data;
     let begin = rebuilt.len;
     while rebuilt.len < target.len {
@@ -281,24 +286,25 @@ fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: 
             Err(MalformedBatch::Incomplete(needed))
                 if rebuilt.len + needed as u64 <= target.len && needed <= limits.batch_bytes =>
             {
-                return match rebuilt.len == begin && requested >= needed as u64 {
-                    true => Next::Corrupt(format!("the segment ends within the batch at byte {begin}")),
-                    false => Next::Read(CHUNK_BYTES.max(needed as u64)),
-                };
+                if rebuilt.len == begin && requested >= needed as u64 {
+                    return ChunkResult::Corrupt(format!("the segment ends within the batch at byte {begin}"));
+                }
+                return ChunkResult::Read(CHUNK_BYTES.max(needed as u64));
             }
-            Err(error) => return Next::Corrupt(format!("the batch at byte {}: {error}", rebuilt.len)),
+            Err(error) => return ChunkResult::Corrupt(format!("the batch at byte {}: {error}", rebuilt.len)),
         };
+
         let follows = target.can_follow(rebuilt.next_offset, Offset(batch.base_offset()))
             && batch.last_offset_delta() >= 0
             && Offset(batch.next_offset()) <= target.next_offset;
         if !follows || rebuilt.len + batch.size() as u64 > target.len || !batch.has_valid_crc() {
-            return Next::Corrupt(format!(
+            return ChunkResult::Corrupt(format!(
                 "the batch at byte {} has an invalid offset, length or checksum",
                 rebuilt.len
             ));
         }
-        let full =
-            (rebuilt.index_entries() as u64 + 1) * crate::log::index::OFFSET_ENTRY_BYTES as u64 > limits.index_bytes;
+
+        let is_index_full = rebuilt.is_index_full(limits.index_bytes);
         let appended = AppendedToSegment {
             base_offset: Offset(batch.base_offset()),
             last_offset: Offset(batch.last_offset()),
@@ -307,14 +313,15 @@ fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: 
             max_timestamp_ms: if batch.record_count() == 0 { -1 } else { batch.max_timestamp() },
             offset_of_max_timestamp: Offset(batch.last_offset()),
         };
-        rebuilt.append(appended, if full { u64::MAX } else { limits.interval_bytes });
+        rebuilt.append(appended, if is_index_full { u64::MAX } else { limits.interval_bytes });
         left = &left[batch.size()..];
     }
+
     if !target.can_follow(rebuilt.next_offset, target.next_offset) {
-        return Next::Corrupt(format!("the segment ends early, at offset {}", rebuilt.next_offset));
+        return ChunkResult::Corrupt(format!("the segment ends early, at offset {}", rebuilt.next_offset));
     }
     rebuilt.complete();
-    Next::Complete
+    ChunkResult::Complete
 }
 
 #[cfg(test)]
@@ -357,14 +364,15 @@ mod tests {
     }
 
     /// Rebuilds with reads of `read_bytes`, doubled for larger batches. Also returns the read count.
-    fn rebuild(target: &Segment, bytes: &[u8], read_bytes: usize) -> (Segment, Next, usize) {
+    fn rebuild(target: &Segment, bytes: &[u8], read_bytes: usize) -> (Segment, ChunkResult, usize) {
         let mut rebuilt = Segment::new(target.base_offset, 0);
-        let (mut requested, mut reads) = (read_bytes as u64, 0);
+        let mut requested = read_bytes as u64;
+        let mut reads = 0;
         loop {
             let begin = rebuilt.len as usize;
             let end = bytes.len().min(begin + requested as usize);
             match index_chunk(&mut rebuilt, target, &bytes[begin..end], requested, LIMITS) {
-                Next::Read(_) => {
+                ChunkResult::Read(_) => {
                     requested = if rebuilt.len as usize == begin { requested * 2 } else { read_bytes as u64 }
                 }
                 next => return (rebuilt, next, reads),
@@ -379,7 +387,7 @@ mod tests {
         assert!(target.index.offsets_from(0).len() > 50 && target.index.times_from(0).len() > 2);
         for read_bytes in [100, 1_000, 5_000, 1 << 20] {
             let (rebuilt, next, reads) = rebuild(&target, &bytes, read_bytes);
-            assert_eq!((next, &rebuilt.index), (Next::Complete, &target.index), "{read_bytes} bytes a read");
+            assert_eq!((next, &rebuilt.index), (ChunkResult::Complete, &target.index), "{read_bytes} bytes a read");
             assert!(reads >= bytes.len() / read_bytes.max(5_000), "{reads} reads");
         }
     }
@@ -391,14 +399,14 @@ mod tests {
             let limits = Limits { batch_bytes, ..LIMITS };
             index_chunk(&mut Segment::new(target.base_offset, 0), &target, &bytes[..100], 100, limits)
         };
-        assert!(matches!(read(1_000), Next::Read(_)));
-        assert!(matches!(read(101), Next::Corrupt(_)));
+        assert!(matches!(read(1_000), ChunkResult::Read(_)));
+        assert!(matches!(read(101), ChunkResult::Corrupt(_)));
     }
 
     #[test]
     fn corrupt_segment_is_not_indexed() {
         let (target, bytes) = segment(20);
-        let is_corrupt = |bytes: &[u8]| matches!(rebuild(&target, bytes, 1 << 20).1, Next::Corrupt(_));
+        let is_corrupt = |bytes: &[u8]| matches!(rebuild(&target, bytes, 1 << 20).1, ChunkResult::Corrupt(_));
         assert!(!is_corrupt(&bytes));
         assert!(is_corrupt(&bytes[..bytes.len() - 1]), "the file is short");
         for at in [0, 8, 16, 17, 23, 70] {
@@ -408,6 +416,9 @@ mod tests {
         }
         let mut other = target.clone();
         other.next_offset.0 += 1;
-        assert!(matches!(rebuild(&other, &bytes, 1 << 20).1, Next::Corrupt(_)), "an offset is missing at its end");
+        assert!(
+            matches!(rebuild(&other, &bytes, 1 << 20).1, ChunkResult::Corrupt(_)),
+            "an offset is missing at its end"
+        );
     }
 }

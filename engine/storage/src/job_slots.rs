@@ -33,9 +33,10 @@ impl JobSlots {
 
     /// Returns whether another bulk write may start.
     pub(crate) fn has_capacity(&self) -> bool {
-        match self.is_stopping {
-            false => !self.is_full() && self.bytes_at_device < WRITE_PIECE_BYTES,
-            true => self.in_use < SHUTDOWN_JOBS_MAX,
+        if self.is_stopping {
+            self.in_use < SHUTDOWN_JOBS_MAX
+        } else {
+            !self.is_full() && self.bytes_at_device < WRITE_PIECE_BYTES
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
 //! a segment file and records that in a [`checkpoint`]. [`LogStore`] is the entry point. Storage tracks durability only;
-//! the high watermark belongs to the replica layer.
+//! the high watermark belongs to the replica layer. The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -93,6 +93,7 @@ impl AckPoint {
 
     /// Returns the point at which commit `sequence` has the durability `level`.
     #[must_use]
+    #[inline]
     pub const fn of(sequence: u64, level: Durability) -> Self {
         match level {
             Durability::Memory => Self::NOW,
@@ -103,6 +104,7 @@ impl AckPoint {
 
     /// Returns the point at which both are reached.
     #[must_use]
+    #[inline]
     pub fn and(self, other: Self) -> Self {
         Self { written: self.written.max(other.written), durable: self.durable.max(other.durable) }
     }
@@ -119,12 +121,14 @@ pub struct JournalWatermarks {
 
 impl JournalWatermarks {
     /// Returns whether `ack` is reached.
+    #[inline]
     pub fn is_reached(self, ack: AckPoint) -> bool {
         ack.written <= self.written && ack.durable <= self.durable
     }
 
     /// Returns `ack` with the sequences already reached set to zero.
     #[must_use]
+    #[inline]
     pub fn remaining(self, ack: AckPoint) -> AckPoint {
         let left = |wanted: u64, reached: u64| if wanted <= reached { 0 } else { wanted };
         AckPoint { written: left(ack.written, self.written), durable: left(ack.durable, self.durable) }
@@ -169,10 +173,12 @@ impl FlushPoint {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }
+
         if batch.record_timestamp_ms() > self.max_timestamp_ms {
             self.max_timestamp_ms = batch.max_timestamp_ms;
             self.offset_of_max_timestamp = batch.offset_of_max_timestamp;
         }
+
         self.offset = batch.last_offset + 1;
         self.offset_position = batch.end();
     }
@@ -198,11 +204,14 @@ pub enum Fetched {
 
 impl Fetched {
     /// No records.
+    #[inline]
     pub fn empty() -> Self {
         Self::Memory(Slices::new())
     }
 
     /// Returns the size of the batches in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "callers compare the size with byte limits")]
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Memory(segments) => segments.iter().map(|segment| segment.len()).sum(),
@@ -212,16 +221,19 @@ impl Fetched {
     }
 
     /// Returns the bytes of the batches that are in memory.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.slices().iter().map(Bytes::len).sum()
     }
 
     /// Attaches the aborted transactions, if there are any.
+    #[inline]
     pub fn with_aborted(self, aborted: Vec<AbortedTransaction>) -> Self {
         if aborted.is_empty() { self } else { Self::WithAborted(Box::new(self), aborted) }
     }
 
     /// Returns the batches that are in memory.
+    #[inline]
     pub fn slices(&self) -> &[Bytes] {
         match self {
             Self::Memory(segments) => segments,
@@ -231,6 +243,7 @@ impl Fetched {
     }
 
     /// Returns the file range, if the batches are not in memory.
+    #[inline]
     pub fn file_range(&self) -> Option<&SegmentRange> {
         match self {
             Self::Memory(_) => None,
@@ -240,6 +253,7 @@ impl Fetched {
     }
 
     /// Returns the aborted transactions, ordered by marker offset.
+    #[inline]
     pub fn aborted(&self) -> &[AbortedTransaction] {
         if let Self::WithAborted(_, aborted) = self { aborted } else { &[] }
     }
@@ -289,6 +303,7 @@ pub struct LogEvents {
 
 impl LogEvents {
     /// Returns whether there are no events.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
         let nothing_changed = self.removed.is_empty() && self.truncated.is_empty() && self.corrupt.is_empty();

@@ -1,6 +1,7 @@
 //! The log of one partition: segments, indexes, in-memory tail, leader epochs, producers and transactions.
 
 pub mod aborted;
+pub(crate) mod aborted_search;
 pub mod compaction_state;
 pub mod index;
 pub mod index_files;

@@ -29,6 +29,7 @@ pub struct LogDirMarker {
 }
 
 impl LogDirMarker {
+    /// Returns the contents of the marker file.
     pub fn encode(&self) -> String {
         format!("version: 0\ndirectory_id: {}\nnumber: {}\n", TopicId(self.directory_id), self.number)
     }

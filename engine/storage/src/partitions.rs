@@ -36,14 +36,17 @@ impl Partitions {
         Some(log)
     }
 
+    #[inline]
     pub(crate) fn find(&self, topic: TopicId, index: i32) -> Option<PartitionId> {
         self.by_key.get(&(topic, index)).copied()
     }
 
+    #[inline]
     pub(crate) fn get(&self, id: PartitionId) -> Option<&PartitionLog> {
         self.by_id.get(id.0 as usize)?.as_deref()
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut PartitionLog> {
         self.by_id.get_mut(id.0 as usize)?.as_deref_mut()
     }
@@ -79,12 +82,14 @@ impl Partitions {
 impl Index<PartitionId> for Partitions {
     type Output = PartitionLog;
 
+    #[inline]
     fn index(&self, id: PartitionId) -> &PartitionLog {
         self.get(id).expect("the partition exists")
     }
 }
 
 impl IndexMut<PartitionId> for Partitions {
+    #[inline]
     fn index_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         self.get_mut(id).expect("the partition exists")
     }

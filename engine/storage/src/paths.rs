@@ -61,7 +61,9 @@ pub fn parse_cleaned_name(name: &str) -> Option<(Offset, &str, u64)> {
 /// Parses the name of a segment file into base offset and extension.
 pub fn parse_name(name: &str) -> Option<(Offset, &str)> {
     let (digits, extension) = name.split_once('.')?;
-    (digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit())).then_some(())?;
+    if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
     Some((Offset(digits.parse().ok()?), extension))
 }
 

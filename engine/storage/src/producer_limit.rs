@@ -126,7 +126,8 @@ impl ProducerLimit {
         }
 
         // Each stage evicts an extra eighth to amortize the scan.
-        let (limit, window) = (self.limit, self.retry_window);
+        let limit = self.limit;
+        let window = self.retry_window;
         if self.count > limit / 2 {
             self.evict(now, partitions, limit * 3 / 8, |producer, _| producer.idle_since(now.monotonic, window));
         }

@@ -27,15 +27,16 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use corelog_base::io::{
-    ENOENT, FileId, IoResult, LogLevel, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error, is_transient,
+    ENOENT, FileId, IoError, IoResult, LogLevel, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error,
+    is_transient,
 };
 use corelog_base::metrics::ReadCounts;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::error_code::ErrorCode;
 
 pub(crate) use self::search::check_batch;
-use self::search::{Next, advance};
-use crate::log::aborted::{AbortedFile, AbortedSearch};
+use self::search::{ScanResult, advance};
+use crate::log::aborted_search::{AbortedFile, AbortedSearch};
 use crate::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
@@ -67,51 +68,53 @@ const EXPIRY_INTERVAL: Micros = Micros::from_secs(1);
 /// A partition and the base offset of one of its segments.
 type SegmentKey = (PartitionId, Offset);
 
+/// The object of a job's search.
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
-    Fetch {
-        from: Offset,
-        max_bytes: usize,
-        min_one_batch: bool,
-    },
-    Time {
-        at_ms: i64,
-    },
+    /// Batches. See [`ReadRequest`] for the fields.
+    Fetch { from: Offset, max_bytes: usize, min_one_batch: bool },
+    /// The first record with a timestamp of at least `at_ms`.
+    Time { at_ms: i64 },
     /// The largest timestamp in the on-disk part of one segment, at or after offset `from`.
-    MaxTimestamp {
-        from: Offset,
-        best: Option<FoundOffset>,
-    },
+    MaxTimestamp { from: Offset, best: Option<FoundOffset> },
 }
 
+/// The file that a job reads next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum ReadStage {
+    /// Loading the offset and time indexes.
     Index,
     /// Reading batches. Unless `trusted`, `position` is an unverified index entry, and an error restarts the scan.
-    Data {
-        position: u64,
-        len: u64,
-        trusted: bool,
-    },
+    Data { position: u64, len: u64, trusted: bool },
     /// Reading a transaction index, after the batches.
     Aborted(AbortedFile),
 }
 
+/// The batches of a `read_committed` fetch, and the search for the aborted transactions that overlap them.
 #[derive(Debug)]
-struct Job {
+struct Unfiltered {
+    records: Fetched,
+    search: AbortedSearch,
+}
+
+/// A fetch or timestamp lookup that reads from disk.
+#[derive(Debug)]
+struct ReadJob {
     id: ReadId,
     partition: PartitionId,
     purpose: Purpose,
     /// Exclusive upper bound on the offsets returned.
     end: Offset,
+    /// Base offset of the segment being read.
     segment: Offset,
-    stage: Stage,
+    stage: ReadStage,
     /// Base offset of the next batch, if known; only a lower bound in a compacted segment.
     expected: Option<Offset>,
     /// Last offset of the first batch, according to the offset index.
     offset_hint: Option<Offset>,
     /// Last offset and largest timestamp of a batch at or after the start position, according to the time index.
     time_hint: Option<(Offset, i64)>,
+    /// The size of the next or running read in bytes, which counts towards the memory limit while it runs.
     reserved: usize,
     /// The partition's file generation when the job started.
     file_generation: u64,
@@ -128,14 +131,15 @@ struct Job {
     is_opening: bool,
     /// The segment file, while it is being read.
     file: Option<SharedFile>,
+    /// The batches that a fetch has found so far.
     gathered: Option<Gathered>,
     /// Whether the result includes the aborted transactions.
     is_read_committed: bool,
-    /// In [`Stage::Aborted`], the batches and the search for their aborted transactions.
-    unfiltered: Option<Box<(Fetched, AbortedSearch)>>,
+    /// Set in [`ReadStage::Aborted`].
+    unfiltered: Option<Box<Unfiltered>>,
 }
 
-impl Job {
+impl ReadJob {
     fn new(id: ReadId, partition: &PartitionLog, purpose: Purpose, end: Offset, segment: Offset) -> Self {
         Self {
             id,
@@ -143,7 +147,7 @@ impl Job {
             purpose,
             end,
             segment,
-            stage: Stage::Index,
+            stage: ReadStage::Index,
             expected: None,
             offset_hint: None,
             time_hint: None,
@@ -178,7 +182,7 @@ impl Job {
 struct IndexHint {
     /// `None` means the start of the segment.
     entry: Option<OffsetEntry>,
-    /// See [`Job::time_hint`].
+    /// See [`ReadJob::time_hint`].
     time_hint: Option<(Offset, i64)>,
 }
 
@@ -191,17 +195,20 @@ pub(crate) struct ReadContext<'a> {
 /// The disk reads of a shard, queued and in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
+    /// The memory limit of the reads in flight, and their memory.
     limit_bytes: usize,
     reserved_bytes: usize,
     next_id: u64,
-    jobs: BTreeMap<OpId, Job>,
+    /// Jobs in flight.
+    jobs: BTreeMap<OpId, ReadJob>,
     /// Jobs in flight whose partition was removed.
-    abandoned: BTreeMap<OpId, Job>,
+    abandoned: BTreeMap<OpId, ReadJob>,
     /// Completed read-ahead that a job has claimed.
     claimed: VecDeque<(OpId, IoResult)>,
-    waiting: VecDeque<Job>,
+    /// Jobs waiting for memory or for the next iteration's budget.
+    waiting: VecDeque<ReadJob>,
     /// Jobs waiting for a compaction swap to finish.
-    awaiting_swap: Vec<Job>,
+    awaiting_swap: Vec<ReadJob>,
     cache: ReadCache,
     files: OpenSegments,
     verified: VerifiedRanges,
@@ -267,9 +274,11 @@ impl Reads {
         cx: &mut ReadContext<'_>,
     ) -> Read {
         let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, is_follower } = request;
-        let (id, purpose) = (self.new_id(), Purpose::Fetch { from, max_bytes, min_one_batch });
-        let mut job = Job::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
-        (job.is_zero_copy, job.is_follower) = (zero_copy, is_follower);
+        let id = self.new_id();
+        let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
+        let mut job = ReadJob::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
+        job.is_zero_copy = zero_copy;
+        job.is_follower = is_follower;
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
         self.read_segment(partition, job, cx);
         Read::Pending(id)
@@ -277,7 +286,8 @@ impl Reads {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let can_start = self.waiting.front().is_some_and(|job| self.fits(job.reserved));
-        (can_start || !self.lookups.is_empty() || !self.claimed.is_empty()).then_some(Instant::ZERO)
+        let has_work = can_start || !self.lookups.is_empty() || !self.claimed.is_empty();
+        has_work.then_some(Instant::ZERO)
     }
 
     fn new_id(&mut self) -> ReadId {
@@ -285,7 +295,7 @@ impl Reads {
         ReadId(self.next_id)
     }
 
-    /// Whether a read of `bytes` fits the limits on reads in flight.
+    /// Whether a read of `bytes` fits the limits on reads in flight. A single read always does, however large.
     fn fits(&self, bytes: usize) -> bool {
         self.reserved_bytes == 0 || self.reserved_bytes + bytes <= self.limit_bytes && self.jobs.len() < IN_FLIGHT_MAX
     }
@@ -294,6 +304,7 @@ impl Reads {
         self.started_bytes < READ_BYTES_PER_ITERATION && self.fits(bytes)
     }
 
+    /// Whether the reads of a segment bypass the page cache.
     fn is_direct(&self, key: SegmentKey) -> bool {
         !self.uses_page_cache || self.verified.is_suspect(key, self.now)
     }
@@ -305,15 +316,17 @@ impl Reads {
         self.files.remove(key);
     }
 
-    fn set_first_stage(&self, p: &PartitionLog, job: &mut Job, block: usize) {
+    /// Positions a job in its segment, or has it load the indexes first.
+    fn set_first_stage(&self, p: &PartitionLog, job: &mut ReadJob, block: usize) {
         let Some(IndexHint { entry, time_hint }) = self.indexed_position(p, job.segment, &job.purpose) else {
-            job.stage = Stage::Index;
+            job.stage = ReadStage::Index;
             return;
         };
+
         let position = entry.map_or(0, |entry| entry.position.into());
         job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
         job.time_hint = time_hint;
-        job.stage = Stage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
+        job.stage = ReadStage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
     }
 
     /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
@@ -321,8 +334,10 @@ impl Reads {
     fn indexed_position(&self, p: &PartitionLog, base_offset: Offset, purpose: &Purpose) -> Option<IndexHint> {
         let segment = &p.segments[p.segment_of(base_offset)];
         let empty = SegmentIndex::default();
-        let in_files = !segment.index_loaded || segment.index_written != (0, 0);
-        let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&empty) };
+        let has_files = !segment.index_loaded || segment.index_written != (0, 0);
+        let files = if has_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&empty) };
+
+        // A time entry yields an offset, and the offset index then yields the position.
         let (relative, time_hint) = match *purpose {
             Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => {
                 (u32::try_from(from.max(base_offset) - base_offset).unwrap_or(u32::MAX), None)
@@ -336,6 +351,7 @@ impl Reads {
                 (entry.map_or(0, |entry| entry.relative_offset), entry.map(to_hint))
             }
         };
+
         let entry = match segment.index.entry_before_offset(relative) {
             Some(entry) => Some(entry),
             None => files?.entry_before_offset(relative),
@@ -343,52 +359,36 @@ impl Reads {
         Some(IndexHint { entry, time_hint })
     }
 
-    fn submit(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+    fn submit(&mut self, p: &PartitionLog, job: ReadJob, cx: &mut ReadContext<'_>) {
         // Strict FIFO order keeps large reads from starving.
         let is_first = self.waiting.is_empty();
         self.submit_as(is_first, p, job, cx);
     }
 
-    fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+    /// Starts a job's next operation or queues it. `is_first` means that no queued job precedes it.
+    fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: ReadJob, cx: &mut ReadContext<'_>) {
         job.file = None;
         if p.compaction.is_swapping {
             return self.awaiting_swap.push(job);
         }
+
         job.is_direct = self.is_direct(job.key());
         let file = self.files.get(job.key(), job.is_direct, self.now);
-        let read_bytes = |steps: Vec<Step>| {
-            let bytes = steps.iter().map(|s| if let Step::Read { len, .. } = s { *len } else { 0 }).sum();
-            (steps, bytes)
-        };
-        let steps;
-        (steps, job.reserved) = match job.stage {
-            Stage::Index => {
-                read_bytes(index_files::read_steps(&p.dir(), &p.segments[p.segment_of(job.segment)], cx.io.ids))
-            }
-            Stage::Aborted(file) => read_bytes(file.read_steps(p, cx.io.ids)),
-            Stage::Data { position, len, .. } => {
-                let id = file.as_ref().map_or_else(|| cx.io.ids.file(), SharedFile::id);
-                let (read, bytes) = data_step(p, job.segment, id, (position, len), cx.io.block);
-                if file.is_some() {
-                    (vec![read], bytes)
-                } else {
-                    let mode = if job.is_direct { OpenMode::READ } else { OpenMode::READ_BUFFERED };
-                    let open = Step::Open { file: id, path: p.segment_path(job.segment), mode };
-                    // The memory of the read is reserved already, which also bounds the files being opened.
-                    (vec![open, Step::Share { file: id }], bytes)
-                }
-            }
-        };
-        match (is_first, self.may_start(job.reserved)) {
-            (true, true) => {}
-            (true, false) => return self.waiting.push_front(job),
-            (false, _) => return self.waiting.push_back(job),
+        let (steps, bytes) = stage_steps(p, &job, file.as_ref(), &mut cx.io);
+        job.reserved = bytes;
+        if !is_first {
+            return self.waiting.push_back(job);
         }
-        (job.is_opening, job.file) = (matches!(steps.last(), Some(Step::Share { .. })), file);
+        if !self.may_start(bytes) {
+            return self.waiting.push_front(job);
+        }
+
+        job.is_opening = matches!(steps.last(), Some(Step::Share { .. }));
+        job.file = file;
         self.start(job, steps, cx);
     }
 
-    fn start(&mut self, mut job: Job, steps: Vec<Step>, cx: &mut ReadContext<'_>) {
+    fn start(&mut self, mut job: ReadJob, steps: Vec<Step>, cx: &mut ReadContext<'_>) {
         self.reserved_bytes += job.reserved;
         self.started_bytes += if job.is_opening { 0 } else { job.reserved };
         job.opened = opened_files(&steps);
@@ -396,25 +396,29 @@ impl Reads {
     }
 
     /// Continues a job whose segment was opened.
-    fn handle_opened(&mut self, p: &PartitionLog, mut job: Job, lease: bytes::Bytes, cx: &mut ReadContext<'_>) {
-        let opened = (job.opened[0], p.segment_path(job.segment), lease);
-        let file = self.files.insert(job.key(), job.is_direct, opened, self.now);
-        match self.find_verified(p, &job) {
-            Some(extent) => self.handle_verified(p, job, file, extent, cx),
-            None if self.started_bytes >= READ_BYTES_PER_ITERATION => self.waiting.push_front(job),
-            None => {
-                let Stage::Data { position, len, .. } = job.stage else { unreachable!("only data reads open") };
-                let step;
-                (step, job.reserved) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
-                job.file = Some(file);
-                self.start(job, vec![step], cx);
-            }
+    fn handle_opened(&mut self, p: &PartitionLog, mut job: ReadJob, lease: bytes::Bytes, cx: &mut ReadContext<'_>) {
+        let path = p.segment_path(job.segment);
+        let file = self.files.insert(job.key(), job.is_direct, job.opened[0], path, lease, self.now);
+        if let Some(extent) = self.find_verified(p, &job) {
+            return self.handle_verified(p, job, file, extent, cx);
         }
+        if self.started_bytes >= READ_BYTES_PER_ITERATION {
+            return self.waiting.push_front(job);
+        }
+
+        let ReadStage::Data { position, len, .. } = job.stage else { unreachable!("only data reads open") };
+        let (step, bytes) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
+        job.reserved = bytes;
+        job.file = Some(file);
+        self.start(job, vec![step], cx);
     }
 
     /// Returns the next result of claimed read-ahead, unless those returned in this poll, `bytes`, exhaust the budget.
     pub(crate) fn poll_claimed(&mut self, bytes: &mut usize) -> Option<(OpId, IoResult)> {
-        let (op, result) = self.claimed.pop_front_if(|_| *bytes < READ_BYTES_PER_ITERATION)?;
+        if *bytes >= READ_BYTES_PER_ITERATION {
+            return None;
+        }
+        let (op, result) = self.claimed.pop_front()?;
         *bytes += result.iter().flatten().map(bytes::Bytes::len).sum::<usize>();
         self.counts.read_ahead_hits += 1;
         Some((op, result))
@@ -453,20 +457,22 @@ impl Reads {
 
     /// Restarts the jobs that waited for a compaction swap.
     pub(crate) fn segments_replaced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let awaiting_swap = core::mem::take(&mut self.awaiting_swap);
-        let (unblocked, others) = awaiting_swap.into_iter().partition(|job| job.partition == p.id);
-        self.awaiting_swap = others;
-        let unblocked: Vec<Job> = unblocked;
-        unblocked.into_iter().for_each(|job| self.restart(p, job, cx));
+        let unblocked: Vec<ReadJob> = self.awaiting_swap.extract_if(.., |job| job.partition == p.id).collect();
+        for job in unblocked {
+            self.restart(p, job, cx);
+        }
     }
 
     /// Restarts a job whose segment may have been replaced by compaction, or must be read again.
-    fn restart(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+    fn restart(&mut self, p: &PartitionLog, mut job: ReadJob, cx: &mut ReadContext<'_>) {
         job.unfiltered = None;
         if let Some(gathered) = job.gathered.take() {
             job.purpose = gathered.purpose;
         }
-        (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
+        job.expected = None;
+        job.time_hint = None;
+        job.file_generation = p.compaction.file_generation;
+
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
                 finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events);
@@ -485,7 +491,7 @@ impl Reads {
     }
 
     /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
-    fn continue_fetch(&mut self, p: &PartitionLog, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
+    fn continue_fetch(&mut self, p: &PartitionLog, mut job: ReadJob, at: Offset, cx: &mut ReadContext<'_>) {
         let Purpose::Fetch { max_bytes, min_one_batch, .. } = job.purpose else { unreachable!("the job is a fetch") };
         if let Some(cached) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
             return self.finish_from_tail(p, job, at, cached, cx);
@@ -495,7 +501,7 @@ impl Reads {
     }
 
     /// Handles a job whose segment was deleted by retention.
-    fn handle_deleted_segment(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+    fn handle_deleted_segment(&mut self, p: &PartitionLog, job: ReadJob, cx: &mut ReadContext<'_>) {
         match job.purpose {
             Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.events),
             Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
@@ -524,6 +530,7 @@ impl Reads {
         job.refresh_bound(partition, bound);
         self.reserved_bytes -= job.reserved;
         let is_opening = core::mem::take(&mut job.is_opening);
+
         let is_outdated = job.file_generation != partition.compaction.file_generation;
         if is_outdated || is_deleted(partition, job.segment) {
             if result.is_err() {
@@ -535,87 +542,115 @@ impl Reads {
             }
             return self.handle_deleted_segment(partition, job, cx);
         }
+
         let files = match result {
             Ok(files) => files,
             Err(error) => {
                 cx.io.close(core::mem::take(&mut job.opened));
-                if job.stage == Stage::Index {
-                    if error.errno != ENOENT {
-                        cx.io.log(LogLevel::Warn, format!("{error}"));
-                    }
-                    self.suspects.push((partition.id, job.segment));
-                    Vec::new()
-                } else {
-                    cx.io.log(LogLevel::Error, format!("{error}"));
-                    if is_transient(&error) {
-                        // The process may have run out of descriptors.
-                        self.files.clear();
-                    }
-                    match job.stage {
-                        _ if !is_data_error(&error) => {}
-                        Stage::Aborted(file) => self.corrupt_aborted.push((partition.id, file.segment)),
-                        _ => {
-                            self.set_suspect(job.key());
-                            cx.events.corrupt.push(partition.id);
-                        }
-                    }
-                    return self.fail(partition, job, cx);
+                if job.stage != ReadStage::Index {
+                    return self.handle_read_error(partition, job, &error, cx);
                 }
+
+                // The indexes are only hints, so the job goes on as if they were empty.
+                if error.errno != ENOENT {
+                    cx.io.log(LogLevel::Warn, format!("{error}"));
+                }
+                self.suspects.push((partition.id, job.segment));
+                Vec::new()
             }
         };
-        if job.stage == Stage::Index {
-            // Entries written during the read are neither in its result nor in memory, so it must be repeated.
-            if !self.outdated.remove(&op) {
-                let index = SegmentIndex::from_files(&files, on_disk_len(partition, job.segment));
-                if is_corrupt(partition, job.segment, &index) {
-                    self.suspects.push((partition.id, job.segment));
-                }
-                self.cache.insert_index(partition.id, job.segment, index);
-            }
-            self.set_first_stage(partition, &mut job, cx.io.block);
-            return self.submit(partition, job, cx);
+        if job.stage == ReadStage::Index {
+            return self.handle_index(partition, job, op, &files, cx);
         }
+
         let data = files.into_iter().next().unwrap_or_default();
         if is_opening {
-            return self.handle_opened(partition, job, data, cx);
+            self.handle_opened(partition, job, data, cx);
+        } else if let ReadStage::Aborted(file) = job.stage {
+            self.handle_aborted(partition, job, file, &data, cx);
+        } else {
+            self.handle_data(partition, job, &data, cx);
         }
-        if let Stage::Aborted(file) = job.stage {
-            return self.handle_aborted(partition, job, file, &data, cx);
+    }
+
+    /// Ends a job that could not read a segment or a transaction index.
+    fn handle_read_error(&mut self, p: &PartitionLog, job: ReadJob, error: &IoError, cx: &mut ReadContext<'_>) {
+        cx.io.log(LogLevel::Error, format!("{error}"));
+        if is_transient(error) {
+            // The process may have run out of descriptors.
+            self.files.clear();
         }
-        match advance(partition, &mut job, &data, cx.io.block) {
-            Next::At { position, len, expected } => {
-                job.stage = Stage::Data { position, len, trusted: true };
+
+        if is_data_error(error) {
+            if let ReadStage::Aborted(file) = job.stage {
+                self.corrupt_aborted.push((p.id, file.segment));
+            } else {
+                self.set_suspect(job.key());
+                cx.events.corrupt.push(p.id);
+            }
+        }
+        self.fail(p, job, cx);
+    }
+
+    /// Continues a job with the index `files` that operation `op` has read.
+    fn handle_index(
+        &mut self,
+        p: &PartitionLog,
+        mut job: ReadJob,
+        op: OpId,
+        files: &[bytes::Bytes],
+        cx: &mut ReadContext<'_>,
+    ) {
+        // Entries written during the read are neither in its result nor in memory, so it must be repeated.
+        if !self.outdated.remove(&op) {
+            let index = SegmentIndex::from_files(files, on_disk_len(p, job.segment));
+            if is_corrupt(p, job.segment, &index) {
+                self.suspects.push((p.id, job.segment));
+            }
+            self.cache.insert_index(p.id, job.segment, index);
+        }
+
+        self.set_first_stage(p, &mut job, cx.io.block);
+        self.submit(p, job, cx);
+    }
+
+    /// Continues a job with `data` from its segment.
+    fn handle_data(&mut self, p: &PartitionLog, mut job: ReadJob, data: &bytes::Bytes, cx: &mut ReadContext<'_>) {
+        match advance(p, &mut job, data, cx.io.block) {
+            ScanResult::At { position, len, expected } => {
+                job.stage = ReadStage::Data { position, len, trusted: true };
                 job.expected = expected;
-                self.submit(partition, job, cx);
+                self.submit(p, job, cx);
             }
             // The cached pages may be stale, so neither the index nor the segment is blamed yet.
-            Next::Restart | Next::Corrupt(_) if !job.is_direct => {
+            ScanResult::Restart | ScanResult::Corrupt(_) if !job.is_direct => {
                 self.counts.page_cache_bypasses += 1;
                 self.set_suspect(job.key());
-                self.restart(partition, job, cx);
+                self.restart(p, job, cx);
             }
-            Next::Restart => {
-                self.suspects.push((partition.id, job.segment));
-                self.cache.remove_segment(partition.id, job.segment);
-                let len = read_len(&job.purpose, cx.io.block);
-                (job.expected, job.time_hint) = (None, None);
-                job.stage = Stage::Data { position: 0, len, trusted: true };
-                self.submit(partition, job, cx);
+            ScanResult::Restart => {
+                self.suspects.push((p.id, job.segment));
+                self.cache.remove_segment(p.id, job.segment);
+
+                job.expected = None;
+                job.time_hint = None;
+                job.stage = ReadStage::Data { position: 0, len: read_len(&job.purpose, cx.io.block), trusted: true };
+                self.submit(p, job, cx);
             }
-            Next::Batches(bytes, end, next) => self.handle_batches(partition, job, (bytes, end as u64, next), cx),
-            Next::Found(found) => finish(&job, Ok(Some(found)), cx.events),
-            Next::Exhausted if job.gathered.is_some() => self.finish_gathered(partition, job, cx),
-            Next::Exhausted => self.next_segment(partition, job, cx),
-            Next::Corrupt(message) => {
+            ScanResult::Batches(batches) => self.handle_batches(p, job, batches, cx),
+            ScanResult::Found(found) => finish(&job, Ok(Some(found)), cx.events),
+            ScanResult::Exhausted if job.gathered.is_some() => self.finish_gathered(p, job, cx),
+            ScanResult::Exhausted => self.next_segment(p, job, cx),
+            ScanResult::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
-                cx.events.corrupt.push(partition.id);
-                self.fail(partition, job, cx);
+                cx.events.corrupt.push(p.id);
+                self.fail(p, job, cx);
             }
         }
     }
 
     /// Ends a job whose read failed. A fetch returns the batches before the failure, if there are any.
-    fn fail(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
+    fn fail(&mut self, p: &PartitionLog, job: ReadJob, cx: &mut ReadContext<'_>) {
         match job.gathered {
             Some(_) => self.finish_gathered(p, job, cx),
             None => finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.events),
@@ -623,7 +658,7 @@ impl Reads {
     }
 
     /// Continues a job that reached the end of its segment's on-disk data.
-    fn next_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+    fn next_segment(&mut self, p: &PartitionLog, mut job: ReadJob, cx: &mut ReadContext<'_>) {
         let at_ms = match job.purpose {
             Purpose::Time { at_ms } => at_ms,
             Purpose::Fetch { from, max_bytes, min_one_batch } => {
@@ -636,22 +671,30 @@ impl Reads {
                     let cached = p.read_tail(at, job.end, max_bytes, min_one_batch).unwrap_or_default();
                     return self.finish_from_tail(p, job, at, cached, cx);
                 };
-                (job.segment, job.expected, job.time_hint) = (next, None, None);
+                job.segment = next;
+                job.expected = None;
+                job.time_hint = None;
                 return self.continue_fetch(p, job, from.max(next), cx);
             }
             Purpose::MaxTimestamp { best, .. } => {
                 return report(self.find_max(job.id, p, best, job.segment, job.end, cx), job.id, cx.events);
             }
         };
+
+        // A lookup by timestamp goes on in the next segment that may have a match, unless the tail cache has all of it.
         let in_memory_from = p.cached_from().unwrap_or(p.log_end);
-        let next = (p.segments.iter())
-            .find(|s| s.base_offset > job.segment && s.max_timestamp_ms >= at_ms && s.base_offset < in_memory_from);
-        if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment && s.base_offset < job.end) {
+        let is_candidate =
+            |s: &&Segment| s.base_offset > job.segment && s.max_timestamp_ms >= at_ms && s.base_offset < in_memory_from;
+        if let Some(next) = p.segments.iter().find(is_candidate)
+            && next.base_offset <= p.flushed.segment
+            && next.base_offset < job.end
+        {
             job.segment = next.base_offset;
             job.expected = None;
             self.set_first_stage(p, &mut job, cx.io.block);
             return self.submit(p, job, cx);
         }
+
         let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes);
         finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.events);
     }
@@ -664,8 +707,11 @@ impl Reads {
     /// Invalidates the cached index of a segment, and any reads of it in flight.
     pub(crate) fn index_written(&mut self, partition: PartitionId, segment: Offset) {
         self.cache.remove_index(partition, segment);
-        let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
-        self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
+        for (op, job) in &self.jobs {
+            if job.key() == (partition, segment) && job.stage == ReadStage::Index {
+                self.outdated.insert(*op);
+            }
+        }
     }
 
     /// Drops the state of a removed segment.
@@ -678,28 +724,26 @@ impl Reads {
 
     /// Fails all reads of a removed or truncated partition with `error` and drops its state.
     pub(crate) fn remove_partition(&mut self, partition: PartitionId, error: ErrorCode, cx: &mut ReadContext<'_>) {
-        let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
-        for op in ended {
+        // Jobs in flight keep their memory reserved until their operations complete.
+        for (op, job) in self.jobs.extract_if(.., |_, job| job.partition == partition) {
             self.outdated.remove(&op);
-            if let Some(job) = self.jobs.remove(&op) {
-                finish(&job, Err(error), cx.events);
-                self.abandoned.insert(op, job);
+            finish(&job, Err(error), cx.events);
+            self.abandoned.insert(op, job);
+        }
+
+        for job in self.waiting.iter().chain(&self.awaiting_swap) {
+            if job.partition == partition {
+                finish(job, Err(error), cx.events);
             }
         }
-        let (cancelled, retained) =
-            core::mem::take(&mut self.waiting).into_iter().partition(|j| j.partition == partition);
-        self.waiting = retained;
-        let mut cancelled: VecDeque<Job> = cancelled;
-        let (awaiting_swap, others) =
-            core::mem::take(&mut self.awaiting_swap).into_iter().partition(|j| j.partition == partition);
-        self.awaiting_swap = others;
-        let awaiting_swap: Vec<Job> = awaiting_swap;
-        cancelled.extend(awaiting_swap);
-        cancelled.iter().for_each(|job| finish(job, Err(error), cx.events));
+        self.waiting.retain(|job| job.partition != partition);
+        self.awaiting_swap.retain(|job| job.partition != partition);
+
         for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
             cx.events.lookups.push((*id, Err(error)));
         }
         self.lookups.retain(|(_, of, _)| *of != partition);
+
         self.files.remove_partition(partition);
         self.verified.remove_partition(partition);
         self.ahead.remove(|key| key.0 == partition);
@@ -718,7 +762,7 @@ impl Reads {
 }
 
 /// Reports the result of a lookup, or the failure of any job.
-fn finish(job: &Job, found: Result<Option<FoundOffset>, ErrorCode>, events: &mut LogEvents) {
+fn finish(job: &ReadJob, found: Result<Option<FoundOffset>, ErrorCode>, events: &mut LogEvents) {
     match job.purpose {
         Purpose::Fetch { .. } => events.reads.push((job.id, Err(found.expect_err("a fetch finds no offset")))),
         Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => events.lookups.push((job.id, found)),
@@ -734,6 +778,29 @@ fn report(lookup: Lookup, id: ReadId, events: &mut LogEvents) {
     }
 }
 
+/// Returns the steps of a job's stage, and the bytes to reserve for them. `file` is its segment, if that is open.
+fn stage_steps(p: &PartitionLog, job: &ReadJob, file: Option<&SharedFile>, io: &mut Io<'_>) -> (Vec<Step>, usize) {
+    let steps = match job.stage {
+        ReadStage::Index => index_files::read_steps(&p.dir(), &p.segments[p.segment_of(job.segment)], io.ids),
+        ReadStage::Aborted(index) => index.read_steps(p, io.ids),
+        ReadStage::Data { position, len, .. } => {
+            let id = file.map_or_else(|| io.ids.file(), SharedFile::id);
+            let (read, bytes) = data_step(p, job.segment, id, (position, len), io.block);
+            if file.is_some() {
+                return (vec![read], bytes);
+            }
+
+            // The memory of the later read is reserved already, which also bounds the files being opened.
+            let mode = if job.is_direct { OpenMode::READ } else { OpenMode::READ_BUFFERED };
+            let open = Step::Open { file: id, path: p.segment_path(job.segment), mode };
+            return (vec![open, Step::Share { file: id }], bytes);
+        }
+    };
+
+    let bytes = steps.iter().map(|step| if let Step::Read { len, .. } = step { *len } else { 0 }).sum();
+    (steps, bytes)
+}
+
 /// Returns the step that reads the blocks covering `len` bytes at `position` of a segment, and its size.
 fn data_step(
     p: &PartitionLog,
@@ -742,13 +809,15 @@ fn data_step(
     (position, len): (u64, u64),
     block: usize,
 ) -> (Step, usize) {
-    let (block, on_disk) = (block as u64, on_disk_len(p, segment));
+    let block = block as u64;
+    let on_disk = on_disk_len(p, segment);
     // In-memory index entries may point past the file. The read is then empty and the search continues in the tail.
     let offset = position.min(on_disk) / block * block;
     let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
     (Step::Read { file, offset, len }, len)
 }
 
+/// Returns the size of a job's reads in bytes, unless a batch needs more.
 fn read_len(purpose: &Purpose, block: usize) -> u64 {
     let wanted = match *purpose {
         Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),

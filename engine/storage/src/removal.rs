@@ -16,7 +16,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::submit::Io;
 
 #[derive(Debug)]
-enum Job {
+enum RemovalJob {
     Files(PartitionId),
     Dir(Removal),
 }
@@ -26,7 +26,7 @@ enum Job {
 pub(crate) struct Removals {
     pub(crate) files: FileRemovals,
     pub(crate) dirs: DirRemovals,
-    jobs: BTreeMap<OpId, Job>,
+    jobs: BTreeMap<OpId, RemovalJob>,
 }
 
 impl Removals {
@@ -47,22 +47,18 @@ impl Removals {
     /// Queues the directory of a deleted partition, to be removed after the jobs running in it.
     pub(crate) fn remove_dir(&mut self, log: &PartitionLog) {
         if log.busy || log.may_have_files() {
-            self.dirs.add(
-                log.id,
-                log.dir(),
-                log.deleted_dir(),
-                usize::from(log.busy) + self.files.pending_count(log.id),
-            );
+            let jobs = usize::from(log.busy) + self.files.pending_count(log.id);
+            self.dirs.add(log.id, log.dir(), log.deleted_dir(), jobs);
         }
     }
 
     /// Starts queued removals, up to the concurrency limits.
     pub(crate) fn poll(&mut self, io: &mut Io<'_>) {
         while let Some((id, steps)) = self.files.begin() {
-            self.jobs.insert(io.submit(StorageTask::Removal, steps), Job::Files(id));
+            self.jobs.insert(io.submit(StorageTask::Removal, steps), RemovalJob::Files(id));
         }
         while let Some(removal) = self.dirs.begin() {
-            self.jobs.insert(io.submit(StorageTask::Removal, vec![removal.step()]), Job::Dir(removal));
+            self.jobs.insert(io.submit(StorageTask::Removal, vec![removal.step()]), RemovalJob::Dir(removal));
         }
     }
 
@@ -71,16 +67,16 @@ impl Removals {
         // A failed rename falls back to removal in place, and a failed write may never have created its files.
         if let Err(error) = &result
             && error.errno != ENOENT
-            && !matches!(job, Job::Dir(Removal::Rename { .. }))
+            && !matches!(job, RemovalJob::Dir(Removal::Rename { .. }))
         {
             io.log(LogLevel::Warn, format!("{error}: files of deleted data remain"));
         }
         match job {
-            Job::Files(id) => {
+            RemovalJob::Files(id) => {
                 self.files.ended(id);
                 self.dirs.job_ended(id);
             }
-            Job::Dir(removal) => self.dirs.ended(removal, result.err().map(|error| error.errno)),
+            RemovalJob::Dir(removal) => self.dirs.ended(removal, result.err().map(|error| error.errno)),
         }
     }
 }

@@ -23,7 +23,10 @@ pub fn write(disk: &mut dyn Disk, ids: &mut Ids) -> Result<(), IoError> {
     let file = ids.file();
     let open = Step::Open { file, path: PATH.into(), mode: OpenMode::BUFFERED };
     let steps = [open, Step::Sync { file }, Step::Close { file }, Step::SyncDir { path: String::new() }];
-    steps.into_iter().try_for_each(|step| disk.run(step).map(drop))
+    for step in steps {
+        disk.run(step)?;
+    }
+    Ok(())
 }
 
 /// Returns the steps that remove the marker. Run them once the registration that reports the loss has been applied.

@@ -28,6 +28,7 @@ pub(crate) struct RetentionContext<'a> {
     pub(crate) reads: &'a mut Reads,
 }
 
+/// The periodic retention check, and the log start offsets and deletions in progress.
 #[derive(Debug)]
 pub(crate) struct Retention {
     check_interval_ms: u64,
@@ -78,7 +79,9 @@ impl Retention {
             });
             log.unstable_markers.drop_before(bound(log));
             // If the journal is full, the next check retries.
-            if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
+            if let Some(target) = log.retention_target(now.wall_ms, bound(log))
+                && journal.has_reserve(0)
+            {
                 self.begin_log_start(log, target, journal);
             }
         }
@@ -93,12 +96,14 @@ impl Retention {
     ) -> AckPoint {
         assert!(!log.is_truncating, "the log start does not move during a truncation");
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
+
         if offset <= log.log_start {
             return AckPoint::NOW;
         }
         if let Some((_, ack)) = log.log_start_pending.filter(|(pending, _)| offset <= *pending) {
             return ack;
         }
+
         let placed = journal.append(log_start_entry(log, offset), &[]);
         self.pending.push_back((placed.sequence, log.id, offset));
         let ack = AckPoint::of(placed.sequence, Durability::Fsync);
@@ -138,11 +143,14 @@ impl Retention {
         if log.busy {
             return self.deferred.push(id);
         }
-        let (dirty, memory) = (log.dirty_bytes(), log.tail.memory());
+
+        let dirty = log.dirty_bytes();
+        let memory = log.tail.memory();
         let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
         cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
         cx.tails.update_dirty(log);
         cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
+
         if !deleted.is_empty() && log.may_have_files() {
             let mut steps = removal_steps(log, &deleted);
             steps.push(Step::SyncDir { path: log.dir() });
@@ -156,10 +164,11 @@ impl Retention {
     /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
     /// already be gone.
     pub(crate) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
-        for log in partitions
-            .iter_mut()
-            .filter(|log| log.segments[0].next_offset <= log.log_start && log.log_start > Offset(0))
-        {
+        for log in partitions.iter_mut() {
+            if log.log_start <= Offset(0) || log.segments[0].next_offset > log.log_start {
+                continue;
+            }
+
             if log.active().len > 0 && log.active().next_offset <= log.log_start {
                 let dirty = log.dirty_bytes();
                 log.roll(0);
@@ -170,6 +179,7 @@ impl Retention {
     }
 }
 
+/// Returns the journal entry that makes `offset` a partition's log start offset.
 pub(crate) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEntry {
     NewEntry {
         kind: EntryKind::LogStart,

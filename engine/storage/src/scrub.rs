@@ -22,11 +22,12 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 use crate::PartitionId;
 use crate::index_repair::RepairContext;
-use crate::log::aborted::AbortedFile;
+use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
+use crate::partitions::Partitions;
 use crate::read::{check_batch, on_disk_len};
-use crate::submit::opened_files;
+use crate::submit::{Io, opened_files};
 use crate::throttle::Throttle;
 
 /// Size of one read, unless a batch is larger.
@@ -49,6 +50,7 @@ const FAILED_CHECK_PAUSE: u64 = 10;
 pub enum Integrity {
     /// The check is queued or running.
     Unknown,
+    /// All flushed batches were verified.
     Intact,
     /// A segment is corrupt or unreadable.
     Corrupt,
@@ -95,8 +97,7 @@ struct Cursor {
     id: PartitionId,
     /// Segments from this offset on are skipped.
     end: Offset,
-    /// See [`identity`].
-    segment: (Offset, u64, i64),
+    segment: SegmentIdentity,
     /// The position and offset of the next batch.
     position: u64,
     expected: Offset,
@@ -118,8 +119,17 @@ struct InFlight {
 }
 
 /// Distinguishes a segment from one that replaces it at the same base offset.
-fn identity(segment: &Segment) -> (Offset, u64, i64) {
-    (segment.base_offset, segment.cleaned, segment.created_ms)
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SegmentIdentity {
+    base_offset: Offset,
+    cleaned: u64,
+    created_ms: i64,
+}
+
+impl SegmentIdentity {
+    fn of(segment: &Segment) -> Self {
+        Self { base_offset: segment.base_offset, cleaned: segment.cleaned, created_ms: segment.created_ms }
+    }
 }
 
 impl Cursor {
@@ -127,10 +137,14 @@ impl Cursor {
     fn first(p: &PartitionLog, after: Offset, end: Offset) -> Option<Self> {
         let is_live = |s: &&Segment| s.base_offset > after && s.next_offset > p.log_start;
         let segment = p.segments.range(p.segment_of(after)..).find(is_live)?;
-        (segment.base_offset < end.min(p.flushed.offset)).then(|| Self {
+        if segment.base_offset >= end.min(p.flushed.offset) {
+            return None;
+        }
+
+        Some(Self {
             id: p.id,
             end,
-            segment: identity(segment),
+            segment: SegmentIdentity::of(segment),
             position: 0,
             expected: segment.base_offset,
             read_bytes: READ_BYTES,
@@ -139,8 +153,32 @@ impl Cursor {
         })
     }
 
+    /// Returns the start of a partition, unless it is removed or has no flushed data.
+    fn start_of(id: PartitionId, partitions: &Partitions) -> Option<Self> {
+        let log = partitions.get(id)?;
+        Self::first(log, Offset::NONE, log.flushed.offset)
+    }
+
+    /// Returns false if the segment was deleted, compacted or truncated.
     fn is_current(&self, p: &PartitionLog) -> bool {
-        identity(&p.segments[p.segment_of(self.segment.0)]) == self.segment && self.segment.0 < p.flushed.offset
+        let base_offset = self.segment.base_offset;
+        SegmentIdentity::of(&p.segments[p.segment_of(base_offset)]) == self.segment && base_offset < p.flushed.offset
+    }
+
+    /// Starts reading the next batches, or after the last one the transaction index. Returns the read and its size.
+    fn start_read(&self, p: &PartitionLog, aborted: AbortedFile, io: &mut Io<'_>) -> (InFlight, u64) {
+        let file_generation = p.compaction.file_generation;
+        let end = on_disk_len(p, self.segment.base_offset).min(self.position + self.read_bytes);
+
+        if self.is_log_done {
+            let steps = aborted.read_steps(p, io.ids);
+            let opened = opened_files(&steps);
+            io.submit(StorageTask::Scrub, steps);
+            return (InFlight { opened, file_generation, end, aborted: Some(aborted) }, aborted.summary.bytes() as u64);
+        }
+
+        let file = io.read(StorageTask::Scrub, p.segment_path(self.segment.base_offset), self.position, end);
+        (InFlight { opened: [file].into(), file_generation, end, aborted: None }, end - self.position)
     }
 
     /// Advances over the batches in `data`, which was requested from the position up to byte `end`.
@@ -151,7 +189,9 @@ impl Cursor {
                 Ok(split) => split,
                 Err(MalformedBatch::Incomplete(needed)) => {
                     let batch_end = self.position + needed as u64;
-                    if batch_end > on_disk_len(p, self.segment.0) || needed > p.config.stored_batch_bytes_max() {
+                    if batch_end > on_disk_len(p, self.segment.base_offset)
+                        || needed > p.config.stored_batch_bytes_max()
+                    {
                         return Err("invalid length".into());
                     }
                     self.read_bytes = READ_BYTES.max(needed as u64);
@@ -159,9 +199,13 @@ impl Cursor {
                 }
                 Err(error) => return Err(error.to_string()),
             };
-            check_batch(p, self.segment.0, &batch, Some(self.expected), true).map_err(|error| error.to_string())?;
-            (self.position, self.expected) = (self.position + batch.size() as u64, Offset(batch.next_offset()));
-            (data, self.is_confirming) = (rest, false);
+            check_batch(p, self.segment.base_offset, &batch, Some(self.expected), true)
+                .map_err(|error| error.to_string())?;
+
+            self.position = self.position + batch.size() as u64;
+            self.expected = Offset(batch.next_offset());
+            data = rest;
+            self.is_confirming = false;
         }
         Ok(())
     }
@@ -169,8 +213,19 @@ impl Cursor {
 
 impl Scrubber {
     pub(crate) fn new(config: ScrubConfig, seed: u64) -> Self {
-        let (throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats) = Default::default();
-        Self { config, seed, throttle, wake_at, pass_at, pass, check, queued, verdicts, in_flight, stats }
+        Self {
+            config,
+            seed,
+            throttle: Throttle::default(),
+            wake_at: None,
+            pass_at: None,
+            pass: None,
+            check: None,
+            queued: VecDeque::new(),
+            verdicts: BTreeMap::new(),
+            in_flight: None,
+            stats: ScrubStats::default(),
+        }
     }
 
     /// Returns the result of a replica's check, and starts one if there is none. `Intact` is returned once per check.
@@ -193,10 +248,12 @@ impl Scrubber {
     fn finish_check(&mut self, now: Instant) {
         let (id, pass) = self.check.take().expect("a check is running");
         let pause = Micros(now.saturating_duration_since(pass.started_at).0.saturating_mul(FAILED_CHECK_PAUSE));
-        let verdict = match pass.has_unreadable_segment {
-            true => (Integrity::Corrupt, now.saturating_add(pause.max(VERDICT_LIFETIME))),
-            false => (Integrity::Intact, now + VERDICT_LIFETIME),
+        let verdict = if pass.has_unreadable_segment {
+            (Integrity::Corrupt, now.saturating_add(pause.max(VERDICT_LIFETIME)))
+        } else {
+            (Integrity::Intact, now + VERDICT_LIFETIME)
         };
+
         self.verdicts.retain(|_, (_, expires_at)| now < *expires_at);
         self.verdicts.insert(id, verdict);
     }
@@ -222,15 +279,16 @@ impl Scrubber {
             self.wake_at = Some(Instant::MAX);
             return;
         }
+
         let pass_at = *self.pass_at.get_or_insert(match self.config.bytes_per_second {
             0 => Instant::MAX,
             _ => now.saturating_add(interval.min(FIRST_PASS_DELAY)),
         });
-        let first = |id, cx: &RepairContext<'_>| {
-            cx.partitions.get(id).and_then(|p| Cursor::first(p, Offset::NONE, p.flushed.offset))
-        };
-        if let Some(id) = self.queued.pop_front_if(|_| self.check.is_none()) {
-            self.check = Some((id, Pass::new(now, 0, first(id, cx))));
+
+        if self.check.is_none()
+            && let Some(id) = self.queued.pop_front()
+        {
+            self.check = Some((id, Pass::new(now, 0, Cursor::start_of(id, cx.partitions))));
         }
         let is_check = self.check.is_some();
         self.wake_at = Some(if is_check { now } else { now.max(pass_at) });
@@ -239,22 +297,27 @@ impl Scrubber {
             None if now < pass_at => return,
             None => self.pass.get_or_insert(Pass::new(now, cx.partitions.id_count(), None)),
         };
+
+        // Move the cursor to the next data that can be read.
         for _ in 0..SKIPS_MAX {
             if is_check && (pass.cursor.is_none() || pass.has_unreadable_segment) {
                 return self.finish_check(now);
             }
+
             let Some(cursor) = &mut pass.cursor else {
                 if pass.visited == pass.ids {
-                    (self.stats.passes, self.stats.corrupt_files) = (self.stats.passes + 1, pass.corrupt_files);
+                    self.stats.passes = self.stats.passes + 1;
+                    self.stats.corrupt_files = pass.corrupt_files;
                     self.pass_at = Some(pass.started_at.saturating_add(interval));
                     self.pass = None;
                     return;
                 }
                 let id = PartitionId((((self.seed >> 32) as usize + pass.visited) % pass.ids) as u32);
                 pass.visited += 1;
-                pass.cursor = first(id, cx);
+                pass.cursor = Cursor::start_of(id, cx.partitions);
                 continue;
             };
+
             let Some(p) = cx.partitions.get(cursor.id) else {
                 pass.cursor = None;
                 continue;
@@ -263,41 +326,37 @@ impl Scrubber {
                 self.wake_at = Some(now + RETRY_DELAY);
                 return;
             }
-            let (base_offset, file_generation) = (cursor.segment.0, p.compaction.file_generation);
-            let (on_disk, aborted) = (on_disk_len(p, base_offset), AbortedFile::of(p, p.segment_of(base_offset)));
-            cursor.is_log_done |= cursor.position >= on_disk || cursor.expected >= cursor.end;
-            if !cursor.is_current(p) || cursor.is_log_done && aborted.summary.count == 0 {
+
+            let base_offset = cursor.segment.base_offset;
+            let aborted = AbortedFile::of(p, p.segment_of(base_offset));
+            cursor.is_log_done |= cursor.position >= on_disk_len(p, base_offset) || cursor.expected >= cursor.end;
+            if !cursor.is_current(p) || (cursor.is_log_done && aborted.summary.count == 0) {
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 continue;
             }
-            let end = on_disk.min(cursor.position + cursor.read_bytes);
-            let (opened, bytes) = if cursor.is_log_done {
-                let steps = aborted.read_steps(p, cx.io.ids);
-                let opened = opened_files(&steps);
-                cx.io.submit(StorageTask::Scrub, steps);
-                (opened, aborted.summary.bytes() as u64)
-            } else {
-                let file = cx.io.read(StorageTask::Scrub, p.segment_path(base_offset), cursor.position, end);
-                ([file].into(), end - cursor.position)
-            };
+
+            let (in_flight, bytes) = cursor.start_read(p, aborted, &mut cx.io);
             self.stats.bytes += bytes;
             if !is_check {
                 self.throttle.charge(bytes.max(CHARGE_BYTES_MIN), self.config.bytes_per_second, now);
             }
-            self.in_flight =
-                Some(InFlight { opened, file_generation, end, aborted: cursor.is_log_done.then_some(aborted) });
+            self.in_flight = Some(in_flight);
             self.wake_at = None;
             return;
         }
     }
 
+    /// Verifies the result of a read and advances the cursor, unless the read must be repeated.
     pub(crate) fn handle_completion(&mut self, now: Instant, result: IoResult, cx: &mut RepairContext<'_>) {
         let InFlight { opened, file_generation, end, aborted } = self.in_flight.take().expect("a read is in flight");
         if result.is_err() {
             cx.io.close(opened);
         }
+
         let is_throttled = self.check.is_none() && self.queued.is_empty();
-        self.wake_at = Some(self.throttle.wait_until(now).filter(|_| is_throttled).unwrap_or(now));
+        let delayed_until = if is_throttled { self.throttle.wait_until(now) } else { None };
+        self.wake_at = Some(delayed_until.unwrap_or(now));
+
         let check = self.check.as_mut().map(|(_, check)| check);
         let pass = check.or(self.pass.as_mut()).expect("a pass outlives its reads");
         let cursor = pass.cursor.as_mut().expect("a cursor outlives its reads");
@@ -308,7 +367,8 @@ impl Scrubber {
             cursor.is_confirming = false;
             return;
         };
-        let base_offset = cursor.segment.0;
+
+        let base_offset = cursor.segment.base_offset;
         let path = aborted.map_or_else(|| p.segment_path(base_offset), |file| file.path(p));
         let outcome = match (result.map(|mut read| read.pop().unwrap_or_default()), aborted) {
             (Err(error), _) if !is_data_error(&error) => {
@@ -326,10 +386,12 @@ impl Scrubber {
                 cursor.verify(p, data, end).map_err(|reason| format!("batch at byte {}: {reason}", cursor.position))
             }
         };
+
         match outcome {
             Ok(()) if aborted.is_none() => return,
             Ok(()) => {}
-            Err(_) if !core::mem::replace(&mut cursor.is_confirming, true) => {
+            Err(_) if !cursor.is_confirming => {
+                cursor.is_confirming = true;
                 self.wake_at = self.wake_at.max(Some(now + RETRY_DELAY));
                 return;
             }

@@ -21,7 +21,7 @@ use crate::disk_space::DiskSpace;
 use crate::index_repair::{IndexRepair, RepairContext};
 use crate::job_slots::JobSlots;
 use crate::journal::Journal;
-use crate::log::aborted::AbortedSearch;
+use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::ProducerBatch;
 use crate::log::segment::OFFSET_MAX;
@@ -56,9 +56,11 @@ fn first_record(batch: &RecordBatch<'_>) -> Option<ProducerBatch> {
 /// In each iteration the shard delivers requests and I/O completions, calls [`Self::advance_watermarks`], drains
 /// [`Self::take_events`], and then calls [`Self::poll`].
 pub struct LogStore {
+    /// The block size of the disk in bytes.
     block: usize,
     ids: Ids,
     journal: Journal,
+    /// The applied metadata offset, which journal commits and checkpoints record.
     metadata_offset: u64,
     partitions: Partitions,
     appender: Appender,
@@ -86,6 +88,8 @@ pub struct LogStore {
 }
 
 /// Borrows the fields of the store that make up a task's context.
+///
+/// A method would borrow the whole store, including the task that receives the context.
 macro_rules! context {
     (Io, $store:ident, $actions:ident) => {
         Io { ids: &mut $store.ids, actions: &mut *$actions, block: $store.block }
@@ -164,6 +168,7 @@ impl LogStore {
     }
 
     /// Looks up a partition stored on this shard.
+    #[inline]
     pub fn find(&self, topic: TopicId, partition: i32) -> Option<PartitionId> {
         self.partitions.find(topic, partition)
     }
@@ -181,20 +186,25 @@ impl LogStore {
         let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
         partition.leader_epoch = epoch;
         partition.log_dir = self.log_dirs.place(topic_id, index);
+
         self.partitions.insert(partition);
         id
     }
 
     /// Returns a partition's log. Panics if it was removed.
+    #[inline]
     pub fn partition(&self, id: PartitionId) -> &PartitionLog {
         &self.partitions[id]
     }
 
+    /// Like [`Self::partition`], for modification.
+    #[inline]
     pub fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         &mut self.partitions[id]
     }
 
     /// Whether the partition still exists.
+    #[inline]
     pub fn exists(&self, id: PartitionId) -> bool {
         self.partitions.get(id).is_some()
     }
@@ -250,6 +260,7 @@ impl LogStore {
         }
     }
 
+    /// Overrides the disk space that appends may use, in bytes. For tests.
     #[doc(hidden)]
     pub fn set_available_disk_bytes(&mut self, bytes: u64) {
         self.disk.available = bytes;
@@ -263,6 +274,7 @@ impl LogStore {
     }
 
     /// Sets the applied metadata offset, which subsequent journal commits record.
+    #[inline]
     pub fn set_metadata_offset(&mut self, offset: u64) {
         assert!(offset >= self.metadata_offset, "metadata is applied in order");
         self.metadata_offset = offset;
@@ -280,8 +292,9 @@ impl LogStore {
     }
 
     /// Returns the last sequence that the journal has written, or `None` if it has nothing to write.
+    #[inline]
     pub fn journal_progress(&self) -> Option<u64> {
-        (!self.journal.is_idle()).then(|| self.journal.written_sequence())
+        if self.journal.is_idle() { None } else { Some(self.journal.written_sequence()) }
     }
 
     /// See [`Journal::commit_phase`].
@@ -327,14 +340,16 @@ impl LogStore {
 
     /// Returns a snapshot of the store's metrics.
     pub fn stats(&self) -> LogStats {
-        let (journal, volume) = (&self.journal, self.disk.volume);
+        let journal = &self.journal;
+        let volume = self.disk.volume;
+        let jobs = self.slots.in_use() + self.write_back.syncs_in_flight() + self.removals.in_flight();
+
         LogStats {
             counts: self.counts,
             tail_bytes: self.tails.memory as u64,
             tail_bytes_max: self.tails.limit as u64,
             dirty_bytes: self.tails.dirty_bytes,
-            write_back_jobs: (self.slots.in_use() + self.write_back.syncs_in_flight() + self.removals.in_flight())
-                as u64,
+            write_back_jobs: jobs as u64,
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
             reads: self.reads.counts,
@@ -353,32 +368,42 @@ impl LogStore {
     }
 
     /// Returns whether the last write-back failed for lack of disk space.
+    #[inline]
     pub fn is_out_of_space(&self) -> bool {
         self.write_back.is_out_of_space()
     }
 
     /// Returns whether a produce request of `bytes` can be processed now; otherwise the caller applies back-pressure. A
     /// full disk does not block: the append fails instead.
+    #[inline]
     pub fn can_accept(&mut self, bytes: usize) -> bool {
         self.recompression_budget() > 0 && self.has_capacity(bytes)
     }
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
     pub fn has_capacity(&mut self, bytes: usize) -> bool {
-        self.disk.available < bytes.max(1) as u64
-            || bytes > self.journal.geometry().whole_batch_max()
-                && !self.journal.request_files(bytes, self.disk.available)
-            || self.has_buffer_space(bytes)
+        // Waiting would not help an append that lacks disk space, so it is admitted and then fails.
+        if self.disk.available < bytes.max(1) as u64 {
+            return true;
+        }
+        let is_fragmented = bytes > self.journal.geometry().whole_batch_max();
+        if is_fragmented && !self.journal.request_files(bytes, self.disk.available) {
+            return true;
+        }
+
+        self.has_buffer_space(bytes)
     }
 
     /// Returns whether the journal can ever have capacity for a batch of `bytes`.
+    #[inline]
     pub fn can_hold(&self, bytes: usize) -> bool {
         self.journal.geometry().can_hold(bytes)
     }
 
     /// Holds `frame`, and with it the node's frame memory, while this shard is above its dirty limit.
+    #[inline]
     pub fn hold_until_flushed(&mut self, frame: &Bytes) {
-        if self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
+        if self.tails.is_above_dirty_limit() {
             self.tails.held_frames.push(frame.clone());
         }
     }
@@ -386,12 +411,17 @@ impl LogStore {
     /// Like [`Self::has_capacity`], but also waits on a full disk, so that [`Self::append_marker`] and
     /// [`Self::append_reserved`] do not fail for lack of space.
     pub fn has_reserved_capacity(&mut self, bytes: usize) -> bool {
+        if self.has_buffer_space(bytes) {
+            return true;
+        }
+
         // Leave half of the journal's reserve file for the entries that free space.
         let with_headroom = bytes + self.journal.geometry().payload_max() / 2;
-        self.has_buffer_space(bytes) || self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
+        self.disk.available < bytes as u64 && self.journal.has_reserve(with_headroom)
     }
 
     /// Returns whether the disk is nearly full.
+    #[inline]
     pub fn is_disk_low(&self) -> bool {
         self.disk.is_low()
     }
@@ -401,24 +431,29 @@ impl LogStore {
         let admitted = bytes.min(self.tails.admitted_bytes_max);
         let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
             && !self.tails.has_too_many_dirty_partitions();
-        // Request a write-back pass, since nothing else may trigger one.
         if !fits {
+            // Nothing else may trigger a write-back pass.
             self.write_back.request_capacity(admitted);
+            return false;
         }
-        fits && self.journal.has_capacity_for_batch(bytes)
+
+        self.journal.has_capacity_for_batch(bytes)
     }
 
     /// Returns the remaining recompression budget of this iteration, in bytes.
+    #[inline]
     pub fn recompression_budget(&self) -> usize {
         limits::REENCODED_BYTES_PER_ITERATION.saturating_sub(self.recompressed_bytes)
     }
 
     /// Charges `bytes` to the recompression budget.
+    #[inline]
     pub fn charge_recompression(&mut self, bytes: usize) {
         self.recompressed_bytes += bytes;
     }
 
     /// Resets the recompression budget. Returns whether it was exhausted, in which case requests may be waiting.
+    #[inline]
     pub fn reset_recompression_budget(&mut self) -> bool {
         core::mem::take(&mut self.recompressed_bytes) >= limits::REENCODED_BYTES_PER_ITERATION
     }
@@ -522,8 +557,12 @@ impl LogStore {
     }
 
     /// Like [`Self::append_as_follower`], on a leader, which replicates the batch.
+    ///
+    /// # Errors
+    /// As for [`Self::append_as_follower`].
     pub fn import(&mut self, now: Now, id: PartitionId, batch: &RecordBatch<'_>) -> Result<(), FollowerAppendError> {
         self.append_as_follower(now, id, batch)?;
+
         let log = &mut self.partitions[id];
         log.counts.bytes_in += batch.size() as u64;
         log.counts.records_in += u64::from(batch.record_count().unsigned_abs());
@@ -534,17 +573,20 @@ impl LogStore {
     }
 
     /// Returns whether the journal has reached `ack`.
+    #[inline]
     pub fn reached(&self, ack: AckPoint) -> bool {
         self.appender.reached.is_reached(ack)
     }
 
     /// Reads whole batches from the tail cache, or starts a disk read.
+    #[inline]
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
         self.read_batches(id, request, None, actions)
     }
 
     /// Like [`Self::read`], but also finds the aborted transactions that overlap the batches. They are returned here, or as
     /// part of a pending read's result. `request.end` must not exceed the last stable offset.
+    #[inline]
     pub fn read_committed(
         &mut self,
         id: PartitionId,
@@ -552,9 +594,11 @@ impl LogStore {
         actions: &mut Vec<Action>,
     ) -> (Read, Vec<AbortedTransaction>) {
         let mut aborted = Vec::new();
-        (self.read_batches(id, request, Some(&mut aborted), actions), aborted)
+        let read = self.read_batches(id, request, Some(&mut aborted), actions);
+        (read, aborted)
     }
 
+    /// Serves a read. `aborted` is set for `read_committed`, and is filled only if the result is immediate.
     fn read_batches(
         &mut self,
         id: PartitionId,
@@ -570,25 +614,33 @@ impl LogStore {
             partition.counts.failed_fetch_requests += 1;
             return Read::OutOfRange;
         }
+
         // Skip segments that compaction emptied.
         let segment = crate::read::segment_for(partition, from);
         let at = segment.base_offset.max(from);
         if at >= end || at >= segment.next_offset || segment.len == 0 {
             return Read::Records { segments: Slices::new(), bytes: 0 };
         }
+
         if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, min_one_batch) {
             partition.counts.bytes_out += if request.is_follower { 0 } else { bytes as u64 };
             self.counts.tail_hits += 1;
-            if let Some(aborted) = aborted.filter(|_| bytes > 0 && at < partition.producers.transactional_end) {
+            if let Some(aborted) = aborted
+                && bytes > 0
+                && at < partition.producers.transactional_end
+            {
                 let mut search = AbortedSearch::new(at, partition.tail.end_of_read(at, bytes));
                 assert!(search.advance(partition).is_none(), "the tail has the entries of its markers");
                 *aborted = search.found;
             }
             return Read::Records { segments, bytes };
         }
+
+        // The files are about to change. The client retries after it has refreshed its metadata.
         if partition.is_truncating {
             return Read::Failed(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
+
         self.counts.tail_misses += 1;
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
@@ -599,10 +651,16 @@ impl LogStore {
     /// Counts the results of a partition's reads, which are the events from index `from` on.
     fn count_reads(&mut self, id: PartitionId, is_follower: bool, from: usize) {
         for (_, result) in &self.events.reads[from..] {
-            let len = result.as_ref().ok().map(crate::Fetched::len);
-            self.counts.segment_bytes += len.unwrap_or(0) as u64;
-            self.reads.counts.zero_copy_bytes += result.as_ref().map_or(0, |it| it.len() - it.memory()) as u64;
-            self.partitions[id].counts.record_fetch(len.map(|len| if is_follower { 0 } else { len }));
+            let counts = &mut self.partitions[id].counts;
+            let Ok(fetched) = result else {
+                counts.record_fetch(None);
+                continue;
+            };
+
+            let len = fetched.len();
+            self.counts.segment_bytes += len as u64;
+            self.reads.counts.zero_copy_bytes += (len - fetched.memory()) as u64;
+            counts.record_fetch(Some(if is_follower { 0 } else { len }));
         }
     }
 
@@ -627,7 +685,10 @@ impl LogStore {
 
     /// Like [`Self::begin_log_start`], but returns `None` if the journal is full.
     pub fn try_begin_log_start(&mut self, id: PartitionId, offset: Offset) -> Option<AckPoint> {
-        self.journal.has_reserve(0).then(|| self.begin_log_start(id, offset))
+        if !self.journal.has_reserve(0) {
+            return None;
+        }
+        Some(self.begin_log_start(id, offset))
     }
 
     /// Journals a new log start offset, which takes effect when the returned point is reached.
@@ -636,21 +697,25 @@ impl LogStore {
     }
 
     /// First offset of the log.
+    #[inline]
     pub fn log_start_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).log_start
     }
 
     /// Returns the offset below which every batch has reached its durability level.
+    #[inline]
     pub fn durable_end_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).durable_end
     }
 
     /// Offset of the next record.
+    #[inline]
     pub fn log_end_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).log_end
     }
 
     /// The epoch in which this node leads the partition.
+    #[inline]
     pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
         self.partition(id).leader_epoch
     }
@@ -658,7 +723,8 @@ impl LogStore {
     /// Starts reporting a partition's appends, and limits its high watermark to the checkpointed hint.
     pub fn begin_replication(&mut self, id: PartitionId) {
         let log = &mut self.partitions[id];
-        (log.is_replicated, log.replicated_end) = (true, log.high_watermark_hint.max(log.log_start));
+        log.is_replicated = true;
+        log.replicated_end = log.high_watermark_hint.max(log.log_start);
     }
 
     /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
@@ -674,11 +740,13 @@ impl LogStore {
     }
 
     /// Keeps compaction from removing the expired tombstones and markers from `offset` on, or lifts that restriction.
+    #[inline]
     pub fn set_retained_from(&mut self, id: PartitionId, offset: Option<Offset>) {
         self.partitions[id].compaction.retained_from = offset;
     }
 
     /// Makes appends refuse new idempotent producers, whatever room this shard has for them, or lifts that restriction.
+    #[inline]
     pub fn set_refuses_new_producers(&mut self, id: PartitionId, refuses: bool) {
         self.partitions[id].refuses_new_producers = refuses;
     }
@@ -690,11 +758,13 @@ impl LogStore {
     }
 
     /// Reports a partition in [`LogEvents::advanced`].
+    #[inline]
     pub fn notify_advanced(&mut self, id: PartitionId) {
         self.events.advanced.push(id);
     }
 
     /// Records the high watermark for the next checkpoint, limited to the durable end offset.
+    #[inline]
     pub fn set_high_watermark_hint(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
         log.high_watermark_hint = offset.min(log.durable_end);
@@ -716,7 +786,8 @@ impl LogStore {
         actions: &mut Vec<Action>,
     ) -> Result<(), TruncateError> {
         let log = &self.partitions[id];
-        if offset < log.log_start_pending.map_or(log.log_start, |(pending, _)| pending) {
+        let log_start = log.log_start_pending.map_or(log.log_start, |(pending, _)| pending);
+        if offset < log_start {
             return Err(TruncateError::BelowLogStart);
         }
         if offset >= log.log_end && !log.is_truncating {
@@ -735,6 +806,7 @@ impl LogStore {
         if !(Offset(0)..=OFFSET_MAX).contains(&offset) {
             return Err(TruncateError::OutOfRange);
         }
+
         self.refusals.clear(&self.partitions[id]);
         self.begin_change(id, Change::Reset(offset), actions)
     }
@@ -765,6 +837,7 @@ impl LogStore {
         self.begin_change(id, Change::Drop, actions)
     }
 
+    /// Queues a change of a log, and fails the disk reads whose files it may remove.
     fn begin_change(
         &mut self,
         id: PartitionId,
@@ -774,6 +847,7 @@ impl LogStore {
         if self.partitions[id].is_truncating {
             return Err(TruncateError::InProgress);
         }
+
         self.truncations.add(&mut self.partitions[id], change);
         self.reads.remove_partition(id, ErrorCode::NOT_LEADER_OR_FOLLOWER, context!(Read, self, actions));
         Ok(())
@@ -785,14 +859,17 @@ impl LogStore {
         self.counts.removed.add(&partition.counts);
         self.refusals.clear(&partition);
         self.producer_limit.request_scan();
+
         self.tails.memory -= partition.tail.memory();
         self.tails.dirty_bytes -= partition.dirty_bytes();
         self.tails.set_dirty(&mut partition, false);
+
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
         self.events.appended.retain(|appended| *appended != id);
         self.events.corrupt.retain(|corrupt| *corrupt != id);
         self.events.removed.push(id);
+
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
         partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
         self.removals.remove_dir(&partition);
@@ -861,51 +938,88 @@ impl LogStore {
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
         self.compactor.poll(now, bound, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
-        if !self.truncations.is_idle() {
-            self.truncations.poll(now, context!(Truncation, self, actions));
-            while let Some(id) = self.truncations.dropped.pop() {
-                self.remove(id, actions);
-            }
-        }
+        self.poll_truncations(now, actions);
         self.removals.poll(&mut context!(Io, self, actions));
-        let status = StoreStatus {
-            metadata_offset: self.metadata_offset,
-            is_replacing: self.compactor.is_replacing() || self.truncations.blocks_checkpoint(),
-            may_close: self.slots.is_stopping
-                && self.compactor.is_idle()
-                && !self.repair.is_reading()
-                && self.aborted_repair.is_idle()
-                && self.reads.is_idle()
-                && self.scrubber.is_idle()
-                && self.truncations.is_idle(),
-        };
-        if !self.tails.held_frames.is_empty() {
-            match self.tails.dirty_bytes as usize > self.tails.dirty_bytes_max() {
-                true => self.write_back.request_capacity(1),
-                false => self.tails.held_frames.clear(),
-            }
-        }
-        self.write_back.poll(now, status, context!(WriteBack, self, actions));
-        if self.appender.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
-            self.journal.request_sync(&mut self.ids, actions);
-        }
-        self.journal.submit_pending(now.monotonic, self.metadata_offset, &mut self.ids, actions);
-        self.commits.submitted(self.journal.submitted_sequence(), now.monotonic);
-        self.journal.close_if_idle(now.monotonic, self.metadata_offset, &mut self.ids, actions);
+
+        // Write-back precedes the journal, so that the entries that it carries are part of this iteration's commit.
+        self.poll_write_back(now, actions);
+        self.poll_journal(now.monotonic, actions);
         self.advance_watermarks(now, actions);
+
         self.tails.evict(&mut self.partitions);
-        self.repair.poll(now.monotonic, context!(Repair, self, actions));
-        if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
-            self.aborted_repair.poll(now.monotonic, context!(Repair, self, actions));
-        }
-        if self.scrubber.is_due(now.monotonic) {
-            self.scrubber.poll(now.monotonic, context!(Repair, self, actions));
-        }
+        self.poll_repairs(now.monotonic, actions);
+
         let mut claimed_bytes = 0;
         while let Some((op, result)) = self.reads.poll_claimed(&mut claimed_bytes) {
             self.read_completed(op, result, bound, actions);
         }
         self.reads.poll(now.monotonic, &self.partitions, bound, context!(Read, self, actions));
+    }
+
+    #[inline]
+    fn poll_truncations(&mut self, now: Now, actions: &mut Vec<Action>) {
+        if self.truncations.is_idle() {
+            return;
+        }
+        self.truncations.poll(now, context!(Truncation, self, actions));
+        while let Some(id) = self.truncations.dropped.pop() {
+            self.remove(id, actions);
+        }
+    }
+
+    #[inline]
+    fn poll_write_back(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let status = StoreStatus {
+            metadata_offset: self.metadata_offset,
+            is_replacing: self.compactor.is_replacing() || self.truncations.blocks_checkpoint(),
+            may_close: self.slots.is_stopping && self.are_tasks_idle(),
+        };
+
+        // Held frames keep the node from receiving, so no blocked append would request the pass that releases them.
+        if !self.tails.held_frames.is_empty() {
+            if self.tails.is_above_dirty_limit() {
+                self.write_back.request_capacity(1);
+            } else {
+                self.tails.held_frames.clear();
+            }
+        }
+
+        self.write_back.poll(now, status, context!(WriteBack, self, actions));
+    }
+
+    /// Returns whether the tasks other than write-back, removals and the journal can cause no further I/O.
+    fn are_tasks_idle(&self) -> bool {
+        self.compactor.is_idle()
+            && !self.repair.is_reading()
+            && self.aborted_repair.is_idle()
+            && self.reads.is_idle()
+            && self.scrubber.is_idle()
+            && self.truncations.is_idle()
+    }
+
+    /// Submits the entries of this iteration, with a sync if `flush.ms` requires one.
+    #[inline]
+    fn poll_journal(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.appender.flush_due.is_some_and(|due_at| due_at <= now) {
+            self.appender.flush_due = None;
+            self.journal.request_sync(&mut self.ids, actions);
+        }
+
+        self.journal.submit_pending(now, self.metadata_offset, &mut self.ids, actions);
+        self.commits.submitted(self.journal.submitted_sequence(), now);
+        self.journal.close_if_idle(now, self.metadata_offset, &mut self.ids, actions);
+    }
+
+    /// Advances the index rebuilds and the scrubber.
+    #[inline]
+    fn poll_repairs(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.repair.poll(now, context!(Repair, self, actions));
+        if self.aborted_repair.has_work() || !self.reads.corrupt_aborted.is_empty() {
+            self.aborted_repair.poll(now, context!(Repair, self, actions));
+        }
+        if self.scrubber.is_due(now) {
+            self.scrubber.poll(now, context!(Repair, self, actions));
+        }
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.
@@ -915,8 +1029,10 @@ impl LogStore {
         if reached == self.appender.reached {
             return;
         }
+
         self.commits.durable(reached.durable, now.monotonic);
         self.events.acks = true;
+
         self.appender.handle_progress(reached, context!(Append, self));
         self.retention.handle_durable(
             now,
@@ -934,31 +1050,37 @@ impl LogStore {
     }
 
     /// Returns whether [`Self::begin_stop`] was called. Logs must no longer be changed.
+    #[inline]
     pub fn is_stopping(&self) -> bool {
         self.slots.is_stopping
     }
 
     /// Returns whether shutdown is complete.
+    #[inline]
     pub fn is_stopped(&self) -> bool {
         self.write_back.is_stopped()
     }
 
     /// Returns whether [`Self::take_events`] would return any event.
+    #[inline]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// Resets the per-iteration budget of timestamp lookups.
+    #[inline]
     pub fn reset_lookup_budget(&mut self) {
         self.reads.reset_lookup_budget();
     }
 
     /// Takes the events since the last call.
+    #[inline]
     pub fn take_events(&mut self) -> LogEvents {
         core::mem::take(&mut self.events)
     }
 
     /// Recycles the allocation returned by [`Self::take_events`].
+    #[inline]
     pub fn recycle_events(&mut self, events: LogEvents) {
         if self.events.is_empty() {
             self.events = events.cleared();
@@ -967,23 +1089,18 @@ impl LogStore {
 
     /// Returns the monotonic time by which [`Self::poll`] must be called.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let journal = self.journal.next_deadline();
-        let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
-        let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
-        [
+        let deadlines = [
             self.scrubber.next_deadline(),
             self.repair.next_deadline(),
-            retention,
-            journal,
-            write_back,
-            compactor,
+            self.retention.next_deadline(),
+            self.journal.next_deadline(),
+            self.write_back.next_deadline(),
+            self.compactor.next_deadline(),
             self.appender.flush_due,
-            reads,
+            self.reads.next_deadline(),
             self.truncations.retry_at,
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Journals a log start offset that recovery advanced.
@@ -1015,16 +1132,18 @@ impl LogStore {
         self.tails.dirty_bytes += partition.dirty_bytes();
         self.producer_limit.add(partition.producers.len());
         self.producer_limit.add_open(partition.producers.open_transactions());
-        let mut ordinals: Vec<u64> = partition.unflushed().map(|b| b.ordinal).collect();
+
+        // No journal file may be recycled while it holds an unflushed batch of the partition.
+        let mut ordinals: Vec<u64> = partition.unflushed().map(|batch| batch.ordinal).collect();
         ordinals.dedup();
         if ordinals.is_empty() && partition.flushed.segment != partition.active().base_offset {
             // After accepted data loss, a segment may need sealing although it has no unflushed batch.
             ordinals.push(self.journal.oldest_ordinal().unwrap_or(0));
         }
-        let chunks = partition.tail.chunk_count();
         for ordinal in ordinals {
             self.write_back.track(ordinal, id);
         }
-        self.tails.closed_chunks.push(id, chunks);
+
+        self.tails.closed_chunks.push(id, partition.tail.chunk_count());
     }
 }

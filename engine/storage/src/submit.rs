@@ -16,6 +16,11 @@ pub(crate) struct Io<'a> {
 }
 
 impl Io<'_> {
+    /// Returns a copy for the context of another task.
+    pub(crate) fn reborrow(&mut self) -> Io<'_> {
+        Io { ids: self.ids, actions: self.actions, block: self.block }
+    }
+
     /// Starts an operation whose completion is routed to `task`.
     pub(crate) fn submit(&mut self, task: StorageTask, steps: Vec<Step>) -> OpId {
         let op = self.ids.op_for(task);
@@ -25,7 +30,8 @@ impl Io<'_> {
 
     /// Reads the blocks covering bytes `from..to` of a file. If that fails, the caller must close the returned file.
     pub(crate) fn read(&mut self, task: StorageTask, path: String, from: u64, to: u64) -> FileId {
-        let (file, block) = (self.ids.file(), self.block as u64);
+        let file = self.ids.file();
+        let block = self.block as u64;
         let offset = from - from % block;
         let read = Step::Read { file, offset, len: (to.next_multiple_of(block) - offset) as usize };
         self.submit(task, vec![Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }]);

@@ -134,6 +134,7 @@ impl Superblock {
             };
             copies.push(copy);
         }
+
         let good = |copy: &CopyState| match copy {
             CopyState::Good(contents) => Some(*contents),
             _ => None,
@@ -144,27 +145,14 @@ impl Superblock {
             (Some(a), None) => (a, 1),
             (None, Some(b)) => (b, 0),
             (None, None) if copies.contains(&CopyState::Bad) => return Err(SuperblockError::Corrupt),
-            (None, None) => {
-                let names: Vec<String> = disk.list("")?.into_iter().map(|entry| entry.name).collect();
-                if names.iter().any(|name| name == KAFKA_MARKER_FILE) {
-                    return Err(SuperblockError::Kafka);
-                }
-                // An empty topics directory may just be a mount point.
-                let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_partition_dir(&entry.name));
-                let used = |name: &String| match name.as_str() {
-                    TOPICS => has_topics,
-                    name => name.starts_with("shard-") || name == paths::METADATA,
-                };
-                return match names.into_iter().find(used) {
-                    Some(beside) => Err(SuperblockError::Missing { beside }),
-                    None => Ok(None),
-                };
-            }
+            (None, None) => return check_unused(disk).map(|()| None),
         };
+
         let required = disk.block_size();
         if !(contents.block as usize).is_multiple_of(required) {
             return Err(SuperblockError::Block { found: contents.block, required });
         }
+
         let bad = good(&copies[first]).is_none();
         let repaired = bad.then(|| format!("{} is missing or corrupt; using the other copy", PATHS[first]));
         Ok(Some(Self { contents, first, repaired }))
@@ -246,7 +234,8 @@ impl Superblock {
         log_dirs: u8,
     ) -> Result<(), SuperblockError> {
         self.contents.layout_generation += 1;
-        (self.contents.shards, self.contents.log_dirs) = (shards, log_dirs);
+        self.contents.shards = shards;
+        self.contents.log_dirs = log_dirs;
         // The new shards have no journals yet.
         self.contents.journal_files = 0;
         self.write(disk, ids)
@@ -280,6 +269,7 @@ impl Superblock {
         buffer.extend_from_slice(&self.contents.encode());
         buffer.pad_with_zeros_to(block);
         let bytes = buffer.freeze();
+
         let mut steps = Vec::new();
         for path in [PATHS[self.first], PATHS[1 - self.first]] {
             let file = ids.file();
@@ -310,6 +300,24 @@ pub enum DecodeError {
     Corrupt,
     #[error("unsupported format version {0} (expected version {VERSION})")]
     Version(u16),
+}
+
+/// Checks that a directory without a superblock has neither Corelog's nor Kafka's data.
+fn check_unused(disk: &mut dyn Disk) -> Result<(), SuperblockError> {
+    let names: Vec<String> = disk.list("")?.into_iter().map(|entry| entry.name).collect();
+    if names.iter().any(|name| name == KAFKA_MARKER_FILE) {
+        return Err(SuperblockError::Kafka);
+    }
+
+    // An empty topics directory may just be a mount point.
+    let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_partition_dir(&entry.name));
+    for name in names {
+        let is_data = if name == TOPICS { has_topics } else { name.starts_with("shard-") || name == paths::METADATA };
+        if is_data {
+            return Err(SuperblockError::Missing { beside: name });
+        }
+    }
+    Ok(())
 }
 
 fn is_blank(bytes: &[u8]) -> bool {
@@ -364,6 +372,7 @@ impl Contents {
         if bytes[..4] != MAGIC || crc32c::crc32c(&bytes[8..]) != u32::from_le_bytes(at(bytes, 4)) {
             return Err(DecodeError::Corrupt);
         }
+
         let version = u16::from_le_bytes(at(bytes, 8));
         if version != VERSION {
             return Err(DecodeError::Version(version));
@@ -375,6 +384,7 @@ impl Contents {
         if [16, 24, 32].into_iter().any(|offset| u64::from_le_bytes(at(bytes, offset)) > COUNT_MAX) {
             return Err(DecodeError::Corrupt);
         }
+
         Ok(Self {
             block,
             generation: u64::from_le_bytes(at(bytes, 16)),

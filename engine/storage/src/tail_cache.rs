@@ -17,6 +17,7 @@ const SPARE_DIVISOR: usize = 16;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
 
+/// The memory of all tails of a shard. Tasks that change a tail update the counters.
 pub(crate) struct TailCache {
     /// Memory limit, in bytes.
     pub(crate) limit: usize,
@@ -53,8 +54,22 @@ impl TailCache {
     }
 
     /// Returns the dirty size at which producers are back-pressured.
+    #[inline]
     pub(crate) fn dirty_bytes_max(&self) -> usize {
         self.limit / 4 * 3
+    }
+
+    /// Returns whether more data is dirty than [`Self::dirty_bytes_max`].
+    #[inline]
+    pub(crate) fn is_above_dirty_limit(&self) -> bool {
+        self.dirty_bytes as usize > self.dirty_bytes_max()
+    }
+
+    /// Accounts for the roll of a log's active segment, which closes its last chunk and adds an unflushed segment.
+    #[inline]
+    pub(crate) fn account_roll(&mut self, log: &PartitionLog) {
+        self.closed_chunks.push(log.id, 1);
+        self.dirty_bytes += log.tail.segment_memory();
     }
 
     /// Returns whether producers are back-pressured because one block per dirty partition exceeds the dirty limit.
@@ -82,6 +97,7 @@ impl TailCache {
     /// Evicts flushed data while memory use exceeds the limit.
     pub(crate) fn evict(&mut self, partitions: &mut Partitions) {
         self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
+
         while self.memory > self.limit {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };
@@ -90,6 +106,7 @@ impl TailCache {
                 None => self.closed_chunks.set_aside(id),
             }
         }
+
         if self.memory > self.limit {
             self.shrink_open_chunks(partitions);
         }

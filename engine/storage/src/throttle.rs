@@ -29,7 +29,8 @@ mod tests {
     #[test]
     fn limits_rate_without_burst_credit() {
         let mut throttle = Throttle::default();
-        let (mut now, mut bytes) = (Instant(5_000_000), 0_u64);
+        let mut now = Instant(5_000_000);
+        let mut bytes = 0_u64;
         while now < Instant(15_000_000) {
             match throttle.wait_until(now) {
                 Some(at) => now = at,

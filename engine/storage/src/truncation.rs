@@ -24,7 +24,7 @@ use crate::checkpoint::PartitionCheckpoint;
 use crate::compaction::Compactor;
 use crate::job_slots::JobSlots;
 use crate::journal::{EntryKind, Journal, NewEntry};
-use crate::log::aborted::AbortedFile;
+use crate::log::aborted_search::AbortedFile;
 use crate::log::index_files;
 use crate::log::partition_log::PartitionLog;
 use crate::partitions::Partitions;
@@ -50,7 +50,7 @@ pub(crate) enum Change {
 }
 
 #[derive(Clone, Copy)]
-enum Stage {
+enum TruncationStage {
     /// Waiting for the partition's other tasks.
     Draining,
     /// Waiting for write-back to seal the segment with this base offset.
@@ -67,10 +67,23 @@ enum Stage {
     Journaled(u64),
 }
 
-struct Job {
+/// The result of advancing a job.
+enum Progress {
+    /// The job continues in this stage at once.
+    Next(TruncationStage),
+    /// The job waits for a later poll.
+    Wait,
+    /// The job needs this operation.
+    Submit(Vec<Step>),
+    /// The change is journaled, and no file needs to change.
+    Complete,
+}
+
+/// The change of one partition.
+struct TruncationJob {
     id: PartitionId,
     change: Change,
-    stage: Stage,
+    stage: TruncationStage,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
     /// The journaled state.
@@ -96,9 +109,9 @@ pub(crate) struct TruncationContext<'a> {
 /// The unfinished jobs of a shard, at most one per partition.
 #[derive(Default)]
 pub(crate) struct Truncations {
-    waiting: Vec<Job>,
-    in_flight: BTreeMap<OpId, (Job, Vec<FileId>)>,
-    /// Number of jobs in [`Stage::Journaled`].
+    waiting: Vec<TruncationJob>,
+    in_flight: BTreeMap<OpId, (TruncationJob, Vec<FileId>)>,
+    /// Number of jobs in [`TruncationStage::Journaled`].
     journaled: usize,
     pub(crate) retry_at: Option<Instant>,
     /// Dropped partitions, which the store must remove before the next checkpoint.
@@ -115,11 +128,12 @@ impl Truncations {
     }
 
     pub(crate) fn add(&mut self, log: &mut PartitionLog, change: Change) {
+        assert!(!log.is_truncating, "a partition has one change at a time");
         log.is_truncating = true;
-        self.waiting.push(Job {
+        self.waiting.push(TruncationJob {
             id: log.id,
             change,
-            stage: Stage::Draining,
+            stage: TruncationStage::Draining,
             prefix: None,
             state: None,
             owns_dir: false,
@@ -131,121 +145,140 @@ impl Truncations {
             return;
         }
         self.retry_at = None;
+
         for mut job in core::mem::take(&mut self.waiting) {
-            match self.advance(now, &mut job, cx) {
-                Ok(None) => self.waiting.push(job),
-                Ok(Some(steps)) if steps.is_empty() => self.finish(job, Ok(()), cx),
-                Ok(Some(steps)) => {
-                    let opened = opened_files(&steps);
-                    self.in_flight.insert(cx.io.submit(StorageTask::Truncation, steps), (job, opened));
+            loop {
+                match self.step(now, &mut job, cx) {
+                    Ok(Progress::Next(stage)) => {
+                        job.stage = stage;
+                        continue;
+                    }
+                    Ok(Progress::Wait) => self.waiting.push(job),
+                    Ok(Progress::Submit(steps)) => {
+                        let opened = opened_files(&steps);
+                        self.in_flight.insert(cx.io.submit(StorageTask::Truncation, steps), (job, opened));
+                    }
+                    Ok(Progress::Complete) => self.finish(job, Ok(()), cx),
+                    Err(error) => self.finish(job, Err(error), cx),
                 }
-                Err(error) => self.finish(job, Err(error), cx),
+                break;
             }
         }
     }
 
-    /// Returns the job's next operation (empty if it is complete), or `None` if it must wait.
-    fn advance(
+    /// Does the work of the job's current stage.
+    fn step(
         &mut self,
         now: Now,
-        job: &mut Job,
+        job: &mut TruncationJob,
         cx: &mut TruncationContext<'_>,
-    ) -> Result<Option<Vec<Step>>, TruncateError> {
-        let log = cx.partitions.get_mut(job.id).ok_or(TruncateError::Cancelled)?;
+    ) -> Result<Progress, TruncateError> {
+        let log = cx.partitions.get(job.id).ok_or(TruncateError::Cancelled)?;
         if cx.slots.is_stopping && job.state.is_none() {
             return Err(TruncateError::Cancelled);
         }
+
         let may_submit = self.in_flight.len() < IN_FLIGHT_MAX;
-        loop {
-            job.stage = match (job.stage, &job.prefix) {
-                (Stage::Draining, _) => {
-                    let has_removals = log.log_start_pending.is_some() || cx.removals.files.pending_count(log.id) > 0;
-                    if log.busy || has_removals || cx.compactor.is_compacting(log.id) {
-                        return Ok(None);
-                    }
-                    match job.change {
-                        // Retention has deleted everything before a gap that contains the offset.
-                        Change::Truncate(offset) if offset < log.segments[0].base_offset => Stage::Ready,
-                        Change::Truncate(offset) => {
-                            let segment = job.prefix.insert(Prefix::new(log, offset)).segment.base_offset;
-                            if segment == log.active().base_offset {
-                                log.roll(now.wall_ms);
-                                cx.tails.dirty_bytes += log.tail.segment_memory();
-                                cx.tails.closed_chunks.push(log.id, 1);
-                            }
-                            cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
-                            Stage::Sealing(segment)
-                        }
-                        Change::Reset(_) | Change::Create { .. } | Change::Drop => Stage::Ready,
-                    }
+        Ok(match (job.stage, &job.prefix) {
+            (TruncationStage::Draining, _) => job.drain(now, cx),
+            (TruncationStage::Sealing(segment), _) if log.flushed.segment > segment => {
+                Progress::Next(TruncationStage::Scanning)
+            }
+            (TruncationStage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
+            (TruncationStage::Sealing(_), _) => {
+                // Write-back takes only batches that are durable in the journal.
+                if log.tail.batches().back().is_some_and(|last| last.sequence > cx.journal.durable_sequence()) {
+                    cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                } else {
+                    cx.write_back.request_pass_if_idle();
                 }
-                (Stage::Sealing(segment), _) if log.flushed.segment > segment => Stage::Scanning,
-                (Stage::Sealing(_), _) if cx.write_back.is_out_of_space() => return Err(TruncateError::DiskFull),
-                (Stage::Sealing(_), _) => {
-                    if log.tail.batches().back().is_some_and(|last| last.sequence > cx.journal.durable_sequence()) {
-                        cx.journal.request_sync(cx.io.ids, cx.io.actions);
-                    } else {
-                        cx.write_back.request_pass_if_idle();
-                    }
-                    return Ok(None);
+                Progress::Wait
+            }
+            (TruncationStage::Scanning | TruncationStage::LoadingAborted | TruncationStage::LoadingIndex, _)
+                if !may_submit =>
+            {
+                Progress::Wait
+            }
+            (TruncationStage::Scanning | TruncationStage::LoadingAborted | TruncationStage::LoadingIndex, None) => {
+                Progress::Next(TruncationStage::Ready)
+            }
+            (TruncationStage::Scanning, Some(prefix)) => match prefix.next_read(log, &mut cx.io) {
+                Some(steps) => Progress::Submit(steps),
+                None => Progress::Next(TruncationStage::LoadingAborted),
+            },
+            (TruncationStage::LoadingAborted, Some(prefix)) => {
+                let file = AbortedFile::of(log, log.segment_of(prefix.segment.base_offset));
+                if file.summary.count > 0 {
+                    Progress::Submit(file.read_steps(log, cx.io.ids))
+                } else {
+                    Progress::Next(TruncationStage::LoadingIndex)
                 }
-                (Stage::Scanning | Stage::LoadingAborted | Stage::LoadingIndex, _) if !may_submit => return Ok(None),
-                (Stage::Scanning | Stage::LoadingAborted | Stage::LoadingIndex, None) => Stage::Ready,
-                (Stage::Scanning, Some(prefix)) => match prefix.next_read(log, &mut cx.io) {
-                    Some(steps) => return Ok(Some(steps)),
-                    None => Stage::LoadingAborted,
-                },
-                (Stage::LoadingAborted, Some(prefix)) => {
-                    let file = AbortedFile::of(log, log.segment_of(prefix.segment.base_offset));
-                    if file.summary.count > 0 {
-                        return Ok(Some(file.read_steps(log, cx.io.ids)));
-                    }
-                    Stage::LoadingIndex
-                }
-                (Stage::LoadingIndex, Some(prefix)) => {
-                    let segment = &log.segments[log.segment_of(prefix.segment.base_offset)];
-                    return Ok(Some(index_files::read_steps(&log.dir(), segment, cx.io.ids)));
-                }
-                (Stage::Ready, _) => {
-                    // Do not starve a pending checkpoint, unless it may need the space that this job frees.
-                    if log.busy || cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space() {
-                        return Ok(None);
-                    }
-                    let (kind, state) = job.new_state(log, cx.io.block);
-                    let payload = state.encode();
-                    if payload.len() > cx.journal.geometry().payload_max() / 2 {
-                        // Rather than forget a producer that may retry, fail: the replica is then copied again.
-                        let (before, window) = (log.producers.len(), cx.producer_limit.retry_window);
-                        log.remove_producers(|producer| producer.idle_since(now.monotonic, window).is_some());
-                        if log.producers.len() == before {
-                            return Err(TruncateError::StateTooLarge);
-                        }
-                        continue;
-                    }
-                    if !cx.journal.has_reserve(payload.len()) {
-                        return Ok(None);
-                    }
-                    let entry = NewEntry {
-                        kind,
-                        level: Durability::Fsync,
-                        topic_id: log.topic_id.0,
-                        partition: log.index,
-                        leader_epoch: log.leader_epoch,
-                        base_offset: state.flushed_offset,
-                        last_offset: Offset(state.assigned_at as i64),
-                        segment_base_offset: state.flushed_segment,
-                        payload_crc: crc32c::crc32c(&payload),
-                    };
-                    (log.busy, job.state, job.owns_dir) = (true, Some(state), log.may_have_files());
-                    self.journaled += 1;
-                    Stage::Journaled(cx.journal.append(entry, &[&payload]).sequence)
-                }
-                (Stage::Journaled(sequence), prefix) => {
-                    let state = job.state.as_ref().filter(|_| may_submit && sequence <= cx.journal.durable_sequence());
-                    return Ok(state.map(|state| files::steps(log, state, prefix.as_ref(), &mut cx.io)));
-                }
-            };
+            }
+            (TruncationStage::LoadingIndex, Some(prefix)) => {
+                let segment = &log.segments[log.segment_of(prefix.segment.base_offset)];
+                Progress::Submit(index_files::read_steps(&log.dir(), segment, cx.io.ids))
+            }
+            (TruncationStage::Ready, _) => self.journal_state(now, job, cx)?,
+            (TruncationStage::Journaled(sequence), _) if !may_submit || sequence > cx.journal.durable_sequence() => {
+                Progress::Wait
+            }
+            (TruncationStage::Journaled(_), prefix) => {
+                let state = job.state.as_ref().expect("the state was journaled");
+                let steps = files::steps(log, state, prefix.as_ref(), &mut cx.io);
+                if steps.is_empty() { Progress::Complete } else { Progress::Submit(steps) }
+            }
+        })
+    }
+
+    /// Journals the partition's new state and locks its directory. From then on the job cannot fail.
+    fn journal_state(
+        &mut self,
+        now: Now,
+        job: &mut TruncationJob,
+        cx: &mut TruncationContext<'_>,
+    ) -> Result<Progress, TruncateError> {
+        assert!(job.state.is_none(), "a job journals one state");
+        let log = &mut cx.partitions[job.id];
+
+        // Do not starve a pending checkpoint, unless it may need the space that this job frees.
+        if log.busy || (cx.write_back.is_before_checkpoint() && !cx.write_back.is_out_of_space()) {
+            return Ok(Progress::Wait);
         }
+
+        let (kind, state) = job.new_state(log, cx.io.block);
+        let payload = state.encode();
+        if payload.len() > cx.journal.geometry().payload_max() / 2 {
+            // Rather than forget a producer that may retry, fail: the replica is then copied again.
+            let producers_before = log.producers.len();
+            let window = cx.producer_limit.retry_window;
+            log.remove_producers(|producer| producer.idle_since(now.monotonic, window).is_some());
+            if log.producers.len() == producers_before {
+                return Err(TruncateError::StateTooLarge);
+            }
+            return Ok(Progress::Next(TruncationStage::Ready));
+        }
+        if !cx.journal.has_reserve(payload.len()) {
+            return Ok(Progress::Wait);
+        }
+
+        let entry = NewEntry {
+            kind,
+            level: Durability::Fsync,
+            topic_id: log.topic_id.0,
+            partition: log.index,
+            leader_epoch: log.leader_epoch,
+            base_offset: state.flushed_offset,
+            last_offset: Offset(state.assigned_at as i64),
+            segment_base_offset: state.flushed_segment,
+            payload_crc: crc32c::crc32c(&payload),
+        };
+        let location = cx.journal.append(entry, &[&payload]);
+
+        log.busy = true;
+        job.state = Some(state);
+        job.owns_dir = log.may_have_files();
+        self.journaled += 1;
+        Ok(Progress::Next(TruncationStage::Journaled(location.sequence)))
     }
 
     pub(crate) fn handle_completion(
@@ -259,28 +292,31 @@ impl Truncations {
         if result.is_err() {
             cx.io.close(opened);
         }
+
+        // Without an outcome, the job continues with the next poll.
         let mut outcome = None;
         match (job.stage, result, cx.partitions.get(job.id).zip(job.prefix.as_mut())) {
             (_, Err(error), _) if is_transient(&error) => {
                 cx.io.log(LogLevel::Error, format!("{error}; retrying the truncation"));
                 self.retry_at = Some(now.monotonic + RETRY_DELAY);
             }
-            (Stage::Journaled(_), Err(error), _) => return Err(StorageError::Io(error)),
-            (Stage::Journaled(_), Ok(_), _) => outcome = Some(Ok(())),
+            (TruncationStage::Journaled(_), Err(error), _) => return Err(StorageError::Io(error)),
+            (TruncationStage::Journaled(_), Ok(_), _) => outcome = Some(Ok(())),
             (_, _, None) => outcome = Some(Err(TruncateError::Cancelled)),
-            (Stage::LoadingAborted, result, Some((log, prefix))) => {
+            (TruncationStage::LoadingAborted, result, Some((log, prefix))) => {
                 outcome = prefix.load_aborted(log, &result.unwrap_or_default().concat()).err().map(Err);
-                job.stage = Stage::LoadingIndex;
+                job.stage = TruncationStage::LoadingIndex;
             }
-            (Stage::LoadingIndex, result, Some((_, prefix))) => {
+            (TruncationStage::LoadingIndex, result, Some((_, prefix))) => {
                 prefix.load_index(&result.unwrap_or_default());
-                job.stage = Stage::Ready;
+                job.stage = TruncationStage::Ready;
             }
             (_, result, Some((log, prefix))) => {
                 let data = result.unwrap_or_default().pop().unwrap_or_default();
                 outcome = prefix.handle_read(log, &data, cx.io.block).err().map(Err);
             }
         }
+
         match outcome {
             Some(outcome) => self.finish(job, outcome, cx),
             None => self.waiting.push(job),
@@ -289,7 +325,7 @@ impl Truncations {
     }
 
     /// Installs the journaled state, if there is one, and reports the outcome.
-    fn finish(&mut self, job: Job, outcome: Result<(), TruncateError>, cx: &mut TruncationContext<'_>) {
+    fn finish(&mut self, job: TruncationJob, outcome: Result<(), TruncateError>, cx: &mut TruncationContext<'_>) {
         if job.state.is_some() {
             self.journaled -= 1;
             if !job.owns_dir {
@@ -298,6 +334,7 @@ impl Truncations {
             }
             JobSlots::unlock(job.id, cx.partitions, cx.removals);
         }
+
         let Some(log) = cx.partitions.get_mut(job.id) else {
             return cx.events.truncated.push((job.id, Err(TruncateError::Cancelled)));
         };
@@ -305,14 +342,20 @@ impl Truncations {
         if let Err(TruncateError::Unreadable(..)) = outcome {
             cx.events.corrupt.push(job.id);
         }
+
         if let Some(state) = job.state {
             cx.tails.memory -= log.tail.memory();
             cx.tails.dirty_bytes -= log.dirty_bytes();
             cx.tails.set_dirty(log, false);
             log.tail.drop_before(Offset::MAX, &mut cx.tails.pool);
-            let (has_dir, file_generation) = (log.has_dir, log.compaction.file_generation);
+
+            // The state does not describe this process's files: a dropped replica's directory must still be removed.
+            let has_dir = log.has_dir;
+            let file_generation = log.compaction.file_generation;
             state.restore(log);
-            (log.has_dir, log.compaction.file_generation) = (has_dir, file_generation + 1);
+            log.has_dir = has_dir;
+            log.compaction.file_generation = file_generation + 1;
+
             log.durable_at = AckPoint::NOW;
             cx.producer_limit.request_scan();
             if job.change == Change::Drop {
@@ -324,7 +367,32 @@ impl Truncations {
     }
 }
 
-impl Job {
+impl TruncationJob {
+    /// Waits for the partition's other tasks. For a truncation, then has write-back seal the segment to be cut.
+    fn drain(&mut self, now: Now, cx: &mut TruncationContext<'_>) -> Progress {
+        let log = &mut cx.partitions[self.id];
+        let has_removals = log.log_start_pending.is_some() || cx.removals.files.pending_count(log.id) > 0;
+        if log.busy || has_removals || cx.compactor.is_compacting(log.id) {
+            return Progress::Wait;
+        }
+
+        let Change::Truncate(offset) = self.change else { return Progress::Next(TruncationStage::Ready) };
+        if offset < log.segments[0].base_offset {
+            // Retention has deleted everything before a gap that contains the offset.
+            return Progress::Next(TruncationStage::Ready);
+        }
+
+        let prefix = self.prefix.insert(Prefix::new(log, offset));
+        let segment = prefix.segment.base_offset;
+        if segment == log.active().base_offset {
+            log.roll(now.wall_ms);
+            cx.tails.account_roll(log);
+        }
+        cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id);
+        Progress::Next(TruncationStage::Sealing(segment))
+    }
+
+    /// Returns the kind of the job's journal entry, and the state of `log` after the change.
     fn new_state(&self, log: &PartitionLog, block: usize) -> (EntryKind, PartitionCheckpoint) {
         let (kind, offset, assigned_at) = match self.change {
             Change::Truncate(offset) => (EntryKind::Truncate, offset, log.assigned_at),
@@ -332,6 +400,7 @@ impl Job {
             Change::Create { assigned_at } => (EntryKind::Create, Offset(0), assigned_at),
             Change::Drop => (EntryKind::Drop, Offset(0), 0),
         };
+
         let mut new = log.empty_at(self.prefix.as_ref().map_or(offset, |prefix| prefix.end), block);
         new.assigned_at = assigned_at;
         new.has_dir = log.has_dir && self.change != Change::Drop;

@@ -31,7 +31,6 @@ use crate::journal::format::ENTRY_HEADER_LEN;
 use crate::journal::{EntryKind, Journal, NewEntry};
 use crate::log::index_files;
 use crate::log::partition_log::{PartitionLog, WriteBackPlan};
-use crate::log::tail::Batch;
 use crate::partitions::Partitions;
 use crate::read::Reads;
 use crate::removal::Removals;
@@ -58,34 +57,27 @@ const RETRY_DELAY: Micros = Micros::from_secs(1);
 /// Retry delay while another shard removes the directory of a deleted topic with the same name.
 const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
+/// The purpose of an operation in flight.
 #[derive(Debug)]
-enum Job {
-    /// With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
-    WriteBack {
-        write: SegmentWrite,
-        syncfs: bool,
-    },
-    Syncfs {
-        written: Vec<SegmentWrite>,
-    },
-    LoadIndex {
-        id: PartitionId,
-        segment: Offset,
-    },
-    Finalize {
-        id: PartitionId,
-    },
-    Checkpoint {
-        first_ordinal: u64,
-    },
+enum WriteBackJob {
+    /// Writes part of a segment. With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
+    WriteBack { write: SegmentWrite, syncfs: bool },
+    /// Syncs the file system, and with it the `written` segments.
+    Syncfs { written: Vec<SegmentWrite> },
+    /// Reads the index files that a previous process began, before they are appended to.
+    LoadIndex { id: PartitionId, segment: Offset },
+    /// Completes the files of an active segment at shutdown.
+    Finalize { id: PartitionId },
+    /// Writes a checkpoint that needs the journal files from `first_ordinal` on.
+    Checkpoint { first_ordinal: u64 },
 }
 
-impl Job {
+impl WriteBackJob {
     /// Maximum bytes this job has queued at the device at any time.
     fn bytes_at_device(&self) -> u64 {
         match self {
             Self::WriteBack { write: SegmentWrite { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
-            _ => 0,
+            Self::Syncfs { .. } | Self::LoadIndex { .. } | Self::Finalize { .. } | Self::Checkpoint { .. } => 0,
         }
     }
 }
@@ -94,13 +86,8 @@ impl Job {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     Idle,
-    /// Writing or carrying partitions, in order to release the journal files below ordinal `target`.
-    Flushing {
-        target: u64,
-        carried_bytes: u64,
-        carried_durable: u64,
-        carried_sequence: u64,
-    },
+    /// Writing or carrying partitions.
+    Flushing(FlushProgress),
     /// Waiting for carried entries to become durable and for removals and segment swaps to finish.
     Carrying {
         target: u64,
@@ -110,13 +97,46 @@ enum Pass {
     Checkpointing,
 }
 
+/// The state of [`Pass::Flushing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FlushProgress {
+    /// The pass is to release the journal files below this ordinal.
+    target: u64,
+    /// Bytes carried by this pass.
+    carried_bytes: u64,
+    /// The part of `carried_bytes` that is known to be durable.
+    carried_durable: u64,
+    /// The journal commit that must be durable before the checkpoint.
+    carried_sequence: u64,
+}
+
+/// The next step of a pass for one partition.
+enum FlushAction {
+    /// The pass needs nothing more from the partition.
+    Done,
+    /// Write to its segment.
+    Write(WriteBackPlan),
+    /// Append its batches in the files to be released, which take `bytes`, to the journal again.
+    Carry { bytes: u64 },
+    /// Roll the active segment, because only sealing writes a partial block.
+    Roll,
+    /// Wait until its batches are durable in the journal.
+    AwaitJournal,
+    /// Wait until its directory is unlocked, or that of a deleted partition with the same name is gone.
+    AwaitDirectory,
+}
+
 /// The phase of shutdown. Nothing is written after the journal's closing commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shutdown {
     Running,
+    /// Waiting for the running pass to end and for the journal to be durable.
     Draining,
+    /// The pass that writes the last checkpoint is running.
     LastPass,
+    /// Completing the files of the active segments.
     Finalizing,
+    /// Closing the journal.
     Closing,
     Done,
 }
@@ -146,10 +166,13 @@ pub(crate) struct StoreStatus {
 /// The write-back and shutdown state machine of a shard.
 #[derive(Debug)]
 pub struct WriteBack {
+    /// The shard directory, which has the checkpoints.
     dir: String,
     incarnation: u64,
+    /// The generation of the newest durable checkpoint.
     generation: u64,
-    jobs: BTreeMap<OpId, (Job, Vec<FileId>)>,
+    /// The operations in flight, each with the files that it opens.
+    jobs: BTreeMap<OpId, (WriteBackJob, Vec<FileId>)>,
     /// The partitions with entries in each journal file, by ascending ordinal.
     by_journal_file: VecDeque<(u64, Vec<PartitionId>)>,
     /// Size of the largest append blocked by the dirty limit since the last pass began.
@@ -157,8 +180,10 @@ pub struct WriteBack {
     syncfs_partitions_min: usize,
     pass: Pass,
     syncfs: SyncfsBatch,
+    /// The partitions that the current pass has yet to handle.
     queue: VecDeque<PartitionId>,
     to_finalize: VecDeque<PartitionId>,
+    /// Dirty bytes above which a pass starts.
     dirty_trigger: u64,
     /// Write every whole block: an append is blocked although little is dirty.
     writes_all: bool,
@@ -205,13 +230,17 @@ impl WriteBack {
         }
     }
 
+    #[inline]
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.out_of_space
     }
 
     /// Returns the number of checkpoints and `syncfs` calls in flight.
     pub(crate) fn syncs_in_flight(&self) -> usize {
-        self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::Syncfs { .. })).count()
+        self.jobs
+            .values()
+            .filter(|(job, _)| matches!(job, WriteBackJob::Checkpoint { .. } | WriteBackJob::Syncfs { .. }))
+            .count()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -260,11 +289,12 @@ impl WriteBack {
         }
     }
 
+    #[inline]
     pub(crate) fn is_stopped(&self) -> bool {
         self.stop == Shutdown::Done
     }
 
-    fn submit(&mut self, job: Job, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
+    fn submit(&mut self, job: WriteBackJob, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
         cx.slots.bytes_at_device += job.bytes_at_device();
         let opened = opened_files(&steps);
         self.jobs.insert(cx.io.submit(StorageTask::WriteBack, steps), (job, opened));
@@ -276,6 +306,7 @@ impl WriteBack {
             return;
         }
         self.retry_at = None;
+
         // Loop over transitions that need no I/O, since no completion would trigger the next poll.
         loop {
             let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
@@ -292,9 +323,11 @@ impl WriteBack {
         if self.pass == Pass::Idle && self.pass_is_due(cx) {
             self.begin_pass(cx);
         }
-        if let Pass::Flushing { .. } = self.pass {
-            self.flush_queue(cx);
+        if let Pass::Flushing(progress) = self.pass {
+            self.pass = self.flush_queue(progress, cx);
         }
+
+        // A checkpoint ends the replay of older entries, so their file operations must be complete.
         if let Pass::Carrying { target, carried_sequence } = self.pass
             && carried_sequence <= cx.journal.durable_sequence()
             && cx.removals.files.is_empty()
@@ -307,22 +340,32 @@ impl WriteBack {
     fn pass_is_due(&self, cx: &WriteBackContext<'_>) -> bool {
         match self.stop {
             Shutdown::Running => {
-                let used = cx.journal.files_in_use();
-                let can_release = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
-                let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_low_on_files();
-                used >= 2 && can_release && (is_full() || cx.journal.awaits_files())
+                self.journal_needs_release(cx.journal)
                     || cx.tails.dirty_bytes > self.dirty_trigger
-                    || self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0
+                    || (self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0)
                     || self.checkpoint_wanted
             }
-            _ => false,
+            // Shutdown starts its last pass itself.
+            Shutdown::Draining | Shutdown::LastPass | Shutdown::Finalizing | Shutdown::Closing | Shutdown::Done => {
+                false
+            }
         }
     }
 
+    /// Returns whether the journal is short of files, and a pass could release more of them than the last one.
+    #[inline]
+    fn journal_needs_release(&self, journal: &Journal) -> bool {
+        let used = journal.files_in_use();
+        let can_release = used >= 2 && journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
+        can_release && (used * 2 > journal.geometry().files_max || journal.is_low_on_files() || journal.awaits_files())
+    }
+
     fn begin_pass(&mut self, cx: &mut WriteBackContext<'_>) {
+        assert!(self.pass == Pass::Idle, "one pass runs at a time");
         let target = cx.journal.newest_ordinal().unwrap_or(0);
         self.last_target = target;
         self.checkpoint_wanted = false;
+
         // With more dirty data than this, the normal rules free enough memory.
         let is_mostly_clean = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
         // The previous pass may already have freed enough.
@@ -330,116 +373,139 @@ impl WriteBack {
         let exceeds_limit = cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
         let is_blocked = wanted > 0 && (exceeds_limit || cx.tails.has_too_many_dirty_partitions());
         self.writes_all = is_blocked && is_mostly_clean;
+
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
         let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
+
+        // The partitions in the oldest journal files go first.
         let mut seen = BTreeSet::new();
-        let queue = &mut self.queue;
-        queue.clear();
-        queue.extend(self.by_journal_file.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
-        let syncfs = queue.len() >= self.syncfs_partitions_min;
+        self.queue.clear();
+        for &id in self.by_journal_file.iter().flat_map(|(_, ids)| ids) {
+            if seen.insert(id) {
+                self.queue.push_back(id);
+            }
+        }
+
         // Writing whole blocks leaves less than one block per partition.
-        let partial_block_bytes = queue.len() * cx.io.block;
+        let partial_block_bytes = self.queue.len() * cx.io.block;
         self.has_many_partitions = partial_block_bytes > cx.tails.limit / 4;
         self.seals_all = self.writes_all && partial_block_bytes + wanted > cx.tails.dirty_bytes_max();
-        self.syncfs.begin_pass(syncfs, cx.tails.limit);
-        self.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
+
+        self.syncfs.begin_pass(self.queue.len() >= self.syncfs_partitions_min, cx.tails.limit);
+        self.pass = Pass::Flushing(FlushProgress { target, carried_bytes: 0, carried_durable: 0, carried_sequence });
     }
 
-    fn flush_queue(&mut self, cx: &mut WriteBackContext<'_>) {
-        let Pass::Flushing { target, mut carried_bytes, mut carried_durable, mut carried_sequence } = self.pass else {
-            return;
-        };
-        let (file_len, whole_batch_max) = (cx.journal.geometry().file_len, cx.journal.geometry().whole_batch_max());
-        let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
-        let mut skipped = VecDeque::new();
-        if carried_sequence <= cx.journal.durable_sequence() {
-            carried_durable = carried_bytes;
+    /// Handles queued partitions as far as the limits on I/O in flight allow. Returns the next phase of the pass.
+    fn flush_queue(&mut self, mut progress: FlushProgress, cx: &mut WriteBackContext<'_>) -> Pass {
+        let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| progress.target.saturating_sub(oldest));
+        if progress.carried_sequence <= cx.journal.durable_sequence() {
+            progress.carried_durable = progress.carried_bytes;
         }
+
         // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
+        let mut skipped = VecDeque::new();
         while cx.slots.has_capacity()
             && skipped.len() < SKIPPED_MAX
-            && carried_bytes - carried_durable < CARRY_IN_FLIGHT_BYTES
+            && progress.carried_bytes - progress.carried_durable < CARRY_IN_FLIGHT_BYTES
         {
-            // Many small tails can fill the dirty budget. Then write each of them, and if necessary seal segments
-            // early.
-            let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
-            let seals = self.seals_all || is_under_pressure && self.has_many_partitions;
             let Some(id) = self.queue.pop_front() else { break };
-            let durable = cx.journal.durable_sequence();
-            let Some(p) = cx.partitions.get_mut(id) else { continue };
-            if p.busy || cx.removals.dirs.contains(&p.dir()) {
-                skipped.push_back(id);
-                continue;
-            }
-            let plan = match p.plan_write_back(durable, cx.io.block as u64) {
-                Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
-                    self.begin_write_back(id, plan, cx);
-                    continue;
+            let Some(log) = cx.partitions.get(id) else { continue };
+
+            match self.choose_action(log, &progress, freed_files, cx) {
+                FlushAction::Done => {}
+                FlushAction::Write(plan) => self.begin_write_back(id, plan, cx),
+                FlushAction::Carry { bytes } => {
+                    let sequence = self.carry(id, progress.target, cx);
+                    progress.carried_bytes += bytes;
+                    progress.carried_sequence = progress.carried_sequence.max(sequence);
                 }
-                plan => plan,
-            };
-            if cleaner_awaits_seal(p) {
-                // There is no plan that seals the segment, so some of its batches are not durable yet.
-                cx.journal.request_sync(cx.io.ids, cx.io.actions);
-                skipped.push_back(id);
-                continue;
-            }
-            let needed = p.is_needed_below(target, whole_batch_max);
-            let tail = p.unflushed().filter(|b| b.ordinal < target);
-            let size = |b: &Batch| u64::from(b.size) + ENTRY_HEADER_LEN as u64;
-            let (tail_count, tail_bytes) = tail.fold((0, 0), |(n, bytes), b| (n + 1, bytes + size(b)));
-            let is_small = tail_bytes <= SMALL_TAIL_BLOCKS * cx.io.block as u64;
-            // Partial blocks cannot be written, so they get most of the carry budget.
-            let may_carry = if plan.is_some() { !is_under_pressure } else { !seals };
-            let carry_budget = match plan {
-                None if is_small && cx.journal.files_free() > 1 => (freed_files * file_len / 2).max(file_len / 4),
-                _ => file_len / 4,
-            };
-            match plan {
-                _ if !(needed || is_under_pressure && p.unflushed().next().is_some()) => {}
-                _ if needed
-                    && may_carry
-                    && p.unflushed().all(|b| b.size as usize <= whole_batch_max)
-                    && carried_bytes + tail_bytes <= carry_budget
-                    && cx.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
-                {
-                    carried_bytes += tail_bytes;
-                    carried_sequence = carried_sequence.max(self.carry(id, target, cx));
+                FlushAction::Roll => {
+                    let log = &mut cx.partitions[id];
+                    log.roll(0);
+                    cx.tails.account_roll(log);
+                    self.queue.push_front(id);
                 }
-                Some(plan) => self.begin_write_back(id, plan, cx),
-                None if !needed && !seals => {}
-                None if p.unflushed().any(|b| b.sequence > durable) => {
+                FlushAction::AwaitJournal => {
                     // Below the fsync durability level, nothing else may request this sync.
                     cx.journal.request_sync(cx.io.ids, cx.io.actions);
                     skipped.push_back(id);
                 }
-                None => {
-                    // A partial block remains that cannot be carried: roll, so that the segment gets sealed.
-                    p.roll(0);
-                    cx.tails.dirty_bytes += p.tail.segment_memory();
-                    cx.tails.closed_chunks.push(id, 1);
-                    self.queue.push_front(id);
-                }
+                FlushAction::AwaitDirectory => skipped.push_back(id),
             }
         }
         self.queue.append(&mut skipped);
+
         if let Some(written) = self.syncfs.take_due() {
-            self.submit(Job::Syncfs { written }, vec![Step::SyncAll], cx);
+            self.submit(WriteBackJob::Syncfs { written }, vec![Step::SyncAll], cx);
         }
-        let done = self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle();
-        self.pass = match done {
-            true => Pass::Carrying { target, carried_sequence },
-            false => Pass::Flushing { target, carried_bytes, carried_durable, carried_sequence },
+
+        if self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle() {
+            Pass::Carrying { target: progress.target, carried_sequence: progress.carried_sequence }
+        } else {
+            Pass::Flushing(progress)
+        }
+    }
+
+    /// Decides the next step for a partition, in a pass that is to release `freed_files` journal files.
+    fn choose_action(
+        &self,
+        log: &PartitionLog,
+        progress: &FlushProgress,
+        freed_files: u64,
+        cx: &WriteBackContext<'_>,
+    ) -> FlushAction {
+        if log.busy || cx.removals.dirs.contains(&log.dir()) {
+            return FlushAction::AwaitDirectory;
+        }
+
+        let durable = cx.journal.durable_sequence();
+        let small_plan = match log.plan_write_back(durable, cx.io.block as u64) {
+            Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
+                return FlushAction::Write(plan);
+            }
+            plan => plan,
         };
+        if cleaner_awaits_seal(log) {
+            // There is no plan that seals the segment, so some of its batches are not durable yet.
+            return FlushAction::AwaitJournal;
+        }
+
+        // Many small tails can fill the dirty budget. Then each of them is written, and if necessary sealed early.
+        let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+        let seals = self.seals_all || (is_under_pressure && self.has_many_partitions);
+        let blocks_release = log.is_needed_below(progress.target, cx.journal.geometry().whole_batch_max());
+        let must_free_memory = is_under_pressure && log.unflushed().next().is_some();
+        if !blocks_release && !must_free_memory {
+            return FlushAction::Done;
+        }
+
+        // Carrying releases journal files without a small write to each segment, but frees no memory.
+        let has_whole_blocks = small_plan.is_some();
+        let may_carry = if has_whole_blocks { !is_under_pressure } else { !seals };
+        if blocks_release
+            && may_carry
+            && let Some(bytes) = bytes_to_carry(log, has_whole_blocks, progress, freed_files, cx.journal)
+        {
+            return FlushAction::Carry { bytes };
+        }
+
+        match small_plan {
+            Some(plan) => FlushAction::Write(plan),
+            None if !blocks_release && !seals => FlushAction::Done,
+            None if log.unflushed().any(|batch| batch.sequence > durable) => FlushAction::AwaitJournal,
+            None => FlushAction::Roll,
+        }
     }
 
     /// Re-appends a partition's unflushed batches from journal files below `target`. Returns the last commit sequence.
     fn carry(&mut self, id: PartitionId, target: u64, cx: &mut WriteBackContext<'_>) -> u64 {
         let p = &mut cx.partitions[id];
         cx.tails.memory -= p.tail.shrink();
+
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
         for batch in carried {
+            // Replay accepts an offset gap only before a sparse entry.
             let has_gaps = p.segments[p.segment_of(batch.segment)].has_gaps;
             let entry = NewEntry {
                 kind: if has_gaps { EntryKind::SparseRecords } else { EntryKind::CarriedRecords },
@@ -460,30 +526,34 @@ impl WriteBack {
         sequence
     }
 
+    /// Starts writing `plan`, unless the segment's index files must be read first. The partition is then requeued.
     fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
         let p = &mut cx.partitions[id];
         cx.slots.acquire(p);
         let dir = p.dir();
-        let current = &p.segments[p.segment_of(plan.segment)];
-        let durable = index_files::entries_below(current, &plan);
-        let write_index = plan.seal.is_some() || durable.0 >= INDEX_ENTRIES_BUFFERED;
-        if write_index && !current.index_loaded {
-            let steps = index_files::read_steps(&dir, current, cx.io.ids);
-            let job = Job::LoadIndex { id, segment: plan.segment };
-            return self.submit(job, steps, cx);
+
+        let segment = &p.segments[p.segment_of(plan.segment)];
+        let (offset_entries, time_entries) = index_files::entries_below(segment, &plan);
+        let writes_index = plan.seal.is_some() || offset_entries >= INDEX_ENTRIES_BUFFERED;
+        if writes_index && !segment.index_loaded {
+            let steps = index_files::read_steps(&dir, segment, cx.io.ids);
+            return self.submit(WriteBackJob::LoadIndex { id, segment: plan.segment }, steps, cx);
         }
-        let large = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none();
-        let allocate = if large { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
-        let indexed = write_index.then_some(durable);
-        let syncfs = self.syncfs.begin();
+
+        let preallocates = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none();
+        let allocate = if preallocates { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
+        let indexed = writes_index.then_some((offset_entries, time_entries));
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
+
+        let syncfs = self.syncfs.begin();
         if syncfs {
             strip_syncs(&mut steps);
         }
         let write = SegmentWrite { id, plan, indexed: indexed.unwrap_or_default() };
-        self.submit(Job::WriteBack { write, syncfs }, steps, cx);
+        self.submit(WriteBackJob::WriteBack { write, syncfs }, steps, cx);
     }
 
+    /// Handles the completion of an operation. Fails unless its error, if any, is one that may pass.
     pub(crate) fn handle_completion(
         &mut self,
         now: Now,
@@ -493,8 +563,10 @@ impl WriteBack {
     ) -> Result<(), StorageError> {
         let (job, opened) = self.jobs.remove(&op).expect("the operation is in flight");
         cx.slots.bytes_at_device -= job.bytes_at_device();
+
         match (job, result) {
-            (Job::LoadIndex { id, segment }, result) => {
+            // Indexes are only hints, so unreadable files count as empty.
+            (WriteBackJob::LoadIndex { id, segment }, result) => {
                 if result.is_err() {
                     cx.io.close(opened);
                 }
@@ -505,25 +577,27 @@ impl WriteBack {
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
-            (Job::WriteBack { write, syncfs: true }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: true }, Ok(_)) => {
                 cx.slots.release_slot();
                 self.syncfs.ended(Some(write));
             }
-            (Job::WriteBack { write, syncfs: false }, Ok(_)) => {
+            (WriteBackJob::WriteBack { write, syncfs: false }, Ok(_)) => {
                 cx.slots.release_slot();
                 self.written_back(write, cx);
             }
-            (Job::Syncfs { written }, Ok(_)) => {
+            (WriteBackJob::Syncfs { written }, Ok(_)) => {
                 self.syncfs.synced();
-                written.into_iter().for_each(|write| self.written_back(write, cx));
+                for write in written {
+                    self.written_back(write, cx);
+                }
             }
-            (Job::Finalize { id }, Ok(_)) => {
+            (WriteBackJob::Finalize { id }, Ok(_)) => {
                 if let Some(p) = cx.partitions.get_mut(id) {
                     p.has_dir = true;
                 }
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
-            (Job::Checkpoint { first_ordinal }, Ok(_)) => {
+            (WriteBackJob::Checkpoint { first_ordinal }, Ok(_)) => {
                 self.out_of_space = false;
                 self.checkpoint_written(first_ordinal, cx);
             }
@@ -531,10 +605,11 @@ impl WriteBack {
         Ok(())
     }
 
+    /// Schedules the retry of a failed job.
     fn job_failed(
         &mut self,
         now: Now,
-        job: Job,
+        job: WriteBackJob,
         opened: Vec<FileId>,
         error: &IoError,
         cx: &mut WriteBackContext<'_>,
@@ -542,58 +617,71 @@ impl WriteBack {
         if !is_retriable(error) {
             return Err(StorageError::Io(error.clone()));
         }
+
         let is_path_taken = error.errno == EEXIST;
         if !is_path_taken {
             cx.io.log(LogLevel::Error, format!("{error} (is the disk full?); retrying"));
         }
         cx.io.close(opened);
+
         self.out_of_space |= is_full(error);
         self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
-        if let (true, Job::WriteBack { write: SegmentWrite { id, .. }, .. } | Job::Finalize { id }) =
-            (is_path_taken, &job)
+
+        if is_path_taken
+            && let WriteBackJob::WriteBack { write: SegmentWrite { id, .. }, .. } | WriteBackJob::Finalize { id } = &job
         {
-            cx.removals.dirs.cancel(*id);
-            let is_resolved = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_dir);
-            if self.foreign_dir.record_conflict(*id, now.monotonic, is_resolved) {
-                cx.io.log(
-                    LogLevel::Error,
-                    format!("{error}: the path exists and does not belong to this broker; move it away"),
-                );
-                // Let shutdown time out, as it does on a full disk.
-                self.out_of_space |= cx.slots.is_stopping;
-            }
+            self.handle_path_taken(now, *id, error, cx);
         }
+
         match job {
-            Job::WriteBack { write, syncfs } => {
+            WriteBackJob::WriteBack { write, syncfs } => {
                 if syncfs {
                     self.syncfs.ended(None);
                 }
                 cx.slots.release_slot();
                 self.requeue(write.id, error.step > 0, cx);
             }
-            Job::Syncfs { written } => {
+            WriteBackJob::Syncfs { written } => {
                 self.syncfs.synced();
-                written.into_iter().rev().for_each(|write| self.requeue(write.id, true, cx));
+                for write in written.into_iter().rev() {
+                    self.requeue(write.id, true, cx);
+                }
             }
-            Job::Finalize { id } => {
+            WriteBackJob::Finalize { id } => {
                 Self::mark_partial_dir(id, error.step > 0, cx);
                 self.to_finalize.push_back(id);
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
-            Job::Checkpoint { first_ordinal } => {
+            WriteBackJob::Checkpoint { first_ordinal } => {
                 self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
             }
-            Job::LoadIndex { .. } => {}
+            WriteBackJob::LoadIndex { .. } => {}
         }
         Ok(())
+    }
+
+    /// Handles the failure to create a partition's directory because one of that name exists.
+    fn handle_path_taken(&mut self, now: Now, id: PartitionId, error: &IoError, cx: &mut WriteBackContext<'_>) {
+        // If the partition was deleted meanwhile, the directory is not its to remove.
+        cx.removals.dirs.cancel(id);
+
+        let is_resolved = |id: PartitionId| cx.partitions.get(id).is_none_or(|log| log.has_dir);
+        if self.foreign_dir.record_conflict(id, now.monotonic, is_resolved) {
+            let message = format!("{error}: the path exists and does not belong to this broker; move it away");
+            cx.io.log(LogLevel::Error, message);
+
+            // Let shutdown time out, as it does on a full disk.
+            self.out_of_space |= cx.slots.is_stopping;
+        }
     }
 
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
     fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
         Self::mark_partial_dir(id, has_begun, cx);
-        match has_begun {
-            true => self.queue.push_front(id),
-            false => self.queue.push_back(id),
+        if has_begun {
+            self.queue.push_front(id);
+        } else {
+            self.queue.push_back(id);
         }
         JobSlots::unlock(id, cx.partitions, cx.removals);
     }
@@ -610,19 +698,23 @@ impl WriteBack {
         self.out_of_space = false;
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
+
         let dirty = p.dirty_bytes();
         apply_write_back(p, &plan, indexed);
         if indexed != (0, 0) || plan.seal.is_some() {
             cx.reads.index_written(id, plan.segment);
         }
+
         cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
         cx.tails.update_dirty(p);
         cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
-        if let Pass::Flushing { target, .. } = self.pass {
-            let old = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
-            let stopping = self.stop != Shutdown::Running;
+
+        // One job has a size limit and stays within a segment, so the partition may need another.
+        if let Pass::Flushing(FlushProgress { target, .. }) = self.pass {
+            let blocks_release = p.is_needed_below(target, cx.journal.geometry().whole_batch_max());
+            let is_stopping = self.stop != Shutdown::Running;
             let is_awaited = p.is_truncating || cleaner_awaits_seal(p);
-            if old || stopping || is_awaited || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+            if blocks_release || is_stopping || is_awaited || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
                 self.queue.push_back(id);
             }
         }
@@ -635,29 +727,40 @@ impl WriteBack {
         for p in cx.partitions.iter_mut() {
             p.compaction.checkpoint_begun(p.flushed.segment);
         }
+
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let journal_end = (self.incarnation, cx.journal.durable_sequence());
         let content = Checkpoint { metadata_offset: status.metadata_offset, journal_end, partitions }.to_bytes();
-        let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
+        let version = checkpoint::KIND.version;
+        let incarnation = self.incarnation;
         let slot = Slot { version, generation, first_ordinal, incarnation, content };
         let steps = checkpoint::KIND.write(&self.dir, &slot, cx.io.block, cx.io.ids);
+
         self.pass = Pass::Checkpointing;
-        self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
+        self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
     }
 
+    /// Returns the ordinal of the oldest journal file that has an unflushed batch, or else of the newest file.
     fn first_needed_ordinal(cx: &WriteBackContext<'_>) -> u64 {
         let needed = cx.partitions.iter().filter_map(PartitionLog::oldest_needed_ordinal).min();
         needed.unwrap_or(u64::MAX).min(cx.journal.newest_ordinal().unwrap_or(0))
     }
 
+    /// Ends the pass by releasing the journal files that the durable checkpoint does not need.
     fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
+        assert!(self.pass == Pass::Checkpointing, "a pass waits for its checkpoint");
         self.generation += 1;
-        cx.partitions.iter_mut().for_each(|p| p.compaction.checkpoint_written());
+        for log in cx.partitions.iter_mut() {
+            log.compaction.checkpoint_written();
+        }
+
         cx.journal.set_checkpoint_generation(self.generation);
         cx.journal.release(first_ordinal);
         while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
             self.by_journal_file.pop_front();
         }
+
+        // The data that this pass left dirty must not start the next one at once.
         let limit = cx.tails.limit as u64;
         self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
         self.pass = Pass::Idle;
@@ -701,23 +804,59 @@ impl WriteBack {
                 self.to_finalize.push_back(id);
                 break;
             }
+
             cx.slots.acquire(p);
             let active = p.active();
             if !active.index_loaded {
-                let job = Job::LoadIndex { id, segment: active.base_offset };
+                let job = WriteBackJob::LoadIndex { id, segment: active.base_offset };
                 let steps = index_files::read_steps(&dir, active, cx.io.ids);
                 self.to_finalize.push_back(id);
                 self.submit(job, steps, cx);
                 continue;
             }
+
             let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
-            self.submit(Job::Finalize { id }, steps, cx);
+            self.submit(WriteBackJob::Finalize { id }, steps, cx);
         }
+
         let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
         if is_written && status.may_close && cx.removals.is_idle() {
             self.stop = Shutdown::Closing;
         }
     }
+}
+
+/// Returns the journal space that carrying a partition's batches takes, or `None` if they cannot be carried.
+fn bytes_to_carry(
+    log: &PartitionLog,
+    has_whole_blocks: bool,
+    progress: &FlushProgress,
+    freed_files: u64,
+    journal: &Journal,
+) -> Option<u64> {
+    let geometry = journal.geometry();
+    let mut count = 0;
+    let mut bytes = 0;
+    for batch in log.unflushed() {
+        // A fragmented batch is never carried.
+        if batch.size as usize > geometry.whole_batch_max() {
+            return None;
+        }
+        if batch.ordinal < progress.target {
+            count += 1;
+            bytes += u64::from(batch.size) + ENTRY_HEADER_LEN as u64;
+        }
+    }
+
+    // Partial blocks cannot be written, so they get most of the carry budget.
+    let is_small = bytes <= SMALL_TAIL_BLOCKS * geometry.block as u64;
+    let mut budget = geometry.file_len / 4;
+    if !has_whole_blocks && is_small && journal.files_free() > 1 {
+        budget = budget.max(freed_files * geometry.file_len / 2);
+    }
+
+    let fits = progress.carried_bytes + bytes <= budget && journal.has_reserve_for(count, bytes as usize);
+    fits.then_some(bytes)
 }
 
 /// Returns whether the partition has a closed segment that is not sealed and that the cleaner's round covers.

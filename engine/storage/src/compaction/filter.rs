@@ -29,7 +29,7 @@ pub(super) struct FilterContext {
 
 /// The result of filtering a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum FilteredBatch {
     /// Drop the batch.
     Dropped,
     /// Copy the batch unmodified.
@@ -47,6 +47,11 @@ pub(super) struct MaxTimestamp {
     pub(super) offset: Offset,
 }
 
+impl MaxTimestamp {
+    /// The value for a batch without records.
+    pub(super) const NONE: Self = Self { timestamp_ms: -1, offset: Offset::NONE };
+}
+
 /// Filters a batch, given its decompressed `payload`.
 ///
 /// # Errors
@@ -56,10 +61,11 @@ pub(super) fn filter(
     payload: &[u8],
     keys: &OffsetMap,
     context: FilterContext,
-) -> Result<Outcome, RecordsError> {
+) -> Result<FilteredBatch, RecordsError> {
     let is_control = batch.attributes().is_control();
     let horizon_ms = batch.attributes().has_delete_horizon().then(|| batch.base_timestamp());
     let is_expired = context.may_expire && horizon_ms.is_some_and(|at_ms| at_ms <= context.now_ms);
+
     // One byte per record, since a batch may hold a million.
     let mut kept: Vec<bool> = Vec::new();
     let mut has_tombstones = false;
@@ -68,41 +74,52 @@ pub(super) fn filter(
         let record = record?;
         // Retain records beyond the offset map: a tombstone there may still shadow earlier values.
         let is_mapped = Offset(record.offset) <= keys.latest();
-        let retain = match (is_control, context.is_discardable) {
-            (true, is_discardable) => !(is_discardable && is_expired),
-            (false, true) => false,
-            (false, false) => !is_mapped || is_newest(&record, keys) && (record.value.is_some() || !is_expired),
+        let retain = if is_control {
+            !(context.is_discardable && is_expired)
+        } else if context.is_discardable {
+            false
+        } else {
+            let is_expired_tombstone = record.value.is_none() && is_expired;
+            !is_mapped || (is_newest(&record, keys) && !is_expired_tombstone)
         };
         kept.push(retain);
         if !retain {
             continue;
         }
+
         has_tombstones |= record.value.is_none();
         if newest.is_none_or(|newest| newest.timestamp_ms < record.timestamp) {
             newest = Some(MaxTimestamp { timestamp_ms: record.timestamp, offset: Offset(record.offset) });
         }
     }
+
     let Some(newest) = newest else {
-        return Ok(match (context.keep_header, kept.is_empty()) {
-            (false, _) => Outcome::Dropped,
+        if !context.keep_header {
+            return Ok(FilteredBatch::Dropped);
+        }
+        if kept.is_empty() {
             // It was emptied before.
-            (true, true) => Outcome::Unchanged(MaxTimestamp { timestamp_ms: -1, offset: Offset::NONE }),
-            (true, false) => Outcome::Emptied(without_records(batch)),
-        });
+            return Ok(FilteredBatch::Unchanged(MaxTimestamp::NONE));
+        }
+        return Ok(FilteredBatch::Emptied(without_records(batch)));
     };
+
     // The delete horizon starts once a tombstone's earlier values, or a marker's data, have been removed.
-    let expires =
-        has_tombstones && Offset(batch.last_offset()) <= keys.latest() || is_control && context.is_discardable;
+    let is_mapped = Offset(batch.last_offset()) <= keys.latest();
+    let expires = (has_tombstones && is_mapped) || (is_control && context.is_discardable);
     let set_horizon_ms = context.now_ms.saturating_add(context.delete_retention_ms);
     let new_horizon_ms = (expires && horizon_ms.is_none()).then_some(set_horizon_ms);
     if kept.iter().all(|retain| *retain) && new_horizon_ms.is_none() {
-        return Ok(Outcome::Unchanged(newest));
+        return Ok(FilteredBatch::Unchanged(newest));
     }
+
     let mut compacted = CompactedBatchBuilder::new(batch, new_horizon_ms.or(horizon_ms));
-    for (record, _) in batch.records(payload).zip(kept).filter(|(_, retain)| *retain) {
-        compacted.keep(batch, &record?);
+    for (record, retain) in batch.records(payload).zip(kept) {
+        if retain {
+            compacted.keep(batch, &record?);
+        }
     }
-    Ok(Outcome::Changed(compacted.finish(batch), newest))
+    Ok(FilteredBatch::Changed(compacted.finish(batch), newest))
 }
 
 /// Returns whether this is the latest record of its key. Records without a key are dropped.
@@ -151,13 +168,13 @@ mod tests {
         keys
     }
 
-    fn offsets(outcome: &Outcome) -> Vec<i64> {
-        let Outcome::Changed(bytes, _) = outcome else { panic!("{outcome:?}") };
+    fn offsets(outcome: &FilteredBatch) -> Vec<i64> {
+        let FilteredBatch::Changed(bytes, _) = outcome else { panic!("{outcome:?}") };
         let (batch, _) = RecordBatch::split_from(bytes).unwrap();
         batch.records(batch.payload()).map(|record| record.unwrap().offset).collect()
     }
 
-    fn run(bytes: &[u8], keys: &OffsetMap, context: FilterContext) -> Outcome {
+    fn run(bytes: &[u8], keys: &OffsetMap, context: FilterContext) -> FilteredBatch {
         let (batch, _) = RecordBatch::split_from(bytes).unwrap();
         filter(&batch, batch.payload(), keys, context).unwrap()
     }
@@ -167,25 +184,28 @@ mod tests {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true), (None, true), (Some("c"), true), (Some("a"), true)]);
         let outcome = run(&bytes, &keys(&[("a", 14), ("b", 20), ("c", 5)], 30), PLAIN);
         assert_eq!(offsets(&outcome), [13, 14]);
-        let Outcome::Changed(rewritten, newest) = outcome else { unreachable!() };
+        let FilteredBatch::Changed(rewritten, newest) = outcome else { unreachable!() };
         let (after, _) = RecordBatch::split_from(&rewritten).unwrap();
         assert_eq!((after.base_offset(), after.last_offset(), after.last_sequence()), (10, 14, 11));
         assert_eq!(newest, MaxTimestamp { timestamp_ms: NOW - 96, offset: Offset(13) });
         assert_eq!(after.max_timestamp(), NOW - 96);
         // Records beyond the offset map are retained.
         assert_eq!(offsets(&run(&bytes, &keys(&[("a", 10), ("b", 11)], 12), PLAIN)), [10, 11, 13, 14]);
-        assert!(matches!(run(&bytes, &keys(&[], 9), PLAIN), Outcome::Unchanged(_)));
+        assert!(matches!(run(&bytes, &keys(&[], 9), PLAIN), FilteredBatch::Unchanged(_)));
     }
 
     #[test]
     fn drops_empty_batch_unless_header_is_needed() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true)]);
         let all = keys(&[("a", 20), ("b", 21)], 30);
-        assert_eq!(run(&bytes, &all, PLAIN), Outcome::Dropped);
+        assert_eq!(run(&bytes, &all, PLAIN), FilteredBatch::Dropped);
         let needed = FilterContext { keep_header: true, ..PLAIN };
-        let Outcome::Emptied(header) = run(&bytes, &all, needed) else { panic!("expected an emptied batch") };
-        assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(MaxTimestamp { offset: Offset::NONE, .. })));
-        assert_eq!(run(&header, &all, PLAIN), Outcome::Dropped);
+        let FilteredBatch::Emptied(header) = run(&bytes, &all, needed) else { panic!("expected an emptied batch") };
+        assert!(matches!(
+            run(&header, &all, needed),
+            FilteredBatch::Unchanged(MaxTimestamp { offset: Offset::NONE, .. })
+        ));
+        assert_eq!(run(&header, &all, PLAIN), FilteredBatch::Dropped);
     }
 
     #[test]
@@ -194,31 +214,31 @@ mod tests {
         let map = keys(&[("a", 10), ("b", 11)], 30);
         let first = run(&bytes, &map, PLAIN);
         assert_eq!(offsets(&first), [10, 11]);
-        let Outcome::Changed(marked, _) = first else { unreachable!() };
+        let FilteredBatch::Changed(marked, _) = first else { unreachable!() };
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().has_delete_horizon());
         assert_eq!((view.base_timestamp(), view.max_timestamp()), (NOW + 500, NOW - 97));
         let at = |now_ms| run(&marked, &map, FilterContext { now_ms, ..PLAIN });
-        assert!(matches!(at(NOW + 499), Outcome::Unchanged(_)), "the horizon is set once");
+        assert!(matches!(at(NOW + 499), FilteredBatch::Unchanged(_)), "the horizon is set once");
         assert_eq!(offsets(&at(NOW + 500)), [11]);
         let needed = FilterContext { now_ms: NOW + 500, may_expire: false, ..PLAIN };
-        assert!(matches!(run(&marked, &map, needed), Outcome::Unchanged(_)), "a follower has not copied it");
-        let Outcome::Changed(rest, _) = at(NOW + 500) else { unreachable!() };
+        assert!(matches!(run(&marked, &map, needed), FilteredBatch::Unchanged(_)), "a follower has not copied it");
+        let FilteredBatch::Changed(rest, _) = at(NOW + 500) else { unreachable!() };
         let (view, _) = RecordBatch::split_from(&rest).unwrap();
         assert_eq!((view.attributes().has_delete_horizon(), view.base_timestamp()), (true, NOW + 500));
         let newer = keys(&[("a", 25), ("b", 26)], 30);
-        assert_eq!(run(&marked, &newer, PLAIN), Outcome::Dropped);
+        assert_eq!(run(&marked, &newer, PLAIN), FilteredBatch::Dropped);
     }
 
     #[test]
     fn delete_horizon_starts_once_tombstone_is_mapped() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), false)]);
-        assert!(matches!(run(&bytes, &keys(&[("a", 10)], 10), PLAIN), Outcome::Unchanged(_)), "b is not mapped");
-        let Outcome::Changed(marked, _) = run(&bytes, &keys(&[("a", 10), ("b", 11)], 11), PLAIN) else {
+        assert!(matches!(run(&bytes, &keys(&[("a", 10)], 10), PLAIN), FilteredBatch::Unchanged(_)), "b is not mapped");
+        let FilteredBatch::Changed(marked, _) = run(&bytes, &keys(&[("a", 10), ("b", 11)], 11), PLAIN) else {
             panic!("expected a delete horizon")
         };
         let late = FilterContext { now_ms: NOW + 500, ..PLAIN };
-        assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), Outcome::Unchanged(_)), "b is not mapped");
+        assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), FilteredBatch::Unchanged(_)), "b is not mapped");
         assert_eq!(offsets(&run(&marked, &keys(&[], 11), late)), [10]);
     }
 
@@ -226,17 +246,23 @@ mod tests {
     fn retains_marker_with_its_data_then_until_horizon() {
         let bytes = end_transaction_marker(ControlType::Commit, 4, 0, 1, NOW - 5);
         let map = keys(&[], 30);
-        assert!(matches!(run(&bytes, &map, PLAIN), Outcome::Unchanged(_)), "its data is there");
+        assert!(matches!(run(&bytes, &map, PLAIN), FilteredBatch::Unchanged(_)), "its data is there");
         let discardable = FilterContext { is_discardable: true, ..PLAIN };
-        let Outcome::Changed(marked, _) = run(&bytes, &map, discardable) else { panic!("expected a delete horizon") };
+        let FilteredBatch::Changed(marked, _) = run(&bytes, &map, discardable) else {
+            panic!("expected a delete horizon")
+        };
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().is_control() && view.attributes().has_delete_horizon());
         let at = |now_ms, keep_header| run(&marked, &map, FilterContext { now_ms, keep_header, ..discardable });
-        assert!(matches!(at(NOW + 499, false), Outcome::Unchanged(_)));
-        assert_eq!(at(NOW + 500, false), Outcome::Dropped);
-        assert!(matches!(at(NOW + 500, true), Outcome::Emptied(_)));
+        assert!(matches!(at(NOW + 499, false), FilteredBatch::Unchanged(_)));
+        assert_eq!(at(NOW + 500, false), FilteredBatch::Dropped);
+        assert!(matches!(at(NOW + 500, true), FilteredBatch::Emptied(_)));
         let aborted = batch(&[(Some("a"), true)]);
-        assert_eq!(run(&aborted, &keys(&[("a", 10)], 30), discardable), Outcome::Dropped, "data that was aborted");
+        assert_eq!(
+            run(&aborted, &keys(&[("a", 10)], 30), discardable),
+            FilteredBatch::Dropped,
+            "data that was aborted"
+        );
     }
 
     #[test]

@@ -12,18 +12,18 @@ use corelog_wire::compression::{Compression, CompressionError};
 use corelog_wire::limits::{BATCH_RECORDS_MAX_DEFAULT, DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT};
 use corelog_wire::record_batch::{RecordBatch, RecordsError, Reencoding};
 
-use crate::compaction::filter::{FilterContext, MaxTimestamp, Outcome};
+use crate::compaction::filter::{FilterContext, FilteredBatch, MaxTimestamp};
 use crate::compaction::offset_map::OffsetMap;
 use crate::compaction::output::Output;
 use crate::compaction::replacement::Replacement;
-use crate::compaction::source::{AbortedStage, Next, Source};
+use crate::compaction::source::{AbortedStage, Source, SourceItem};
 use crate::compaction::transactions::Transactions;
 use crate::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
 use crate::journal::{EntryKind, NewEntry};
-use crate::log::aborted::AbortedSearch;
+use crate::log::aborted_search::AbortedSearch;
 use crate::log::partition_log::PartitionLog;
 use crate::read::ReadContext;
-use crate::submit::{Io, opened_files};
+use crate::submit::opened_files;
 use crate::writeback::is_retriable;
 use crate::{Durability, PartitionId, StorageError};
 
@@ -32,7 +32,7 @@ const CLEANED_BYTES_MAX: usize = DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT + 8 * BATC
 
 /// The compaction of one partition.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct CompactionJob {
     pub(super) id: PartitionId,
     pub(super) now_ms: i64,
     pub(super) delete_retention_ms: i64,
@@ -44,7 +44,7 @@ pub(super) struct Job {
     pub(super) source: Source,
     /// Remaining groups of source segments. The first is in progress.
     pub(super) groups: VecDeque<Vec<Offset>>,
-    pub(super) stage: Stage,
+    pub(super) stage: CompactionStage,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
     /// Size of the write in flight, and the files it opens.
@@ -52,7 +52,7 @@ pub(super) struct Job {
 }
 
 #[derive(Debug)]
-pub(super) enum Stage {
+pub(super) enum CompactionStage {
     /// Building the offset map.
     Mapping,
     /// Filtering segment `at` of the current group into `output`.
@@ -75,6 +75,21 @@ pub(super) struct Encoding {
     pub(super) newest: MaxTimestamp,
 }
 
+impl Encoding {
+    /// Compresses about `budget` bytes and returns itself, or appends the finished batch to `output`.
+    fn step(mut self: Box<Self>, output: &mut Output, budget: &mut isize) -> Option<Box<Self>> {
+        let (batch, _) = RecordBatch::split_from(&self.plain).expect("the filter builds valid batches");
+        let done = self.work.step(&batch, (*budget).unsigned_abs());
+        *budget -= done as isize;
+        if done > 0 {
+            return Some(self);
+        }
+
+        output.append(&self.work.finish(&batch), self.newest);
+        None
+    }
+}
+
 impl core::fmt::Debug for Encoding {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "{} bytes", self.plain.len())
@@ -95,6 +110,14 @@ pub(super) enum StepResult {
     Failed(String),
 }
 
+/// The result of mapping or copying one batch.
+struct Processed {
+    /// The work to charge to the poll's budget.
+    bytes: usize,
+    /// The offset map has no room for one of the batch's keys, which ends the mapping.
+    is_map_full: bool,
+}
+
 #[derive(Debug, thiserror::Error)]
 enum BatchError {
     #[error(transparent)]
@@ -103,27 +126,28 @@ enum BatchError {
     Compression(#[from] CompressionError),
 }
 
-impl Job {
+impl CompactionJob {
     /// Does one unit of work and charges it to `budget`.
     pub(super) fn step(
         &mut self,
         now: Now,
-
         budget: &mut isize,
         pacer: &mut Pacer,
         cx: &mut CompactionContext<'_>,
     ) -> StepResult {
         match &self.stage {
-            Stage::Journaled { .. } => return self.swap_segments(now, pacer, cx),
-            Stage::Swapping { .. } | Stage::Writing { .. } => return StepResult::Wait,
+            CompactionStage::Journaled { .. } => return self.swap_segments(now, pacer, cx),
+            CompactionStage::Swapping { .. } | CompactionStage::Writing { .. } => return StepResult::Wait,
             _ if self.source.reading.is_some() => return StepResult::Wait,
-            _ => {}
+            CompactionStage::Mapping | CompactionStage::Copying { .. } | CompactionStage::Written(_) => {}
         }
-        let stopping = cx.slots.is_stopping;
-        let may_continue = |p: &&PartitionLog| p.config.cleanup_policy.compact && !stopping && !p.is_truncating;
-        let enabled = pacer.config.is_enabled;
-        let p = cx.partitions.get(self.id).filter(may_continue).filter(|_| enabled);
-        let Some(p) = p else { return StepResult::Aborted };
+
+        // Nothing is journaled in the remaining stages, so the job can be abandoned.
+        let Some(p) = cx.partitions.get(self.id) else { return StepResult::Aborted };
+        if !pacer.config.is_enabled || cx.slots.is_stopping || !p.config.cleanup_policy.compact || p.is_truncating {
+            return StepResult::Aborted;
+        }
+
         if let Some(at) = pacer.throttle.wait_until(now.monotonic) {
             pacer.wake_at(at);
             return StepResult::Wait;
@@ -132,38 +156,48 @@ impl Job {
             pacer.wake_at(Instant::ZERO);
             return StepResult::Wait;
         }
+
         match &mut self.stage {
-            Stage::Mapping => {
+            CompactionStage::Mapping => {
                 let zeroed = self.offset_map.initialize((*budget).unsigned_abs());
                 if zeroed > 0 {
                     *budget -= zeroed as isize;
                     return StepResult::Continue;
                 }
             }
-            Stage::Written(_) => return self.journal_replacement(now, pacer, cx),
-            Stage::Copying { output, encoding, .. } => {
-                if let Some(mut work) = encoding.take() {
-                    let (batch, _) = RecordBatch::split_from(&work.plain).expect("the filter builds valid batches");
-                    let done = work.work.step(&batch, (*budget).unsigned_abs());
-                    *budget -= done as isize;
-                    if done > 0 {
-                        *encoding = Some(work);
-                    } else {
-                        output.append(&work.work.finish(&batch), work.newest);
-                    }
+            CompactionStage::Copying { output, encoding, .. } => {
+                if let Some(unfinished) = encoding.take() {
+                    *encoding = unfinished.step(output, budget);
                     return StepResult::Continue;
                 }
                 if output.pending() as u64 >= pacer.chunk_bytes().max(cx.io.block as u64) {
                     return self.write_output(now, false, pacer, cx);
                 }
             }
-            _ => {}
+            CompactionStage::Written(_) => return self.journal_replacement(now, pacer, cx),
+            CompactionStage::Writing { .. } | CompactionStage::Journaled { .. } | CompactionStage::Swapping { .. } => {
+                unreachable!("handled above")
+            }
         }
-        let segment = p.segments.get(p.segment_of(self.source.segment));
-        let Some(segment) = segment.filter(|s| s.base_offset == self.source.segment) else {
+        self.step_source(now, budget, pacer, cx)
+    }
+
+    /// Maps or copies the next batch of the source segment, or starts the read that must precede it.
+    fn step_source(
+        &mut self,
+        now: Now,
+        budget: &mut isize,
+        pacer: &mut Pacer,
+        cx: &mut CompactionContext<'_>,
+    ) -> StepResult {
+        let p = &cx.partitions[self.id];
+        let segment = &p.segments[p.segment_of(self.source.segment)];
+        if segment.base_offset != self.source.segment {
             // Retention deleted the segment.
             return StepResult::Aborted;
-        };
+        }
+
+        // The aborted transactions must be known before the segment's first batch.
         let search = match core::mem::replace(&mut self.source.aborted, AbortedStage::Done) {
             AbortedStage::NotStarted => Some(AbortedSearch::new(segment.base_offset, segment.next_offset)),
             AbortedStage::Searching(search) | AbortedStage::Reading(search, _) => Some(search),
@@ -172,44 +206,44 @@ impl Job {
         if let Some(mut search) = search {
             if let Some(file) = search.advance(p) {
                 let steps = file.read_steps(p, cx.io.ids);
-                (self.source.reading, self.source.aborted) =
-                    (opened_files(&steps).pop(), AbortedStage::Reading(search, file));
+                self.source.reading = opened_files(&steps).pop();
+                self.source.aborted = AbortedStage::Reading(search, file);
                 cx.io.submit(StorageTask::Compaction, steps);
                 return StepResult::Wait;
             }
             self.transactions.begin_segment(search.found);
         }
-        match self.source.next(p, segment, pacer.chunk_bytes()) {
-            Next::Read(len) => self.read_source(now, len, pacer, cx),
-            Next::Corrupt(reason) => {
+
+        let size = match self.source.next(p, segment, pacer.chunk_bytes()) {
+            SourceItem::Batch(size) => size,
+            SourceItem::Read(len) => return self.read_source(now, len, pacer, cx),
+            SourceItem::End => return self.segment_ended(now, pacer, cx),
+            SourceItem::Corrupt(reason) => {
                 cx.events.corrupt.push(self.id);
-                StepResult::Failed(reason)
+                return StepResult::Failed(reason);
             }
-            Next::End => self.segment_ended(now, pacer, cx),
-            Next::Batch(size) => {
-                let data = self.source.data.slice(..size);
-                let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
-                let result = match self.stage {
-                    Stage::Mapping => map_batch(self, &batch),
-                    _ => copy_batch(p, self, &batch),
-                };
-                match result {
-                    Ok((bytes, is_full)) => {
-                        *budget -= bytes as isize;
-                        self.source.advance_past(&batch);
-                        if is_full { self.begin_copying(cx) } else { StepResult::Continue }
-                    }
-                    Err(reason) => StepResult::Failed(format!("the batch at offset {}: {reason}", batch.base_offset())),
-                }
+        };
+
+        let data = self.source.data.slice(..size);
+        let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
+        let is_mapping = matches!(self.stage, CompactionStage::Mapping);
+        let result = if is_mapping { map_batch(self, &batch) } else { copy_batch(p, self, &batch) };
+        match result {
+            Ok(Processed { bytes, is_map_full }) => {
+                *budget -= bytes as isize;
+                self.source.advance_past(&batch);
+                if is_map_full { self.begin_copying(cx) } else { StepResult::Continue }
             }
+            Err(reason) => StepResult::Failed(format!("the batch at offset {}: {reason}", batch.base_offset())),
         }
     }
 
     fn read_source(&mut self, now: Now, len: u64, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         let Source { segment, position, .. } = self.source;
-        self.source
-            .begin_read(len, cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len));
+        let file = cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len);
+        self.source.begin_read(len, file);
+
         self.bytes_read += len;
         pacer.stats.bytes_read += len;
         pacer.throttle.charge(len, pacer.config.bytes_per_second, now.monotonic);
@@ -220,7 +254,7 @@ impl Job {
     fn segment_ended(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         match &mut self.stage {
-            Stage::Mapping => {
+            CompactionStage::Mapping => {
                 let at = p.segment_of(self.source.segment);
                 self.offset_map.complete_to(p.segments[at].next_offset - 1);
                 self.transactions.retained.clear();
@@ -230,7 +264,7 @@ impl Job {
                 }
                 StepResult::Continue
             }
-            Stage::Copying { at, .. } => {
+            CompactionStage::Copying { at, .. } => {
                 *at += 1;
                 match self.groups.front().and_then(|group| group.get(*at)) {
                     Some(&next) => self.source = Source::new(next),
@@ -238,7 +272,10 @@ impl Job {
                 }
                 StepResult::Continue
             }
-            Stage::Writing { .. } | Stage::Written(_) | Stage::Journaled { .. } | Stage::Swapping { .. } => {
+            CompactionStage::Writing { .. }
+            | CompactionStage::Written(_)
+            | CompactionStage::Journaled { .. }
+            | CompactionStage::Swapping { .. } => {
                 unreachable!("no segment is read in this stage")
             }
         }
@@ -252,6 +289,7 @@ impl Job {
         self.begin_group(cx)
     }
 
+    /// Starts copying the next group of segments into a new output.
     fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
         let Some(group) = self.groups.front() else { return StepResult::Complete };
         let p = &cx.partitions[self.id];
@@ -260,10 +298,11 @@ impl Job {
             return StepResult::Aborted;
         };
         let created_ms = segments.last().expect("a group is not empty").created_ms;
+
         let number = cx.partitions[self.id].compaction.next_number();
         let output = Output::new(&cx.partitions[self.id], number, group[0], created_ms, cx.io.block);
         self.source = Source::new(group[0]);
-        self.stage = Stage::Copying { output, at: 0, encoding: None };
+        self.stage = CompactionStage::Copying { output, at: 0, encoding: None };
         StepResult::Continue
     }
 
@@ -273,69 +312,82 @@ impl Job {
             pacer.wake_at(now.monotonic + RETRY_DELAY);
             return StepResult::Wait;
         }
-        let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut self.stage, Stage::Mapping) else {
+
+        let CompactionStage::Copying { mut output, at, .. } =
+            core::mem::replace(&mut self.stage, CompactionStage::Mapping)
+        else {
             unreachable!("output is written only while copying")
         };
         let p = &cx.partitions[self.id];
         let bytes = output.pending() as u64;
+
         // A job that started without space for its worst case leaves producers as much space as it has used.
         let headroom = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
         if cx.disk.available < bytes + headroom || cx.write_back.is_out_of_space() {
             let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
             cx.io.log(LogLevel::Warn, message);
             // Restore the stage so that the temporary files get removed.
-            self.stage = Stage::Copying { output, at, encoding: None };
+            self.stage = CompactionStage::Copying { output, at, encoding: None };
             cx.partitions[self.id].compaction.ran_out_of_space = true;
             return StepResult::Aborted;
         }
+
         cx.disk.available -= bytes;
-        let steps = match last {
-            false => output.write_steps(p, cx.io.ids),
-            true => {
-                let group = self.groups.front().expect("a group is in progress");
-                let end = p.segments[p.segment_of(*group.last().expect("a group is not empty"))].next_offset;
-                output.finish_steps(p, end, &core::mem::take(&mut self.transactions.retained), cx.io.ids)
-            }
+        let steps = if last {
+            let last_source = self.groups.front().and_then(|group| group.last()).expect("a group is in progress");
+            let end = p.segments[p.segment_of(*last_source)].next_offset;
+            let aborted = core::mem::take(&mut self.transactions.retained);
+            output.finish_steps(p, end, &aborted, cx.io.ids)
+        } else {
+            output.write_steps(p, cx.io.ids)
         };
+
         self.bytes_written += bytes;
         pacer.stats.bytes_written += bytes;
         pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
         cx.slots.acquire(&mut cx.partitions[self.id]);
         self.writing = Some(submit_write(bytes, steps, cx));
-        self.stage = Stage::Writing { output, at, last };
+        self.stage = CompactionStage::Writing { output, at, last };
         StepResult::Wait
     }
 
     /// Journals the replacement once the output is durable, or discards an output identical to its source.
     fn journal_replacement(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
-        let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
+        let CompactionStage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
         let group = self.groups.front().expect("a group is in progress");
         let p = &cx.partitions[self.id];
+
+        // Retention may have deleted some of the sources.
         let bases: Vec<Offset> = p.segments.iter().map(|s| s.base_offset).collect();
         let Some(at) = bases.iter().position(|base| *base == group[0]) else { return StepResult::Aborted };
         if !bases[at..].starts_with(group) {
             return StepResult::Aborted;
         }
+
         if !output.is_changed && group.len() == 1 {
             let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
             cx.removals.remove_files(self.id, steps, &mut cx.io);
             self.groups.pop_front();
             return self.begin_group(cx);
         }
+
         if output.expired_end.is_some_and(|end| !p.compaction.may_expire(end)) {
             // A follower that needs what the output lacks has subscribed since it was filtered.
             return StepResult::Aborted;
         }
+
         let is_expiring = output.expired_end.is_some();
         let is_last = self.groups.len() == 1;
         let first_dirty = if is_last { self.offset_map.latest() + 1 } else { p.compaction.first_dirty };
         let replacement = Replacement::new(output.number, &output.segment, first_dirty);
         let payload = replacement.encode();
+
         let is_free = !p.busy && cx.slots.has_capacity();
         if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
             pacer.wake_at(now.monotonic + RETRY_DELAY);
             return StepResult::Wait;
         }
+
         let entry = NewEntry {
             kind: EntryKind::Replaced,
             level: Durability::Fsync,
@@ -357,13 +409,13 @@ impl Job {
         compaction.is_expiring = is_expiring;
 
         cx.slots.acquire(&mut cx.partitions[self.id]);
-        self.stage = Stage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
+        self.stage = CompactionStage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
         StepResult::Wait
     }
 
     /// Starts the file swap once the journal entry is durable.
     fn swap_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
-        let Stage::Journaled { sequence, replacement, sources, done } = &self.stage else {
+        let CompactionStage::Journaled { sequence, replacement, sources, done } = &self.stage else {
             unreachable!("`step` dispatches by stage")
         };
         let Some(p) = cx.partitions.get_mut(self.id) else {
@@ -371,6 +423,7 @@ impl Job {
             cx.slots.release(self.id, cx.partitions, cx.removals);
             return StepResult::Aborted;
         };
+
         if *sequence > cx.journal.durable_sequence() {
             return StepResult::Wait;
         }
@@ -379,6 +432,7 @@ impl Job {
             pacer.wake_at(retry_at);
             return StepResult::Wait;
         }
+
         p.compaction.is_swapping = true;
         p.compaction.file_generation += 1;
         let steps = replacement.steps(p, sources).split_off(*done);
@@ -386,8 +440,11 @@ impl Job {
             cx.reads.segment_removed(self.id, *base);
         }
         self.writing = Some(submit_write(0, steps, cx));
-        let (sequence, replacement, sources, done) = (*sequence, replacement.clone(), sources.clone(), *done);
-        self.stage = Stage::Swapping { sequence, replacement, sources, done };
+        let sequence = *sequence;
+        let replacement = replacement.clone();
+        let sources = sources.clone();
+        let done = *done;
+        self.stage = CompactionStage::Swapping { sequence, replacement, sources, done };
         StepResult::Wait
     }
 
@@ -402,10 +459,8 @@ impl Job {
         p.compaction.is_expiring = false;
         p.compaction.file_generation += 1;
         cx.tails.memory -= memory - p.tail.memory();
-        cx.reads.segments_replaced(
-            p,
-            &mut ReadContext { io: Io { ids: cx.io.ids, actions: cx.io.actions, ..cx.io }, events: cx.events },
-        );
+
+        cx.reads.segments_replaced(p, &mut ReadContext { io: cx.io.reborrow(), events: cx.events });
     }
 
     /// Handles the completion of the read or write in flight. Fails if a journaled replacement cannot be completed.
@@ -422,33 +477,43 @@ impl Job {
             cx.io.close(opened);
         }
         cx.slots.release(self.id, cx.partitions, cx.removals);
-        match (core::mem::replace(&mut self.stage, Stage::Mapping), result) {
-            (Stage::Writing { output, last: true, .. }, Ok(_)) => self.stage = Stage::Written(output),
-            (Stage::Writing { output, at, .. }, Ok(_)) => self.stage = Stage::Copying { output, at, encoding: None },
-            (stage @ Stage::Writing { .. }, Err(error)) => {
+
+        match (core::mem::replace(&mut self.stage, CompactionStage::Mapping), result) {
+            (CompactionStage::Writing { output, last: true, .. }, Ok(_)) => {
+                self.stage = CompactionStage::Written(output)
+            }
+            (CompactionStage::Writing { output, at, .. }, Ok(_)) => {
+                self.stage = CompactionStage::Copying { output, at, encoding: None }
+            }
+            (stage @ CompactionStage::Writing { .. }, Err(error)) => {
                 self.stage = stage;
                 return Ok(abort(&error, cx));
             }
-            (Stage::Swapping { replacement, .. }, Ok(_)) => {
+            (CompactionStage::Swapping { replacement, .. }, Ok(_)) => {
                 Self::segments_replaced(self.id, &replacement, cx);
                 self.groups.pop_front();
-                return Ok(if cx.partitions.get(self.id).is_some() {
-                    self.begin_group(cx)
-                } else {
-                    StepResult::Aborted
-                });
+                if cx.partitions.get(self.id).is_none() {
+                    return Ok(StepResult::Aborted);
+                }
+                return Ok(self.begin_group(cx));
             }
-            (Stage::Swapping { sequence, replacement, sources, done }, Err(error)) => {
+            (CompactionStage::Swapping { sequence, replacement, sources, done }, Err(error)) => {
                 if !is_retriable(&error) {
                     return Err(StorageError::Io(error));
                 }
                 cx.io.log(LogLevel::Error, format!("{error}; retrying"));
                 let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(StepResult::Aborted) };
                 cx.slots.acquire(p);
-                self.stage = Stage::Journaled { sequence, replacement, sources, done: done + error.step };
+                self.stage = CompactionStage::Journaled { sequence, replacement, sources, done: done + error.step };
                 pacer.retry_at = now.monotonic + RETRY_DELAY;
             }
-            (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Journaled { .. }, _) => {
+            (
+                CompactionStage::Mapping
+                | CompactionStage::Copying { .. }
+                | CompactionStage::Written(_)
+                | CompactionStage::Journaled { .. },
+                _,
+            ) => {
                 unreachable!("no write is in flight in this stage")
             }
         }
@@ -459,10 +524,13 @@ impl Job {
         let file = self.source.reading.take().expect("a read is in flight");
         let result = result.map(|read| read.into_iter().next().unwrap_or_default());
         let stage = core::mem::replace(&mut self.source.aborted, AbortedStage::Done);
+
         if let AbortedStage::Reading(mut search, index) = stage {
             let Some(entries) = result.as_ref().ok().and_then(|data| index.summary.verify(data)) else {
                 // The job is repeated after the rebuild.
-                cx.io.close(result.is_err().then_some(file));
+                if result.is_err() {
+                    cx.io.close([file]);
+                }
                 cx.reads.corrupt_aborted.push((self.id, index.segment));
                 return StepResult::Aborted;
             };
@@ -470,6 +538,7 @@ impl Job {
             self.source.aborted = AbortedStage::Searching(search);
             return StepResult::Wait;
         }
+
         match result {
             Ok(data) => {
                 self.source.fill(&data, cx.io.block as u64);
@@ -478,14 +547,20 @@ impl Job {
             Err(error) => {
                 cx.io.close([file]);
                 let exists = cx.partitions.get(self.id).is_some_and(|p| p.sealed(self.source.segment).is_some());
-                cx.events.corrupt.extend((exists && is_data_error(&error)).then_some(self.id));
-                if exists { abort(&error, cx) } else { StepResult::Aborted }
+                if !exists {
+                    // Retention or the deletion of the topic has removed the file.
+                    return StepResult::Aborted;
+                }
+                if is_data_error(&error) {
+                    cx.events.corrupt.push(self.id);
+                }
+                abort(&error, cx)
             }
         }
     }
 }
 
-/// Starts a write of `bytes` and returns the value for [`Job::writing`]. Its completion releases the job slot.
+/// Starts a write of `bytes` and returns the value for [`CompactionJob::writing`]. Its completion releases the job slot.
 fn submit_write(bytes: u64, steps: Vec<Step>, cx: &mut CompactionContext<'_>) -> (u64, Vec<FileId>) {
     let opened = opened_files(&steps);
     cx.slots.bytes_at_device += bytes;
@@ -502,11 +577,12 @@ fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> StepResult {
     StepResult::Aborted
 }
 
-/// Adds a batch's keys to the offset map. Returns the bytes processed and whether the map is full.
-fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+/// Adds a batch's keys to the offset map.
+fn map_batch(job: &mut CompactionJob, batch: &RecordBatch<'_>) -> Result<Processed, BatchError> {
     if Offset(batch.last_offset()) < job.first_dirty && !batch.attributes().is_transactional() {
-        return Ok((batch.size(), false));
+        return Ok(Processed { bytes: batch.size(), is_map_full: false });
     }
+
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
     let is_discardable = job.transactions.advance_past(batch, &payload);
     if !batch.attributes().is_control() && !is_discardable {
@@ -518,17 +594,18 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), Ba
             if let Some(key) = record.key
                 && !job.offset_map.put(key, Offset(record.offset))
             {
-                return Ok((payload.len(), true));
+                return Ok(Processed { bytes: payload.len(), is_map_full: true });
             }
             job.offset_map.complete_to(Offset(record.offset));
         }
     }
+
     job.offset_map.complete_to(Offset(batch.last_offset()));
-    Ok((payload.len().max(batch.size()), false))
+    Ok(Processed { bytes: payload.len().max(batch.size()), is_map_full: false })
 }
 
-/// Copies the surviving records of a batch. Returns the same pair as [`map_batch`], never full.
-fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+/// Copies the surviving records of a batch.
+fn copy_batch(p: &PartitionLog, job: &mut CompactionJob, batch: &RecordBatch<'_>) -> Result<Processed, BatchError> {
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
     let context = FilterContext {
         now_ms: job.now_ms,
@@ -538,19 +615,20 @@ fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Resul
         may_expire: p.compaction.may_expire(Offset(batch.next_offset())),
     };
     let outcome = filter::filter(batch, &payload, &job.offset_map, context)?;
-    let processed = payload.len().max(batch.size());
-    let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
-    if !matches!(outcome, Outcome::Unchanged(_)) {
+
+    let CompactionStage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
+    if !matches!(outcome, FilteredBatch::Unchanged(_)) {
         output.is_changed = true;
         if context.may_expire && batch.attributes().has_delete_horizon() {
             output.expired_end = Some(Offset(batch.next_offset()));
         }
     }
+
     match outcome {
-        Outcome::Dropped => {}
-        Outcome::Unchanged(newest) => output.append(batch.as_bytes(), newest),
-        Outcome::Emptied(header) => output.append(&header, MaxTimestamp { timestamp_ms: -1, offset: Offset::NONE }),
-        Outcome::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
+        FilteredBatch::Dropped => {}
+        FilteredBatch::Unchanged(newest) => output.append(batch.as_bytes(), newest),
+        FilteredBatch::Emptied(header) => output.append(&header, MaxTimestamp::NONE),
+        FilteredBatch::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
             Compression::None => output.append(&plain, newest),
             codec => {
                 let (view, _) = RecordBatch::split_from(&plain).expect("the filter builds valid batches");
@@ -559,5 +637,5 @@ fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Resul
             }
         },
     }
-    Ok((processed, false))
+    Ok(Processed { bytes: payload.len().max(batch.size()), is_map_full: false })
 }

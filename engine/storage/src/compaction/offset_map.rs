@@ -43,6 +43,7 @@ impl OffsetMap {
         let needed = (u128::from(wanted) * u128::from(BILLION) / u128::from(load)) as u64 + 2;
         let slots = needed.min(slots_max);
         let len_max = ((u128::from(slots) * u128::from(load) / u128::from(BILLION)) as u64).clamp(1, slots - 1);
+
         let as_size = |number: u64| usize::try_from(number).expect("memory fits the address space");
         let count = as_size(slots);
         let slots = Vec::with_capacity(count);

@@ -31,8 +31,10 @@ pub(super) struct Output {
     written: u64,
     /// The block size of the disk.
     block: usize,
-    /// `index.interval.bytes` and `segment.index.bytes`.
-    index_limits: (u64, u64),
+    /// `index.interval.bytes`.
+    index_interval_bytes: u64,
+    /// `segment.index.bytes`.
+    index_bytes_max: u64,
 }
 
 impl core::fmt::Debug for Output {
@@ -51,7 +53,8 @@ impl Output {
             pending: aligned_buffer(0, block),
             written: 0,
             block,
-            index_limits: (p.config.index_interval_bytes, p.config.segment_index_bytes),
+            index_interval_bytes: p.config.index_interval_bytes,
+            index_bytes_max: p.config.segment_index_bytes,
         }
     }
 
@@ -59,8 +62,7 @@ impl Output {
     pub(super) fn append(&mut self, bytes: &[u8], newest: MaxTimestamp) {
         let (batch, rest) = RecordBatch::split_from(bytes).expect("the batch is valid");
         assert!(rest.is_empty(), "one batch at a time");
-        let full = (self.segment.index_entries() as u64 + 1) * crate::log::index::OFFSET_ENTRY_BYTES as u64
-            > self.index_limits.1;
+
         let appended = AppendedToSegment {
             base_offset: Offset(batch.base_offset()),
             last_offset: Offset(batch.last_offset()),
@@ -68,7 +70,9 @@ impl Output {
             max_timestamp_ms: newest.timestamp_ms,
             offset_of_max_timestamp: newest.offset,
         };
-        self.segment.append(appended, if full { u64::MAX } else { self.index_limits.0 });
+        let is_index_full = self.segment.is_index_full(self.index_bytes_max);
+        self.segment.append(appended, if is_index_full { u64::MAX } else { self.index_interval_bytes });
+
         if self.pending.remaining() < bytes.len() {
             let wanted = (self.pending.len() + bytes.len()).max(self.pending.capacity() * 2);
             let mut larger = aligned_buffer(wanted, self.block);
@@ -90,6 +94,7 @@ impl Output {
         rest.extend_from_slice(&self.pending[whole..]);
         let mut data = core::mem::replace(&mut self.pending, rest);
         data.truncate(whole);
+
         let (file, mut steps) = self.open(p, ids);
         if whole > 0 {
             steps.push(Step::Write { file, offset: self.written, data: smallvec![data.freeze()], durable: false });
@@ -111,6 +116,7 @@ impl Output {
         self.segment.next_offset = next_offset;
         self.segment.aborted = AbortedSummary::EMPTY.extended(aborted);
         self.segment.complete();
+
         let mut data = core::mem::replace(&mut self.pending, aligned_buffer(0, self.block));
         let len = data.len().next_multiple_of(self.block);
         let (file, mut steps) = self.open(p, ids);
@@ -126,6 +132,7 @@ impl Output {
         steps.push(Step::SetLen { file, len: self.segment.len });
         steps.push(Step::Sync { file });
         steps.push(Step::Close { file });
+
         let dir = p.dir();
         let index = &self.segment.index;
         let count = (index.offsets_from(0).len(), index.times_from(0).len());
@@ -139,7 +146,8 @@ impl Output {
 
     /// Returns the steps that open the output file, truncating it before the first write.
     fn open(&self, p: &PartitionLog, ids: &mut Ids) -> (corelog_base::io::FileId, Vec<Step>) {
-        let (file, dir) = (ids.file(), p.dir());
+        let file = ids.file();
+        let dir = p.dir();
         let path = paths::cleaned_file(&dir, self.segment.base_offset, "log", self.number);
         let mut steps = vec![Step::Open { file, path, mode: OpenMode::WRITE }];
         if self.written == 0 {

@@ -79,7 +79,9 @@ impl Replacement {
             self.aborted.first_offset.0 as u64,
         ];
         let mut out = [0; FIELDS * 8];
-        out.chunks_exact_mut(8).zip(fields).for_each(|(to, field)| to.copy_from_slice(&field.to_le_bytes()));
+        for (to, field) in out.chunks_exact_mut(8).zip(fields) {
+            to.copy_from_slice(&field.to_le_bytes());
+        }
         out
     }
 
@@ -95,11 +97,15 @@ impl Replacement {
             Some(version) => return Err(ReplacementError::Version(version)),
             None => return Err(ReplacementError::Truncated),
         }
-        let aborted = field(10).zip(field(11)).map_or(AbortedSummary::EMPTY, |(both, first)| AbortedSummary {
-            count: both as u32,
-            crc: (both >> 32) as u32,
-            first_offset: Offset(first as i64),
-        });
+
+        let aborted = match (field(10), field(11)) {
+            (Some(crc_and_count), Some(first_offset)) => AbortedSummary {
+                count: crc_and_count as u32,
+                crc: (crc_and_count >> 32) as u32,
+                first_offset: Offset(first_offset as i64),
+            },
+            _ => AbortedSummary::EMPTY,
+        };
         let field = |at| field(at).expect("the length was checked");
         let number = field(1);
         let segment = SealedSegment {
@@ -113,6 +119,7 @@ impl Replacement {
             has_gaps: false,
             cleaned: number,
         };
+
         let first_dirty = Offset(field(9) as i64);
         if !segment.is_valid()
             || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty)
@@ -135,9 +142,11 @@ impl Replacement {
             _ => rename(&dir, base, extension, self.number),
         };
         let mut steps = Vec::from(FILES.map(replace));
-        for &sources in sources.iter().filter(|sources| **sources != base) {
+
+        // The first source has the new segment's name, so the renames have replaced it.
+        for &source in sources.iter().filter(|source| **source != base) {
             for extension in ["index", "timeindex", aborted::EXTENSION, "snapshot", "log"] {
-                steps.push(Step::RemoveFile { path: paths::file(&dir, sources, extension) });
+                steps.push(Step::RemoveFile { path: paths::file(&dir, source, extension) });
             }
         }
         steps.push(Step::SyncDir { path: dir });
@@ -167,12 +176,15 @@ pub fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>
     let mut steps = Vec::new();
     for name in names {
         if let Some((base_offset, extension, number)) = paths::parse_cleaned_name(name) {
-            steps.push(match find_segment(base_offset).is_some_and(|s| s.cleaned == number) {
-                true => rename(&dir, base_offset, extension, number),
-                false => Step::RemoveFile { path: format!("{dir}/{name}") },
-            });
+            let is_committed = find_segment(base_offset).is_some_and(|s| s.cleaned == number);
+            if is_committed {
+                steps.push(rename(&dir, base_offset, extension, number));
+            } else {
+                steps.push(Step::RemoveFile { path: format!("{dir}/{name}") });
+            }
             continue;
         }
+
         let Some((base_offset, extension)) = paths::parse_name(name) else { continue };
         let is_segment_file = FILES.contains(&extension) || extension == "snapshot";
         let is_obsolete = |s: &Segment| extension == aborted::EXTENSION && s.aborted.count == 0;
@@ -180,6 +192,7 @@ pub fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>
             steps.push(Step::RemoveFile { path: format!("{dir}/{name}") });
         }
     }
+
     if !steps.is_empty() {
         steps.push(Step::SyncDir { path: dir });
     }
@@ -190,16 +203,19 @@ impl PartitionLog {
     /// Applies a replacement to the segment list. Returns the base offsets of the replaced segments.
     pub fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<Offset>, ReplacementError> {
         let new = &replacement.segment;
-        let first = self.segments.iter().position(|s| s.base_offset == new.base_offset);
-        let end = self.segments.iter().position(|s| s.next_offset == new.next_offset).map(|last| last + 1);
-        let range = first.zip(end).filter(|(first, end)| first < end);
+        let no_such_segments =
+            || ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1);
+        let first = self.segments.iter().position(|s| s.base_offset == new.base_offset).ok_or_else(no_such_segments)?;
+        let last = self.segments.iter().position(|s| s.next_offset == new.next_offset).ok_or_else(no_such_segments)?;
         let is_sealed = new.next_offset <= self.flushed.segment;
         let is_next = replacement.number > self.compaction.cleanings;
-        let Some((first, end)) = range.filter(|_| is_sealed && is_next) else {
-            return Err(ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1));
-        };
-        let sources: Vec<Offset> = self.segments.drain(first..end).map(|s| s.base_offset).collect();
+        if first > last || !is_sealed || !is_next {
+            return Err(no_such_segments());
+        }
+
+        let sources: Vec<Offset> = self.segments.drain(first..=last).map(|s| s.base_offset).collect();
         self.segments.insert(first, Segment { aborted: replacement.aborted, ..new.restore() });
+
         self.compaction.cleanings = replacement.number;
         self.compaction.first_dirty = self.compaction.first_dirty.max(replacement.first_dirty);
         self.compaction.raise_compacted_end(new.next_offset.max(replacement.first_dirty));

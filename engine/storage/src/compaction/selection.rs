@@ -7,6 +7,7 @@ use corelog_base::config::Ratio;
 use corelog_base::types::Offset;
 
 use crate::log::aborted;
+use crate::log::index::OFFSET_ENTRY_BYTES;
 use crate::log::partition_log::PartitionLog;
 
 /// The cleanable range of a partition.
@@ -54,14 +55,18 @@ pub(super) fn log_to_clean(
     checkpointed: Option<Offset>,
     now_ms: i64,
 ) -> Option<LogToClean> {
-    let (config, end) = (&p.config, p.last_stable_offset(end));
+    let config = &p.config;
+    let end = p.last_stable_offset(end);
     let known = p.compaction.first_dirty;
     let first_dirty = if (p.log_start..=p.log_end).contains(&known) { known } else { p.log_start };
+
     let min_lag_ms = config.min_compaction_lag_ms;
     let is_recent = |index| min_lag_ms > 0 && p.newest_ms(index) > now_ms.saturating_sub(min_lag_ms);
     let active = p.active().base_offset;
+
     let mut bound = first_dirty;
-    let (mut clean_bytes, mut dirty_bytes) = (0, 0);
+    let mut clean_bytes = 0;
+    let mut dirty_bytes = 0;
     let mut oldest_ms = i64::MAX;
     for (index, segment) in p.segments.iter().enumerate() {
         let is_clean = segment.next_offset <= first_dirty;
@@ -99,32 +104,30 @@ pub(super) fn log_to_clean(
 /// their base offsets.
 pub(super) fn groups(p: &PartitionLog, last: Offset) -> VecDeque<Vec<Offset>> {
     let config = &p.config;
-    let index_bytes =
-        |len: u64| (len / config.index_interval_bytes.max(1) + 1) * crate::log::index::OFFSET_ENTRY_BYTES as u64;
-    let mut out: VecDeque<Vec<Offset>> = VecDeque::new();
-    let (mut bytes, mut aborted) = (0, 0);
+    let index_bytes = |len: u64| (len / config.index_interval_bytes.max(1) + 1) * OFFSET_ENTRY_BYTES as u64;
+
+    let mut groups: VecDeque<Vec<Offset>> = VecDeque::new();
+    let mut group_bytes = 0;
+    let mut group_aborted = 0;
     for segment in p.segments.iter().take_while(|s| s.base_offset <= last) {
-        let fits = aborted + segment.aborted.count <= aborted::ENTRIES_MAX
-            && out.back().is_some_and(|group| {
-                let sum = bytes + segment.len;
-                let span = segment.next_offset - 1 - group[0];
-                sum <= config.segment_bytes
-                    && index_bytes(sum) <= config.segment_index_bytes
-                    && span <= i64::from(i32::MAX)
-            });
-        match out.back_mut().filter(|_| fits) {
-            Some(group) => {
-                group.push(segment.base_offset);
-                bytes += segment.len;
-                aborted += segment.aborted.count;
-            }
-            None => {
-                out.push_back(Vec::from([segment.base_offset]));
-                (bytes, aborted) = (segment.len, segment.aborted.count);
-            }
+        // The output is assumed to be as large as its sources.
+        group_bytes += segment.len;
+        group_aborted += segment.aborted.count;
+
+        if let Some(group) = groups.back_mut()
+            && group_aborted <= aborted::ENTRIES_MAX
+            && group_bytes <= config.segment_bytes
+            && index_bytes(group_bytes) <= config.segment_index_bytes
+            && segment.next_offset - 1 - group[0] <= i64::from(i32::MAX)
+        {
+            group.push(segment.base_offset);
+        } else {
+            groups.push_back(Vec::from([segment.base_offset]));
+            group_bytes = segment.len;
+            group_aborted = segment.aborted.count;
         }
     }
-    out
+    groups
 }
 
 /// Upper bound on the size of one of the [`groups`], and thus on the extra disk space a job needs.
@@ -163,7 +166,8 @@ mod tests {
         let end = segments.len() as i64 * 10;
         p.segments.push_back(Segment { next_offset: Offset(end + 5), len: 7, ..Segment::new(Offset(end), 0) });
         p.flushed = FlushPoint::begin(Offset(end));
-        (p.log_end, p.durable_end) = (Offset(end + 5), Offset(end + 5));
+        p.log_end = Offset(end + 5);
+        p.durable_end = Offset(end + 5);
         p
     }
 
@@ -199,7 +203,8 @@ mod tests {
         assert_eq!(summary(&p), Some((0, 20, 100, true)));
         p.config.min_compaction_lag_ms = 100;
         assert_eq!(summary(&p), None);
-        (p.segments[1].max_timestamp_ms, p.segments[2].created_ms) = (-1, NOW - 100);
+        p.segments[1].max_timestamp_ms = -1;
+        p.segments[2].created_ms = NOW - 100;
         assert_eq!(summary(&p), None, "the first is too new");
         p.segments[0].max_timestamp_ms = NOW - 101;
         assert_eq!(summary(&p), Some((0, 20, 100, true)), "falls back to the next segment's creation time");

@@ -10,7 +10,7 @@ use corelog_base::io::FileId;
 use corelog_base::types::Offset;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
-use crate::log::aborted::{AbortedFile, AbortedSearch};
+use crate::log::aborted_search::{AbortedFile, AbortedSearch};
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::read::check_batch;
@@ -46,7 +46,7 @@ pub(super) enum AbortedStage {
 
 /// The result of [`Source::next`].
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum SourceItem {
     /// A batch of this many bytes at the front of the data.
     Batch(usize),
     /// This many bytes must be read first.
@@ -60,12 +60,11 @@ pub(super) enum Next {
 impl Source {
     /// The beginning of a segment.
     pub(super) fn new(base_offset: Offset) -> Self {
-        let (expected, data) = (base_offset, Bytes::new());
         Self {
             segment: base_offset,
             position: 0,
-            data,
-            expected,
+            data: Bytes::new(),
+            expected: base_offset,
             requested: 0,
             reading: None,
             aborted: AbortedStage::NotStarted,
@@ -73,29 +72,31 @@ impl Source {
     }
 
     /// Peeks at the next batch. Reads are `chunk` bytes long unless the batch is larger.
-    pub(super) fn next(&self, p: &PartitionLog, segment: &Segment, chunk: u64) -> Next {
+    pub(super) fn next(&self, p: &PartitionLog, segment: &Segment, chunk: u64) -> SourceItem {
         if self.position == segment.len {
-            return Next::End;
+            return SourceItem::End;
         }
         let left = segment.len - self.position;
         let corrupt = |reason: &str| {
             let path = p.segment_path(segment.base_offset);
-            Next::Corrupt(format!("{path} is corrupt: batch at byte {}: {reason}", self.position))
+            SourceItem::Corrupt(format!("{path} is corrupt: batch at byte {}: {reason}", self.position))
         };
+
         let batch = match RecordBatch::split_from(&self.data) {
             Ok((batch, _)) => batch,
             Err(MalformedBatch::Incomplete(needed))
                 if needed as u64 <= left && needed <= p.config.stored_batch_bytes_max() =>
             {
-                return match self.requested >= needed as u64 {
-                    true => corrupt("unexpected end of file"),
-                    false => Next::Read(chunk.max(needed as u64).min(left)),
-                };
+                if self.requested >= needed as u64 {
+                    return corrupt("unexpected end of file");
+                }
+                return SourceItem::Read(chunk.max(needed as u64).min(left));
             }
             Err(error) => return corrupt(&format!("{error}")),
         };
+
         match check_batch(p, segment.base_offset, &batch, Some(self.expected), true) {
-            Ok(()) => Next::Batch(batch.size()),
+            Ok(()) => SourceItem::Batch(batch.size()),
             Err(error) => corrupt(&format!("{error}")),
         }
     }

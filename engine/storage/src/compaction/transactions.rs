@@ -36,26 +36,28 @@ impl Transactions {
         while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= Offset(batch.last_offset())) {
             self.aborted.entry(next.producer_id).or_insert((next, false));
         }
+
         let producer_id = batch.producer_id();
         if batch.attributes().is_control() {
-            let record = batch.records(payload).next().and_then(Result::ok);
-            return match record.as_ref().map(ControlRecord::parse) {
-                // An empty batch, kept for its producer.
-                None => true,
-                Some(Some(ControlRecord { control_type: ControlType::Abort, .. })) => {
-                    let with_data = self.aborted.remove(&producer_id).filter(|(_, has_data)| *has_data);
-                    self.retained.extend(with_data.map(|(aborted, _)| aborted));
-                    with_data.is_none()
-                }
-                Some(Some(ControlRecord { control_type: ControlType::Commit, .. })) => {
-                    !self.committed.remove(&producer_id)
-                }
-                Some(_) => false,
+            // A batch without a record was emptied earlier, and kept for its producer.
+            let Some(Ok(record)) = batch.records(payload).next() else { return true };
+            return match ControlRecord::parse(&record).map(|control| control.control_type) {
+                Some(ControlType::Abort) => match self.aborted.remove(&producer_id) {
+                    Some((aborted, true)) => {
+                        self.retained.push(aborted);
+                        false
+                    }
+                    Some((_, false)) | None => true,
+                },
+                Some(ControlType::Commit) => !self.committed.remove(&producer_id),
+                _ => false,
             };
         }
+
         if !batch.attributes().is_transactional() {
             return false;
         }
+
         match self.aborted.get_mut(&producer_id) {
             Some((_, has_data)) => {
                 *has_data = true;

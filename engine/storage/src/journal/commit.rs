@@ -80,7 +80,9 @@ pub(super) struct PendingCommit {
     block: usize,
     entries: u32,
     entry_headers_crc: u32,
+    /// The commit's number.
     pub(super) sequence: u64,
+    /// The ordinal and the slot of its file.
     pub(super) ordinal: u64,
     pub(super) slot: u32,
     /// File offset of the write.
@@ -122,6 +124,7 @@ impl PendingCommit {
             "a commit of {needed} bytes does not fit into {}",
             location.available
         );
+
         let available = usize::try_from(location.available).unwrap_or(usize::MAX).min(COMMIT_BYTES_MAX.max(needed));
         let (mut buffer, capacity) = pool.take(header_at + (COMMIT_HEADER_LEN + copied).next_multiple_of(block));
         buffer.resize(header_at + COMMIT_HEADER_LEN, 0);
@@ -179,6 +182,7 @@ impl PendingCommit {
         let header = EntryHeader { gap: gap as u32, ..header };
         let start = self.push_header(&header);
         self.buffer.resize(self.buffer.len() + gap, 0);
+
         for piece in batch {
             let to_boundary = self.len().next_multiple_of(self.block) - self.len();
             let (head, rest) = piece.split_at(to_boundary.min(piece.len()));
@@ -193,6 +197,7 @@ impl PendingCommit {
         self.end_entry(start, &header);
     }
 
+    /// Starts an entry and returns its offset.
     fn push_header(&mut self, header: &EntryHeader) -> usize {
         let start = self.next();
         self.buffer.resize(start - self.borrowed_len, 0);
@@ -235,14 +240,17 @@ impl PendingCommit {
         header.entries = self.entries;
         header.body_len = (self.len() - self.header_at - COMMIT_HEADER_LEN) as u64;
         header.entry_headers_crc = self.entry_headers_crc;
+
         let (bytes, crc) = header.encode();
         self.buffer[self.header_at..self.header_at + COMMIT_HEADER_LEN].copy_from_slice(&bytes);
         if let Some(file_header) = file_header {
             let bytes = file_header.encode();
             self.buffer[..bytes.len()].copy_from_slice(&bytes);
         }
+
         self.buffer.resize(self.write_len() - self.borrowed_len, 0);
         let memory = self.buffer.freeze();
+
         let mut pieces = Buffers::with_capacity(2 * self.borrowed.len() + 1);
         let mut done = 0;
         for (at, blocks) in self.borrowed {

@@ -473,6 +473,8 @@ impl EntryHeader {
         if !self.kind.is_records() {
             return crc_of(payload) == self.payload_crc;
         }
+
+        // A batch starts with its base offset, length, leader epoch, magic byte and CRC.
         payload.len() > BATCH_PREFIX_LEN
             && i64::from_be_bytes(at(payload, 0)) == self.base_offset.0
             && u32::from_be_bytes(at(payload, 8)) as usize == payload.len() - 12

@@ -16,9 +16,12 @@ use super::{EntryHeader, EntryKind, Geometry, Journal, NewEntry, SLOTS_MAX};
 const FRAGMENT_BYTES_MAX: u64 = 4 << 20;
 /// A batch's length field ends here and counts the bytes after it.
 const LENGTH_END: usize = 12;
+/// Position of a batch's CRC field.
+const CRC_AT: usize = 17;
 
 impl Geometry {
     /// Returns the size of the largest batch that is written as one entry.
+    #[inline]
     pub(crate) fn whole_batch_max(&self) -> usize {
         (self.file_len / 4) as usize
     }
@@ -35,6 +38,7 @@ impl Geometry {
     }
 
     /// Returns whether the ring can have enough files for a batch of `bytes`.
+    #[inline]
     pub(crate) fn can_hold(&self, bytes: usize) -> bool {
         bytes <= self.whole_batch_max() || self.files_for(bytes) + 2 <= SLOTS_MAX as usize
     }
@@ -52,9 +56,11 @@ impl Journal {
         (position, len): (u64, usize),
         slices: impl Fn(u64, u64) -> Vec<Bytes>,
     ) -> u64 {
-        let (end, step) = (position + len as u64, self.geometry().fragment_bytes());
+        let end = position + len as u64;
+        let step = self.geometry().fragment_bytes();
         let is_sparse = entry.kind == EntryKind::SparseRecords;
         let mut kind = if is_sparse { EntryKind::FirstSparseFragment } else { EntryKind::FirstFragment };
+
         let mut sequence = 0;
         for from in (position..end).step_by(step) {
             let pieces = slices(from, end.min(from + step as u64));
@@ -83,19 +89,31 @@ impl Reassembly {
         if header.kind != EntryKind::NextFragment {
             *self = Self { first: Some((*header, ordinal)), ..Self::default() };
         }
+
+        // A fragment without a first one is the rest of a batch whose start was released.
         let batch_of =
             |header: &EntryHeader| (header.incarnation, header.topic_id, header.partition, header.base_offset);
-        let (first, ordinal) = self.first.filter(|(first, _)| batch_of(first) == batch_of(header))?;
-        self.len += payload.len();
-        self.pieces.push(payload);
-        let field = |bytes: &[u8], at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-        if self.len < LENGTH_END + field(&self.pieces[0], LENGTH_END - 4)? as usize {
+        let (first, ordinal) = self.first?;
+        if batch_of(&first) != batch_of(header) {
             return None;
         }
+
+        self.len += payload.len();
+        self.pieces.push(payload);
+        let batch_len = LENGTH_END + be_u32_at(&self.pieces[0], LENGTH_END - 4)? as usize;
+        if self.len < batch_len {
+            return None;
+        }
+
         let batch = Bytes::from(core::mem::take(self).pieces.concat());
         let kind = if first.kind == EntryKind::FirstFragment { EntryKind::Records } else { EntryKind::SparseRecords };
-        let (payload_len, payload_crc) = (u32::try_from(batch.len()).ok()?, field(&batch, 17)?);
+        let payload_len = u32::try_from(batch.len()).ok()?;
+        let payload_crc = be_u32_at(&batch, CRC_AT)?;
         let whole = EntryHeader { kind, payload_len, payload_crc, ..*header };
         whole.matches_payload(&batch).then_some((whole, batch, ordinal))
     }
+}
+
+fn be_u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?))
 }

@@ -154,6 +154,7 @@ pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
             None
         }
     };
+
     let block = header.map_or(block, |header| header.block as usize).max(512);
     let mut chain = header.map(|header| (header.first_sequence, header.predecessor));
     let mut at = block;
@@ -189,6 +190,7 @@ fn commit_at(
     if !bytes.starts_with(&COMMIT_MAGIC) {
         return None;
     }
+
     let here = at as u64..(at + block).min(file.len()) as u64;
     let (header, crc) = match CommitHeader::decode(bytes) {
         Ok(decoded) => decoded,
@@ -197,21 +199,25 @@ fn commit_at(
             return Some((block, None));
         }
     };
-    if file_header.is_some_and(|file_header| {
-        (file_header.ordinal, file_header.incarnation) != (header.ordinal, header.incarnation)
-    }) {
+    if let Some(file_header) = file_header
+        && (file_header.ordinal != header.ordinal || file_header.incarnation != header.incarnation)
+    {
         return None;
     }
-    let len = commit_len(&header, block).filter(|&len| len <= bytes.len() as u64);
+
     let follows = chain == Some((header.sequence, header.predecessor));
-    let Some(len) = len.map(|len| len as usize).filter(|_| follows) else {
-        if chain.is_some() {
-            let reason = if follows { "commit extends past the end of the file" } else { "broken commit chain" };
-            parts.0.push(Part::Corrupt(here, reason.to_string()));
+    let len = match commit_len(&header, block) {
+        Some(len) if follows && len <= bytes.len() as u64 => len as usize,
+        _ => {
+            if chain.is_some() {
+                let reason = if follows { "commit extends past the end of the file" } else { "broken commit chain" };
+                parts.0.push(Part::Corrupt(here, reason.to_string()));
+            }
+            parts.0.push(Part::Unchained(at as u64, header));
+            return Some((block, None));
         }
-        parts.0.push(Part::Unchained(at as u64, header));
-        return Some((block, None));
     };
+
     parts.0.push(Part::Commit(at as u64, header));
     let offset = |entry: usize| (at + entry) as u64;
     match parse_entries(&header, &bytes[..len]) {

@@ -71,11 +71,13 @@ impl FileReader {
         if len == 0 {
             return Ok(Bytes::new());
         }
+
         let buffered = self.buffer_offset..self.buffer_offset + self.buffer.len() as u64;
         if !(buffered.start <= offset && offset + len as u64 <= buffered.end) {
             let wanted = if ahead { len.max(READ_AHEAD_BYTES) } else { len };
             self.fetch(disk, offset, (self.len - offset).min(wanted as u64) as usize)?;
         }
+
         let start = (offset - self.buffer_offset) as usize;
         Ok(self.buffer.slice(start..(start + len).min(self.buffer.len())))
     }
@@ -135,11 +137,13 @@ pub(super) fn commit_len(header: &CommitHeader, block: usize) -> Option<u64> {
 pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<ParsedEntry>, CommitError> {
     let end = COMMIT_HEADER_LEN + header.body_len as usize;
     let commit = commit.get(..end).ok_or(CommitError::Truncated)?;
+
     // Bound the allocation by the input size.
     let mut found = Vec::with_capacity((header.entries as usize).min(end / ENTRY_HEADER_LEN));
     let mut headers_crc = 0;
     let mut at = COMMIT_HEADER_LEN;
     let mut entry_end = COMMIT_HEADER_LEN;
+
     for number in 0..header.entries {
         let bytes = commit.get(at..).unwrap_or_default();
         let entry = EntryHeader::decode(bytes).map_err(|error| CommitError::EntryHeader(number, error))?;
@@ -147,6 +151,7 @@ pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<
             return Err(CommitError::StaleEntry(number));
         }
         headers_crc = crc32c::crc32c_append(headers_crc, &bytes[..ENTRY_HEADER_LEN]);
+
         let mut entry = ParsedEntry { header: entry, at, intact: false };
         let range = entry.payload();
         let payload = commit.get(range.clone()).ok_or(CommitError::Length { entry_end: range.end, end })?;
@@ -155,6 +160,7 @@ pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<
         entry_end = range.end;
         at = next_entry(entry_end);
     }
+
     if entry_end != end {
         return Err(CommitError::Length { entry_end, end });
     }

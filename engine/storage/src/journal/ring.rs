@@ -50,6 +50,7 @@ pub(super) struct FileUse {
     pub(super) bytes: u64,
 }
 
+/// The ring's operation in flight.
 #[derive(Clone, Copy, Debug)]
 struct Preparing {
     op: OpId,
@@ -76,10 +77,13 @@ pub(super) struct Ring {
     slots: Vec<Slot>,
     /// Lower bound of [`Self::slots`], which must not fall while a file is retired or prepared again.
     counted: u32,
+    /// The slots of the free files, in the order of their reuse.
     free: VecDeque<u32>,
     in_use: VecDeque<FileUse>,
+    /// Files with a lower ordinal are covered by a durable checkpoint.
     released_below: u64,
     preparing: Option<Preparing>,
+    /// A preparation has just failed. The next poll, which knows the time, turns this into `prepare_retry_at`.
     out_of_space: bool,
     prepare_retry_at: Instant,
     /// Whether new files may be created.
@@ -96,9 +100,14 @@ impl Ring {
     /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free.
     pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, released_below: u64) -> Self {
         assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
-        let used = |slot: u32| in_use.iter().any(|used| used.slot == slot);
-        let ready = (0u32..).zip(&slots).filter(|(_, state)| matches!(state, Slot::Ready(_))).map(|(slot, _)| slot);
-        let free = ready.filter(|&slot| !used(slot)).collect();
+
+        let mut free = VecDeque::new();
+        for (slot, state) in (0u32..).zip(&slots) {
+            if matches!(state, Slot::Ready(_)) && in_use.iter().all(|used| used.slot != slot) {
+                free.push_back(slot);
+            }
+        }
+
         Self {
             geometry,
             slots,
@@ -147,11 +156,14 @@ impl Ring {
         if missing * self.geometry.file_len > available {
             return false;
         }
+
         self.requested = self.requested.max(files);
         self.demand.record(Demand { reserve: 0, batch: files });
-        missing == 0 || !self.out_of_space && self.prepare_retry_at == Instant::ZERO
+        let last_attempt_failed = self.out_of_space || self.prepare_retry_at != Instant::ZERO;
+        missing == 0 || !last_attempt_failed
     }
 
+    /// Returns whether a fragmented batch waits for files.
     pub(super) fn awaits_files(&self) -> bool {
         self.requested > 0 && !self.has_free(self.requested)
     }
@@ -213,15 +225,18 @@ impl Ring {
             self.out_of_space = false;
             self.prepare_retry_at = now + PREPARE_RETRY;
         }
+
         if !self.awaits_files() {
             self.requested = 0;
         }
         while self.extra_reserve < self.extra_reserve_wanted && self.ready() > ROTATION_FILES_MIN && self.spare() > 1 {
             self.extra_reserve += 1;
         }
+
         if self.preparing.is_some() || now < self.prepare_retry_at || !self.needs_file() {
             return;
         }
+
         let (slot, file, steps) = self.start_preparation(ids);
         let op = ids.op();
         let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
@@ -290,13 +305,18 @@ impl Ring {
 
     /// Returns whether another file is both wanted and allowed.
     fn needs_file(&self) -> bool {
-        let extends_reserve =
-            self.extra_reserve < self.extra_reserve_wanted && self.may_grow && self.ready() <= self.geometry.files_max;
-        if extends_reserve || self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard {
-            return extends_reserve;
+        let wants_reserve = self.extra_reserve < self.extra_reserve_wanted;
+        if wants_reserve && self.may_grow && self.ready() <= self.geometry.files_max {
+            return true;
         }
+
+        // Only the metadata journal grows while it still has spare files.
+        if self.spare() > self.requested.max(1) && self.geometry.kind == JournalKind::Shard {
+            return false;
+        }
+
         let is_requested = self.ready() < self.requested + 2 && self.requested > 0;
-        is_requested || self.ready() < self.geometry.files_max && self.may_prepare()
+        is_requested || (self.ready() < self.geometry.files_max && self.may_prepare())
     }
 
     /// Returns whether a preparation, its cleanup or a retirement is in flight.
@@ -336,7 +356,8 @@ impl Ring {
 
     /// Returns the time of the next preparation retry, if one is needed.
     pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
-        (self.is_low_on_files() && self.preparing.is_none() && self.needs_file()).then_some(self.prepare_retry_at)
+        let must_retry = self.is_low_on_files() && self.preparing.is_none() && self.needs_file();
+        must_retry.then_some(self.prepare_retry_at)
     }
 
     /// Marks the next slot as being prepared and returns the I/O steps.
@@ -347,6 +368,7 @@ impl Ring {
             self.slots.len() - 1
         });
         let slot = index as u32;
+
         let opened = match self.slots[index] {
             Slot::Unprepared(file) | Slot::Retired(file) => Some(file),
             _ => None,
@@ -378,6 +400,7 @@ impl Ring {
     ) -> Option<Result<(), JournalError>> {
         let preparing = self.preparing.filter(|preparing| preparing.op == op)?;
         self.preparing = None;
+
         let path = self.geometry.path(preparing.slot);
         match (preparing.task, result) {
             (Task::Prepare, Ok(_)) => self.finish_preparation(preparing.slot),
@@ -414,12 +437,14 @@ impl Ring {
         Some(Ok(()))
     }
 
+    /// Cleans up after a preparation that failed at step `at_step`, so that a partial file takes no disk space.
     fn remove_unfinished(&mut self, failed: Preparing, at_step: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
         if failed.was_open {
             // Keep a pre-existing file: headers may include it in their file count.
             self.slots[failed.slot as usize] = Slot::Unprepared(failed.file);
             return;
         }
+
         self.slots[failed.slot as usize] = Slot::Missing;
         let mut steps = Vec::new();
         if at_step > 0 {

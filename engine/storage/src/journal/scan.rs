@@ -163,6 +163,7 @@ impl Files {
         if let Err(error) = geometry.check() {
             return Err(OpenError::Foreign { path: geometry.dir, reason: error.to_string() });
         }
+
         let context = OpenError::io("opening the journal");
         disk.run(Step::CreateDir { path: geometry.dir.clone(), is_new: false }).map_err(&context)?;
         let parent = geometry.dir.rsplit_once('/').map_or("", |(parent, _)| parent);
@@ -174,10 +175,12 @@ impl Files {
                 found.insert(slot, entry.len);
             }
         }
+
         let slots = found.last_key_value().map_or(0, |(&slot, _)| slot as usize + 1);
         let mut this = Self { geometry, files: (0..slots).map(|_| None).collect(), expected_count: 0 };
         for (slot, len) in found {
-            let (file, path) = (ids.file(), this.geometry.path(slot));
+            let file = ids.file();
+            let path = this.geometry.path(slot);
             if let Err(error) = disk.run(Step::Open { file, path: path.clone(), mode: OpenMode::JOURNAL }) {
                 this.close(disk);
                 return Err(match error.errno {
@@ -372,22 +375,26 @@ struct DurabilityMark {
     successor: Option<u64>,
 }
 
+/// The state of [`Files::scan`].
 struct Scanner<'a> {
     disk: &'a mut dyn Disk,
     deliver: &'a mut dyn FnMut(ScannedEntry<'_>),
     readers: Vec<Option<FileReader>>,
     /// End offset of the last valid commit, by slot.
     scanned_to: BTreeMap<u32, u64>,
+    /// The result of [`Self::all_headers`], once it was needed.
     header_index: Option<Vec<LocatedHeader>>,
     recovered: RecoveredJournal,
 }
 
 impl Scanner<'_> {
+    /// Follows the chain to its end.
     fn run(mut self) -> Result<RecoveredJournal, OpenError> {
         let headers = self.recovered.uses.values().map(|used| used.header.slots).max().unwrap_or(0);
         let slots = headers.max(self.recovered.slots_known);
         self.check_files(0, slots);
         self.recovered.slots_known = slots;
+
         let mut at = self.first()?;
         loop {
             let reason = match self.commit_at(&at)? {
@@ -396,6 +403,7 @@ impl Scanner<'_> {
                     continue;
                 }
                 Ok(commit) => {
+                    // Corrupt payloads are a torn write, unless the commit is known to have been durable.
                     if at.sequence <= self.mark(&at)?.sequence {
                         self.report_corrupt_payloads(&at, &commit);
                         at = self.accept_commit(&at, &commit);
@@ -406,12 +414,14 @@ impl Scanner<'_> {
                 }
                 Err(reason) => reason,
             };
-            match self.next_file(&at) {
-                Some(next) => at = next,
-                None => match self.handle_gap(&mut at, reason)? {
-                    Some(next) => at = next,
-                    None => return self.finish(&at),
-                },
+
+            // The chain does not continue in this file.
+            if let Some(next) = self.next_file(&at) {
+                at = next;
+            } else if let Some(next) = self.handle_gap(&mut at, reason)? {
+                at = next;
+            } else {
+                return self.finish(&at);
             }
         }
     }
@@ -421,22 +431,30 @@ impl Scanner<'_> {
         let recovered = &mut self.recovered;
         let geometry = &recovered.geometry;
         for slot in first..slots.max(recovered.files.len() as u32) {
-            let used = recovered.uses.values().find(|used| used.slot == slot).map(|used| used.header.ordinal);
-            let needed = used.is_some_and(|ordinal| ordinal >= recovered.first_needed);
-            let free = used.is_some_and(|ordinal| ordinal < recovered.first_needed);
+            let ordinal = recovered.uses.values().find(|used| used.slot == slot).map(|used| used.header.ordinal);
             let len = recovered.files.get(slot as usize).copied().flatten().map(|open| open.len);
-            let whole = len.is_some_and(|len| len >= geometry.file_len);
-            // A file that no header counts may come from an interrupted preparation.
-            if whole || free || recovered.retired.contains_key(&slot) || !(needed || slot < slots) {
+            let is_whole = len.is_some_and(|len| len >= geometry.file_len);
+            let is_needed = match ordinal {
+                Some(ordinal) => ordinal >= recovered.first_needed,
+                // A file that no header counts may come from an interrupted preparation.
+                None => slot < slots,
+            };
+            if is_whole || !is_needed || recovered.retired.contains_key(&slot) {
                 continue;
             }
+
             let reason = match len {
                 None => String::from("file is missing (put it back if it was moved)"),
                 Some(len) => format!("file is truncated at {len} bytes"),
             };
-            let (path, bytes) = (geometry.path(slot), len.unwrap_or(0)..geometry.file_len);
-            let (lost, sequences) = (Vec::new(), 0..0);
-            recovered.corruption.push(Corruption { path, bytes, sequences, lost, complete: false, reason });
+            recovered.corruption.push(Corruption {
+                path: geometry.path(slot),
+                bytes: len.unwrap_or(0)..geometry.file_len,
+                sequences: 0..0,
+                lost: Vec::new(),
+                complete: false,
+                reason,
+            });
         }
     }
 
@@ -453,6 +471,7 @@ impl Scanner<'_> {
         if let Some((_, used)) = recovered.uses.range(..=needed).next_back() {
             return Ok(used.start());
         }
+
         let block = recovered.geometry.block as u64;
         let is_first_commit = |seen: &&LocatedHeader| seen.header.ordinal == needed && seen.offset == block;
         if let Some(seen) =
@@ -462,6 +481,7 @@ impl Scanner<'_> {
             let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = seen.header;
             return Ok(Cursor { slot: None, ordinal, incarnation, offset: 0, sequence, predecessor });
         }
+
         let recovered = &mut self.recovered;
         // If no file has a header, the commits' durability marks decide instead.
         if needed > 1 && (!recovered.uses.is_empty() || recovered.files.is_empty()) {
@@ -511,6 +531,7 @@ impl Scanner<'_> {
         if offset >= geometry.file_len {
             return Ok(Err(CommitError::MissingNextFile));
         }
+
         let block = reader.read(self.disk, offset, geometry.block, true).map_err(&context)?;
         let (header, crc) = match CommitHeader::decode(&block) {
             Ok(decoded) => decoded,
@@ -522,12 +543,14 @@ impl Scanner<'_> {
             Err(_) if reader.unreadable.contains(&offset) => return Ok(Err(CommitError::Unreadable)),
             Err(error) => return Ok(Err(CommitError::Header(error))),
         };
+
         if header.directory != geometry.directory {
             return Ok(Err(CommitError::Foreign));
         }
         if let Err(reason) = check(&header) {
             return Ok(Err(reason));
         }
+
         let len = commit_len(&header, geometry.block).filter(|&len| len <= geometry.file_len - offset);
         let Some(len) = len else { return Ok(Err(CommitError::Truncated)) };
         let bytes = reader.read(self.disk, offset, len as usize, true).map_err(&context)?;
@@ -546,6 +569,7 @@ impl Scanner<'_> {
                 });
             }
         }
+
         let slot = at.slot.expect("a commit was read from a file");
         self.scanned_to.insert(slot, at.offset + commit.len);
         let recovered = &mut self.recovered;
@@ -560,8 +584,8 @@ impl Scanner<'_> {
 
     /// Finds the file whose first commit continues the chain at the cursor.
     fn next_file(&self, at: &Cursor) -> Option<Cursor> {
-        let later = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
-        later.into_iter().find(|next| {
+        let mut later = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
+        later.find(|next| {
             next.sequence == at.sequence && next.predecessor == at.predecessor && next.incarnation >= at.incarnation
         })
     }
@@ -575,42 +599,58 @@ impl Scanner<'_> {
         if let Some(header) = later.min_by_key(|header| (header.previous_end, header.incarnation)) {
             return Ok(DurabilityMark { sequence: header.previous_end, successor: Some(header.incarnation) });
         }
-        let of_files = uses.values().map(|used| (used.header.incarnation, used.header.durable_sequence));
-        let mut marks: Vec<(u64, u64)> = of_files.collect();
-        marks.extend(self.all_headers()?.iter().map(|seen| (seen.header.incarnation, seen.header.durable_sequence)));
-        let marks = marks.into_iter().filter(|&(incarnation, _)| incarnation >= at.incarnation);
-        Ok(DurabilityMark { sequence: marks.map(|(_, mark)| mark).max().unwrap_or(0), successor: None })
+
+        let mut sequence = 0;
+        for UsedFile { header, .. } in uses.values() {
+            if header.incarnation >= at.incarnation {
+                sequence = sequence.max(header.durable_sequence);
+            }
+        }
+        for LocatedHeader { header, .. } in self.all_headers()? {
+            if header.incarnation >= at.incarnation {
+                sequence = sequence.max(header.durable_sequence);
+            }
+        }
+        Ok(DurabilityMark { sequence, successor: None })
     }
 
     /// Returns all commit headers in the unscanned part of the ring, except those known to be stale. Cached.
     fn all_headers(&mut self) -> Result<&[LocatedHeader], OpenError> {
         if self.header_index.is_none() {
-            let mut found = Vec::new();
-            let geometry = &self.recovered.geometry;
-            for (slot, reader) in (0u32..).zip(&mut self.readers) {
-                let Some(reader) = reader else { continue };
-                let used = self.recovered.uses.values().find(|used| used.slot == slot);
-                let newest = used.map_or(0, |used| used.header.ordinal);
-                let end = reader.len().min(geometry.file_len);
-                let begin = self.scanned_to.get(&slot).copied().unwrap_or(geometry.block as u64);
-                for offset in (begin..end).step_by(geometry.block) {
-                    let block = reader.read(self.disk, offset, geometry.block, true);
-                    let block = block.map_err(OpenError::io("reading the journal"))?;
-                    if !block.starts_with(&COMMIT_MAGIC) {
-                        continue;
-                    }
-                    if let Ok((header, _)) = CommitHeader::decode(&block)
-                        && header.directory == geometry.directory
-                        && header.ordinal >= newest
-                    {
-                        found.push(LocatedHeader { slot, offset, header });
-                    }
-                }
+            let found = self.search_headers()?;
+            for seen in &found {
+                self.recovered.observe_commit(seen.offset, &seen.header);
             }
-            found.iter().for_each(|seen| self.recovered.observe_commit(seen.offset, &seen.header));
             self.header_index = Some(found);
         }
         Ok(self.header_index.as_deref().expect("initialized above"))
+    }
+
+    fn search_headers(&mut self) -> Result<Vec<LocatedHeader>, OpenError> {
+        let geometry = &self.recovered.geometry;
+        let mut found = Vec::new();
+        for (slot, reader) in (0u32..).zip(&mut self.readers) {
+            let Some(reader) = reader else { continue };
+
+            // Commits with a lower ordinal than the file's were written before it was recycled.
+            let used = self.recovered.uses.values().find(|used| used.slot == slot);
+            let ordinal = used.map_or(0, |used| used.header.ordinal);
+            let begin = self.scanned_to.get(&slot).copied().unwrap_or(geometry.block as u64);
+            let end = reader.len().min(geometry.file_len);
+
+            for offset in (begin..end).step_by(geometry.block) {
+                let block = reader.read(self.disk, offset, geometry.block, true);
+                let block = block.map_err(OpenError::io("reading the journal"))?;
+                if block.starts_with(&COMMIT_MAGIC)
+                    && let Ok((header, _)) = CommitHeader::decode(&block)
+                    && header.directory == geometry.directory
+                    && header.ordinal >= ordinal
+                {
+                    found.push(LocatedHeader { slot, offset, header });
+                }
+            }
+        }
+        Ok(found)
     }
 
     /// Handles a break in the chain, recording it as corruption unless it is the torn tail. Returns the cursor at which
@@ -625,36 +665,46 @@ impl Scanner<'_> {
                 _ => break mark,
             }
         };
+
         let next = self.resume_point(at, mark)?;
+        let corruption = self.describe_gap(at, next, mark, &reason);
+        self.recovered.corruption.push(corruption);
+        Ok(next)
+    }
+
+    /// Describes the loss between the cursor `at` and `next`, or the durability mark if the scan cannot resume.
+    fn describe_gap(
+        &self,
+        at: &Cursor,
+        next: Option<Cursor>,
+        mark: DurabilityMark,
+        reason: &CommitError,
+    ) -> Corruption {
         let geometry = &self.recovered.geometry;
+
         // A gap that ends before the first needed file only affects checkpointed data.
-        let needed = self.recovered.first_needed;
-        let below = next.is_some_and(|next| (next.ordinal, next.offset) <= (needed, geometry.block as u64));
-        let lacks_header = next.is_some_and(|next| !self.recovered.uses.contains_key(&next.ordinal));
+        let first_needed_commit = (self.recovered.first_needed, geometry.block as u64);
+        let is_checkpointed = next.is_some_and(|next| (next.ordinal, next.offset) <= first_needed_commit);
         let end = match next {
             // Earlier files may have been recycled, so only the header is lost.
-            Some(_) if below && lacks_header => at.sequence,
-            next => next.map_or(mark.sequence + 1, |next| next.sequence).max(at.sequence),
+            Some(next) if is_checkpointed && !self.recovered.uses.contains_key(&next.ordinal) => at.sequence,
+            Some(next) => next.sequence.max(at.sequence),
+            None => (mark.sequence + 1).max(at.sequence),
         };
-        let whole = end == at.sequence;
-        let here = at.slot.filter(|_| at.offset < geometry.file_len && !whole);
-        let (path, bytes) = match (here, next) {
+        let is_header_only = end == at.sequence;
+
+        let starts_in_file = at.offset < geometry.file_len && !is_header_only;
+        let start_slot = if starts_in_file { at.slot } else { None };
+        let (path, bytes) = match (start_slot, next) {
             (Some(slot), Some(next)) if next.slot == at.slot => (geometry.path(slot), at.offset..next.offset),
             (Some(slot), _) => (geometry.path(slot), at.offset..geometry.file_len),
             (None, Some(Cursor { slot: Some(slot), offset, .. })) => (geometry.path(slot), 0..offset),
             (None, _) => (geometry.dir.clone(), 0..0),
         };
-        let complete = next.is_some_and(|_| whole || below);
-        let reason = if whole { String::from("corrupt file header") } else { reason.to_string() };
-        self.recovered.corruption.push(Corruption {
-            path,
-            bytes,
-            sequences: at.sequence..end,
-            lost: Vec::new(),
-            complete,
-            reason,
-        });
-        Ok(next)
+
+        let complete = next.is_some() && (is_header_only || is_checkpointed);
+        let reason = if is_header_only { String::from("corrupt file header") } else { reason.to_string() };
+        Corruption { path, bytes, sequences: at.sequence..end, lost: Vec::new(), complete, reason }
     }
 
     /// Finds the first commit after a gap whose predecessors had all been durable.
@@ -670,8 +720,11 @@ impl Scanner<'_> {
                 && wanted.contains(&header.sequence)
                 && !superseded
         };
+
         let mut seen: Vec<LocatedHeader> = self.all_headers()?.iter().filter(is_after).copied().collect();
         seen.sort_by_key(|seen| (seen.header.sequence, Reverse((seen.header.incarnation, seen.header.ordinal))));
+
+        // The start of a later file is the alternative, even if its first commit is corrupt.
         let files = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
         let files: Vec<Cursor> = files.filter(|next| next.incarnation >= at.incarnation).collect();
         let by_file = files.iter().filter(|next| wanted.contains(&next.sequence)).min_by_key(|next| next.sequence);
@@ -681,7 +734,7 @@ impl Scanner<'_> {
             if by_file.is_some_and(|file| file.sequence < header.sequence) {
                 break;
             }
-            let same = |other: &CommitHeader| (*other == header).then_some(()).ok_or(CommitError::Unreadable);
+            let same = |other: &CommitHeader| if *other == header { Ok(()) } else { Err(CommitError::Unreadable) };
             if self.read_commit(slot, offset, same)?.is_ok_and(|commit| commit.is_intact()) {
                 let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = header;
                 return Ok(Some(Cursor { slot: Some(slot), ordinal, incarnation, offset, sequence, predecessor }));
@@ -705,18 +758,22 @@ impl Scanner<'_> {
         });
     }
 
+    /// Completes the result, given the cursor after the last valid commit.
     fn finish(mut self, at: &Cursor) -> Result<RecoveredJournal, OpenError> {
         // Recently prepared files are counted only in commit headers.
-        let (expected_count, in_commits) = (self.recovered.slots_known, self.recovered.slots_in_commits);
+        let expected_count = self.recovered.slots_known;
+        let in_commits = self.recovered.slots_in_commits;
         if in_commits > expected_count {
             self.check_files(expected_count, in_commits);
         }
+
         let is_after =
             |seen: &LocatedHeader| seen.header.incarnation == at.incarnation && seen.header.sequence >= at.sequence;
         let mut recovered = self.recovered;
         recovered.is_torn |= self.header_index.is_some_and(|seen| seen.iter().any(is_after));
         recovered.end = at.sequence - 1;
         recovered.end_crc = at.predecessor;
+
         for header in recovered.uses.values().map(|used| used.header) {
             recovered.next_ordinal = recovered.next_ordinal.max(header.ordinal + 1);
             recovered.incarnation = recovered.incarnation.max(header.incarnation);

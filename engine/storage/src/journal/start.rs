@@ -13,7 +13,7 @@ use smallvec::smallvec;
 
 use super::JournalKind;
 use super::ring::{FileUse, Ring, Slot};
-use super::scan::{OpenError, RecoveredJournal};
+use super::scan::{OpenError, OpenFile, RecoveredJournal};
 use super::writer::{Journal, StartState};
 
 impl Journal {
@@ -27,26 +27,12 @@ impl Journal {
         ids: &mut Ids,
     ) -> Result<Self, OpenError> {
         recovered.make_durable(disk, incarnation)?;
-        let anchor_ordinal = recovered.anchor_ordinal();
-        let mut in_use: BTreeMap<u64, (u32, u64)> = recovered.valid_files.clone();
-        in_use.retain(|&ordinal, _| ordinal >= recovered.first_needed || Some(ordinal) == anchor_ordinal);
-        for (&ordinal, used) in &recovered.uses {
-            if Some(ordinal) == anchor_ordinal {
-                in_use.entry(ordinal).or_insert((used.slot, 0));
-            } else if !in_use.contains_key(&ordinal)
-                && (ordinal >= recovered.first_needed
-                    || anchor_ordinal.is_some_and(|anchor_ordinal| ordinal > anchor_ordinal))
-            {
-                let open = recovered.files[used.slot as usize].expect("a header was read from an open file");
-                recovered.wipe_header(disk, open.file)?;
-            }
-        }
-        let in_use: VecDeque<FileUse> =
-            in_use.into_iter().map(|(ordinal, (slot, bytes))| FileUse { ordinal, slot, bytes }).collect();
-        let slots = recovered.slots();
+
+        let in_use = recovered.select_files_in_use(disk)?;
         let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
-        let mut ring = Ring::new(recovered.geometry.clone(), slots, in_use, recovered.first_needed);
+        let mut ring = Ring::new(recovered.geometry.clone(), recovered.slots(), in_use, recovered.first_needed);
         let kind = recovered.geometry.kind;
+
         // Recreate missing files, or the next start would report them again.
         let wanted = if recovered.corruption.is_empty() { 0 } else { recovered.files_known() };
         while ring.free() == 0 || ring.spare() < 2 || ring.slots() < wanted {
@@ -63,6 +49,7 @@ impl Journal {
                 Err(error) => return Err(error),
             }
         }
+
         let origin = StartState {
             incarnation,
             end: recovered.end,
@@ -76,17 +63,17 @@ impl Journal {
     }
 }
 
+/// Prepares one file synchronously.
 fn prepare(disk: &mut dyn Disk, recovered: &RecoveredJournal, ring: &mut Ring, ids: &mut Ids) -> Result<(), OpenError> {
     let (slot, file, steps) = ring.start_preparation(ids);
     for step in steps {
-        let opening = matches!(step, Step::Open { .. });
-        disk.run(step).map_err(|error| match error.errno {
-            EWOULDBLOCK if opening => OpenError::Locked { path: recovered.geometry.path(slot) },
-            _ => {
-                ring.abort_preparation(slot, (!opening).then_some(file));
-                OpenError::Io { context: "preparing a journal file", error }
-            }
-        })?;
+        let is_opening = matches!(step, Step::Open { .. });
+        let Err(error) = disk.run(step) else { continue };
+        if is_opening && error.errno == EWOULDBLOCK {
+            return Err(OpenError::Locked { path: recovered.geometry.path(slot) });
+        }
+        ring.abort_preparation(slot, if is_opening { None } else { Some(file) });
+        return Err(OpenError::Io { context: "preparing a journal file", error });
     }
     ring.finish_preparation(slot);
     Ok(())
@@ -112,6 +99,25 @@ impl RecoveredJournal {
         }
     }
 
+    /// Returns the files that stay in use, by ordinal. Invalidates the other files to which a later scan could chain.
+    fn select_files_in_use(&self, disk: &mut dyn Disk) -> Result<VecDeque<FileUse>, OpenError> {
+        let anchor = self.anchor_ordinal();
+        let mut in_use: BTreeMap<u64, (u32, u64)> = self.valid_files.clone();
+        in_use.retain(|&ordinal, _| ordinal >= self.first_needed || Some(ordinal) == anchor);
+
+        for (&ordinal, used) in &self.uses {
+            let is_reachable = ordinal >= self.first_needed || anchor.is_some_and(|anchor| ordinal > anchor);
+            if Some(ordinal) == anchor {
+                in_use.entry(ordinal).or_insert((used.slot, 0));
+            } else if is_reachable && !in_use.contains_key(&ordinal) {
+                let open = self.files[used.slot as usize].expect("a header was read from an open file");
+                self.wipe_header(disk, open.file)?;
+            }
+        }
+
+        Ok(in_use.into_iter().map(|(ordinal, (slot, bytes))| FileUse { ordinal, slot, bytes }).collect())
+    }
+
     /// Returns the ordinal of the file that the chain continues from: the one with the last valid commit, else the
     /// newest released file, else the oldest file.
     fn anchor_ordinal(&self) -> Option<u64> {
@@ -124,7 +130,7 @@ impl RecoveredJournal {
 
     /// Returns the number of consecutive full-length or retired files from slot 0.
     fn complete_files(&self) -> u32 {
-        let is_complete = |(slot, open): &(u32, &Option<super::scan::OpenFile>)| {
+        let is_complete = |(slot, open): &(u32, &Option<OpenFile>)| {
             open.is_some_and(|open| open.len >= self.geometry.file_len) || self.retired.contains_key(slot)
         };
         (0u32..).zip(&self.files).take_while(is_complete).count() as u32
@@ -150,13 +156,16 @@ impl RecoveredJournal {
         };
         // A longer file with a retired header still takes disk space, so it counts as unprepared.
         let is_retired = |slot: u32, len: u64| self.retired.contains_key(&slot) && len <= self.geometry.block as u64;
-        let files = (0u32..).zip(&self.files);
-        let state = |(slot, open): (u32, &Option<_>)| match open {
-            None => Slot::Missing,
-            Some(super::scan::OpenFile { file, len }) if is_retired(slot, *len) => Slot::Retired(*file),
-            Some(super::scan::OpenFile { file, .. }) if prepared(slot) => Slot::Ready(*file),
-            Some(super::scan::OpenFile { file, .. }) => Slot::Unprepared(*file),
-        };
-        files.map(state).collect()
+
+        let mut slots = Vec::with_capacity(self.files.len());
+        for (slot, open) in (0u32..).zip(&self.files) {
+            slots.push(match *open {
+                None => Slot::Missing,
+                Some(OpenFile { file, len }) if is_retired(slot, len) => Slot::Retired(file),
+                Some(OpenFile { file, .. }) if prepared(slot) => Slot::Ready(file),
+                Some(OpenFile { file, .. }) => Slot::Unprepared(file),
+            });
+        }
+        slots
     }
 }

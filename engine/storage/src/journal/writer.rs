@@ -73,8 +73,9 @@ pub(super) struct StartState {
     pub(super) files: u32,
 }
 
+/// The progress of a submitted commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum CommitState {
     InFlight,
     /// Written, but may be lost on power failure.
     Written,
@@ -86,16 +87,20 @@ struct Commit {
     sequence: u64,
     ordinal: u64,
     slot: u32,
-    state: State,
+    state: CommitState,
     /// Whether durability was requested.
     awaiting_sync: bool,
+    /// Whether the write itself syncs its blocks.
     durable_write: bool,
     has_entries: bool,
+    /// The durability mark in its header.
     mark: u64,
     write_len: usize,
+    /// Its buffer, until the write completes.
     memory: Option<Bytes>,
 }
 
+/// A byte offset in a file of the ring.
 #[derive(Clone, Copy)]
 struct Position {
     ordinal: u64,
@@ -103,6 +108,7 @@ struct Position {
     offset: u64,
 }
 
+/// A sync in flight, which covers the commits up to sequence `upto`. `slot` is its first file, for error messages.
 struct PendingSync {
     op: OpId,
     upto: u64,
@@ -115,6 +121,7 @@ pub struct Journal {
     ring: Ring,
     pool: CommitBufferPool,
     incarnation: u64,
+    /// The last sequence recovered when this incarnation started.
     previous_end: u64,
     /// The sequence of the next commit that is opened.
     next_sequence: u64,
@@ -123,21 +130,26 @@ pub struct Journal {
     predecessor: u32,
     /// End of the last sealed commit. `None` if the next commit starts a file.
     position: Option<Position>,
+    /// Commits that take no more entries and await submission.
     sealed: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
     /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
+    /// The writes in flight, with the sequences of their commits.
     writes: Vec<(OpId, u64)>,
     unwritten_bytes: usize,
     /// Total since startup.
     submitted_bytes: u64,
+    /// The number of `commits` for which durability was requested.
     awaiting_sync: usize,
     syncing: Option<PendingSync>,
     written: u64,
     durable: u64,
+    /// The ordinal of the file with the last durable commit.
     durable_ordinal: u64,
     /// The last durable commit that carries entries.
     durable_entries: u64,
+    /// The highest durability mark that is itself durable.
     marked_durable: u64,
     last_submit: Instant,
     /// The generation of the newest checkpoint or snapshot that is durable.
@@ -146,6 +158,7 @@ pub struct Journal {
     files_found: u32,
     /// Set at the end of a clean shutdown to stop file preparation.
     closed: bool,
+    /// A write or sync has failed, so nothing more is written.
     failed: bool,
 }
 
@@ -184,16 +197,19 @@ impl Journal {
     }
 
     /// Returns the sequence up to which commits survive a process crash.
+    #[inline]
     pub fn written_sequence(&self) -> u64 {
         self.written
     }
 
     /// Returns the sequence up to which commits survive a power failure.
+    #[inline]
     pub fn durable_sequence(&self) -> u64 {
         self.durable
     }
 
     /// Returns whether commit `sequence` may be acknowledged at `level`.
+    #[inline]
     pub fn reached(&self, sequence: u64, level: Durability) -> bool {
         match level {
             Durability::Fsync => sequence <= self.durable,
@@ -203,6 +219,7 @@ impl Journal {
     }
 
     /// The last commit that was submitted.
+    #[inline]
     pub fn submitted_sequence(&self) -> u64 {
         self.commits.back().map_or(self.durable, |commit| commit.sequence)
     }
@@ -253,16 +270,19 @@ impl Journal {
     }
 
     /// Returns the journal's geometry.
+    #[inline]
     pub fn geometry(&self) -> &Geometry {
         &self.geometry
     }
 
     /// Whether nothing waits to be written and nothing is in flight.
+    #[inline]
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
     }
 
     /// Returns the progress of the group commit.
+    #[inline]
     pub fn commit_phase(&self) -> CommitPhase {
         let is_small = |open: &PendingCommit| open.durable && open.write_len() < self.geometry.batch_bytes;
         if !self.sealed.is_empty() || !self.open.as_ref().is_none_or(is_small) {
@@ -342,14 +362,17 @@ impl Journal {
     pub fn has_capacity_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
         let block = self.geometry.block;
         let entries = bytes + count * (self.geometry.entry_len(largest) - largest);
+
         // Bound the number of commits, each padded to a block: of two consecutive commits, one is at least half full or
         // ends its file.
         let usual = COMMIT_BYTES_MAX.min(self.geometry.file_len as usize);
         let commits = count.min(4 * entries / usual + 4);
         let total = entries + commits * (COMMIT_HEADER_LEN + block);
+
         if count <= 1 || self.fits_in_current_file(total) {
             return self.has_capacity(if count <= 1 { largest } else { total });
         }
+
         // Any two consecutive files hold more than one file's worth of data.
         let usable = self.geometry.file_len as usize - 2 * block;
         let files = 2 * total / usable + 1;
@@ -367,12 +390,14 @@ impl Journal {
         self.has_reserve(bytes + overhead)
     }
 
+    /// Returns whether a payload of `bytes` fits the open commit, or a new one before the block of the closing commit.
     fn fits_in_current_file(&self, bytes: usize) -> bool {
         if let Some(open) = &self.open
             && open.fits(self.geometry.entry_len(bytes), ENTRY_HEADER_LEN + bytes.max(self.zero_copy_overhead()))
         {
             return true;
         }
+
         let gathered = self.open.as_ref().map_or(0, PendingCommit::blocks_len);
         self.position.is_some_and(|at| {
             let available = self.geometry.file_len.saturating_sub(at.offset + gathered);
@@ -430,12 +455,14 @@ impl Journal {
         if self.failed {
             return EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal };
         }
+
         if !self.open.as_ref().is_some_and(|open| open.fits(len, copied)) {
             self.seal_open_commit();
             let block = self.geometry.block as u64;
             let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
             self.open_commit(place, len, copied);
         }
+
         let open = self.open.as_ref().expect("a commit was just opened");
         EntryLocation { sequence: open.sequence, ordinal: open.ordinal }
     }
@@ -444,10 +471,12 @@ impl Journal {
         if self.failed {
             return;
         }
+
         let open = self.open.as_mut().expect("space was reserved");
         let before = open.write_len();
         open.durable |= entry.level == Durability::Fsync;
         open.awaited |= entry.level != Durability::Memory;
+
         let header = EntryHeader {
             kind: entry.kind,
             level: entry.level,
@@ -463,6 +492,7 @@ impl Journal {
             segment_base_offset: entry.segment_base_offset,
             gap: 0,
         };
+
         push(open, header);
         self.unwritten_bytes += open.write_len() - before;
     }
@@ -470,12 +500,15 @@ impl Journal {
     /// Locates a commit of `len` bytes, rolling to the next file unless `spare` bytes would remain.
     fn place(&mut self, len: u64, spare: u64) -> CommitLocation {
         let file_len = self.geometry.file_len;
-        let here = self.position.filter(|at| at.offset + len + spare <= file_len);
-        let at = here.unwrap_or_else(|| {
-            let ordinal = self.next_ordinal;
-            self.next_ordinal += 1;
-            Position { ordinal, slot: self.ring.begin(ordinal), offset: self.geometry.block as u64 }
-        });
+        let at = match self.position {
+            Some(at) if at.offset + len + spare <= file_len => at,
+            _ => {
+                let ordinal = self.next_ordinal;
+                self.next_ordinal += 1;
+                Position { ordinal, slot: self.ring.begin(ordinal), offset: self.geometry.block as u64 }
+            }
+        };
+
         self.position = Some(at);
         CommitLocation {
             ordinal: at.ordinal,
@@ -517,10 +550,12 @@ impl Journal {
         if self.open.is_some() || !self.sealed.is_empty() {
             self.last_submit = now;
         }
+
         // Even with nothing to write: producers may be blocked waiting for a file.
         if !self.closed {
             self.ring.prepare_ahead(now, ids, actions);
         }
+
         while self.writes.len() < self.geometry.depth {
             if self.sealed.is_empty() {
                 // Group commit: let a small commit grow until the in-flight write completes.
@@ -537,16 +572,22 @@ impl Journal {
 
     /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
     fn should_linger(&mut self, now: Instant) -> bool {
-        let waiting = self.open.as_mut().filter(|open| !open.durable && !open.awaited && !open.is_empty());
-        waiting.is_some_and(|open| now < *open.linger_deadline.get_or_insert(now + LINGER))
+        let Some(open) = &mut self.open else { return false };
+        if open.durable || open.awaited || open.is_empty() {
+            return false;
+        }
+        now < *open.linger_deadline.get_or_insert(now + LINGER)
     }
 
+    /// Completes a commit's headers and starts its write.
     fn submit(&mut self, pending: PendingCommit, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
-        let (sequence, ordinal, slot, offset) = (pending.sequence, pending.ordinal, pending.slot, pending.offset);
-        let (durable, has_entries, write_len) = (pending.durable, !pending.is_empty(), pending.write_len());
-        self.submitted_bytes += write_len as u64;
+        let PendingCommit { sequence, ordinal, slot, offset, durable, .. } = pending;
+        let has_entries = !pending.is_empty();
+        let write_len = pending.write_len();
         assert_eq!(sequence, self.submitted_sequence() + 1, "commits are submitted in order");
-        assert!(self.durable < sequence);
+        assert!(self.durable < sequence, "a commit is not durable before it is written");
+
+        // `finish` fills in the fields that describe the entries.
         let header = CommitHeader {
             flags: if has_entries { 0 } else { FLAG_CLOSING },
             entries: 0,
@@ -562,12 +603,39 @@ impl Journal {
             slots: self.ring.slots(),
             directory: self.geometry.directory,
         };
-        let file_header = pending.starts_file().then(|| FileHeader {
+        let file_header = if pending.starts_file() { Some(self.file_header(slot, ordinal, sequence)) } else { None };
+        let (memory, data, crc) = pending.finish(header, file_header);
+        self.predecessor = crc;
+
+        let op = ids.op();
+        let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
+        actions.push(Action::Io { op, steps: smallvec![step] });
+
+        self.writes.push((op, sequence));
+        self.submitted_bytes += write_len as u64;
+        self.awaiting_sync += usize::from(durable);
+        self.commits.push_back(Commit {
+            sequence,
+            ordinal,
+            slot,
+            state: CommitState::InFlight,
+            awaiting_sync: durable,
+            durable_write: durable,
+            has_entries,
+            mark: self.durable,
+            write_len,
+            memory: Some(memory),
+        });
+    }
+
+    /// Returns the header of the file whose first commit, `first_sequence`, is about to be submitted.
+    fn file_header(&self, slot: u32, ordinal: u64, first_sequence: u64) -> FileHeader {
+        FileHeader {
             kind: self.geometry.kind,
             slot,
             ordinal,
             incarnation: self.incarnation,
-            first_sequence: sequence,
+            first_sequence,
             predecessor: self.predecessor,
             block: self.geometry.block as u32,
             previous_end: self.previous_end,
@@ -577,26 +645,7 @@ impl Journal {
             shard: self.geometry.shard,
             slots: self.ring.slots(),
             directory: self.geometry.directory,
-        });
-        let (memory, data, crc) = pending.finish(header, file_header);
-        self.predecessor = crc;
-        let op = ids.op();
-        let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
-        actions.push(Action::Io { op, steps: smallvec![step] });
-        self.writes.push((op, sequence));
-        self.awaiting_sync += usize::from(durable);
-        self.commits.push_back(Commit {
-            sequence,
-            ordinal,
-            slot,
-            state: State::InFlight,
-            awaiting_sync: durable,
-            durable_write: durable,
-            has_entries,
-            mark: self.durable,
-            write_len,
-            memory: Some(memory),
-        });
+        }
     }
 
     /// Handles an I/O completion and returns whether it belonged to this journal. Errors are fatal.
@@ -618,6 +667,7 @@ impl Journal {
         } else {
             return Ok(false);
         }
+
         if !self.failed {
             self.advance();
             self.sync_if_needed(ids, actions);
@@ -628,16 +678,18 @@ impl Journal {
     fn write_completed(&mut self, sequence: u64, result: &Result<Vec<Bytes>, IoError>) -> Result<(), JournalError> {
         let index = (sequence - self.durable - 1) as usize;
         let commit = &mut self.commits[index];
-        assert!(commit.sequence == sequence && commit.state == State::InFlight, "a write completes once");
+        assert!(commit.sequence == sequence && commit.state == CommitState::InFlight, "a write completes once");
         if let Err(error) = result {
             self.failed = true;
             let path = self.geometry.path(commit.slot);
             return Err(JournalError { path, context: "writing", error: error.clone() });
         }
-        commit.state = if commit.durable_write { State::Durable } else { State::Written };
+
+        commit.state = if commit.durable_write { CommitState::Durable } else { CommitState::Written };
         if commit.durable_write {
             self.marked_durable = self.marked_durable.max(commit.mark);
         }
+
         self.unwritten_bytes -= commit.write_len;
         if let Some(memory) = commit.memory.take() {
             self.pool.recycle(memory);
@@ -651,9 +703,10 @@ impl Journal {
             let path = self.geometry.path(sync.slot);
             return Err(JournalError { path, context: "syncing", error: error.clone() });
         }
+
         for commit in self.commits.iter_mut().take_while(|commit| commit.sequence <= sync.upto) {
-            assert_ne!(commit.state, State::InFlight, "a sync follows the writes that it covers");
-            commit.state = State::Durable;
+            assert_ne!(commit.state, CommitState::InFlight, "a sync follows the writes that it covers");
+            commit.state = CommitState::Durable;
             self.marked_durable = self.marked_durable.max(commit.mark);
         }
         Ok(())
@@ -662,11 +715,11 @@ impl Journal {
     /// Advances the written and durable sequences.
     fn advance(&mut self) {
         while let Some(commit) = self.commits.get((self.written - self.durable) as usize)
-            && commit.state != State::InFlight
+            && commit.state != CommitState::InFlight
         {
             self.written = commit.sequence;
         }
-        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == State::Durable) {
+        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == CommitState::Durable) {
             self.durable = commit.sequence;
             self.durable_ordinal = commit.ordinal;
             self.awaiting_sync -= usize::from(commit.awaiting_sync);
@@ -674,7 +727,8 @@ impl Journal {
                 self.durable_entries = commit.sequence;
             }
         }
-        assert!(self.durable <= self.written && self.written < self.next_sequence);
+
+        assert!(self.durable <= self.written && self.written < self.next_sequence, "the sequences stay in order");
         self.ring.reclaim(self.durable_ordinal);
     }
 
@@ -683,20 +737,21 @@ impl Journal {
         if self.syncing.is_some() || self.written == self.durable {
             return;
         }
+
         let unsynced = (self.written - self.durable) as usize;
-        let due = match self.commits.iter().take(unsynced).any(|commit| commit.awaiting_sync) {
-            true => self.awaiting_sync > 0,
-            false => unsynced >= UNSYNCED_COMMITS_MAX,
-        };
-        if !due {
+        let is_awaited = self.commits.iter().take(unsynced).any(|commit| commit.awaiting_sync);
+        let is_due = if is_awaited { self.awaiting_sync > 0 } else { unsynced >= UNSYNCED_COMMITS_MAX };
+        if !is_due {
             return;
         }
+
         let mut slots: Vec<u32> = Vec::new();
-        for commit in self.commits.iter().take(unsynced).filter(|commit| commit.state == State::Written) {
+        for commit in self.commits.iter().take(unsynced).filter(|commit| commit.state == CommitState::Written) {
             if !slots.contains(&commit.slot) {
                 slots.push(commit.slot);
             }
         }
+
         let Some(&slot) = slots.first() else { return };
         let steps = slots.iter().map(|&slot| Step::Sync { file: self.ring.file(slot) }).collect();
         let op = ids.op();
@@ -710,6 +765,8 @@ impl Journal {
         for pending in self.sealed.iter_mut().chain(self.open.as_mut()) {
             pending.durable = true;
         }
+
+        // Without a later durable write, the last submitted commit must trigger the sync.
         if self.sealed.is_empty()
             && self.open.is_none()
             && let Some(last) = self.commits.back_mut()
@@ -717,6 +774,7 @@ impl Journal {
             self.awaiting_sync += usize::from(!last.awaiting_sync);
             last.awaiting_sync = true;
         }
+
         if !self.failed {
             self.sync_if_needed(ids, actions);
         }
@@ -746,8 +804,11 @@ impl Journal {
     pub fn next_deadline(&self) -> Option<Instant> {
         let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
         // An in-flight write triggers the next submission when it completes.
-        let gathered = self.open.as_ref().filter(|_| self.writes.is_empty()).and_then(|open| open.linger_deadline);
-        self.closing_due().into_iter().chain(prepare).chain(gathered).min()
+        let linger = match &self.open {
+            Some(open) if self.writes.is_empty() => open.linger_deadline,
+            _ => None,
+        };
+        self.closing_due().into_iter().chain(prepare).chain(linger).min()
     }
 
     fn closing_due(&self) -> Option<Instant> {

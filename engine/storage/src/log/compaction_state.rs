@@ -2,8 +2,6 @@
 
 use corelog_base::types::Offset;
 
-use crate::checkpoint::PartitionCheckpoint;
-
 /// Tracks how far a partition is compacted and which segments may be replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactionState {
@@ -40,18 +38,13 @@ pub struct CompactionState {
 
 impl CompactionState {
     /// Restores the state from a checkpoint, assuming that nothing is sealed in the other slot.
-    pub(crate) fn restore(saved: &PartitionCheckpoint) -> Self {
-        // The checkpoint tells only which segments are affected, so this may be too high by part of a segment.
-        let compacted = saved.sealed.iter().rfind(|segment| segment.cleaned > 0 || segment.has_gaps);
-        let sealed_end = compacted.map_or(Offset(0), |segment| segment.next_offset);
-        let segments_end = if saved.has_gaps { saved.flushed_offset } else { sealed_end };
-
+    pub(crate) fn restore(cleanings: u64, first_dirty: Offset, compacted_end: Offset, flushed_segment: Offset) -> Self {
         Self {
-            cleanings: saved.cleanings,
-            first_dirty: saved.first_dirty,
-            compacted_end: segments_end.max(saved.first_dirty),
-            sealed: saved.flushed_segment,
-            sealed_next: saved.flushed_segment,
+            cleanings,
+            first_dirty,
+            compacted_end,
+            sealed: flushed_segment,
+            sealed_next: flushed_segment,
             ..Self::default()
         }
     }

@@ -86,8 +86,14 @@ impl SegmentIndex {
 
     /// Returns the largest unindexed byte range in a segment of `len` bytes.
     pub fn largest_gap(&self, len: u64) -> u64 {
-        let ends = self.offsets.iter().map(|e| u64::from(e.position)).chain([len]);
-        ends.scan(0, |begin, end| Some(end.saturating_sub(core::mem::replace(begin, end)))).max().unwrap_or(0)
+        let mut largest = 0;
+        let mut begin = 0;
+        for entry in &self.offsets {
+            let end = u64::from(entry.position);
+            largest = largest.max(end.saturating_sub(begin));
+            begin = end;
+        }
+        largest.max(len.saturating_sub(begin))
     }
 
     /// The offset entries from the `from`-th on.
@@ -110,12 +116,17 @@ impl SegmentIndex {
     /// `end` is the flush point. An entry counts only if both of its fields are in range, since either may be corrupt.
     /// New entries overwrite the rest.
     pub fn resume_after(&mut self, files: &Self, end: OffsetEntry) -> (usize, usize) {
-        let end = self.offsets.first().copied().filter(|first| first.position < end.position).unwrap_or(end);
+        let end = match self.offsets.first() {
+            Some(&first) if first.position < end.position => first,
+            _ => end,
+        };
         let is_before = |e: &OffsetEntry| e.position < end.position && e.relative_offset < end.relative_offset;
         let offsets = files.offsets.iter().take_while(|e| is_before(e)).count();
+
         let first = self.times.first().map_or(i64::MAX, |e| e.timestamp_ms);
         let is_before = |e: &TimeEntry| e.timestamp_ms < first && e.relative_offset < end.relative_offset;
         let times = files.times.iter().take_while(|e| is_before(e)).count();
+
         let newest = times.checked_sub(1).map(|i| files.times[i].timestamp_ms);
         self.newest_time_ms = self.newest_time_ms.max(newest);
         (offsets, times)
@@ -135,6 +146,7 @@ impl SegmentIndex {
             }
             index.offsets.push(entry);
         }
+
         for raw in time_file.chunks_exact(TIME_ENTRY_BYTES) {
             let timestamp_ms = (i64::from(be_u32(&raw[..4])) << 32) | i64::from(be_u32(&raw[4..8]));
             let entry = TimeEntry { timestamp_ms, relative_offset: be_u32(&raw[8..]) };
@@ -212,7 +224,8 @@ mod tests {
     #[test]
     fn round_trips_and_ignores_garbage() {
         let index = sample();
-        let (offsets, times) = (encode_offsets(index.offsets_from(0)), encode_times(index.times_from(0)));
+        let offsets = encode_offsets(index.offsets_from(0));
+        let times = encode_times(index.times_from(0));
         let read = SegmentIndex::decode(&offsets, &times, 300_000);
         assert_eq!(read.offsets_from(0), index.offsets_from(0));
         assert_eq!(read.times_from(0), index.times_from(0));
@@ -277,7 +290,8 @@ mod tests {
     #[test]
     fn entries_stay_ordered_under_any_bit_flip() {
         let whole = sample();
-        let (offsets, times) = (encode_offsets(whole.offsets_from(0)), encode_times(whole.times_from(0)));
+        let offsets = encode_offsets(whole.offsets_from(0));
+        let times = encode_times(whole.times_from(0));
         // The second half of the batches is replayed from the journal.
         let end = OffsetEntry { relative_offset: 500, position: 150_000 };
         let mut late = SegmentIndex::resume();

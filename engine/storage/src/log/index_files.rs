@@ -10,6 +10,7 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::Offset;
+use corelog_wire::record_batch::HEADER_LEN;
 use smallvec::smallvec;
 
 use crate::log::index::{OFFSET_ENTRY_BYTES, SegmentIndex, TIME_ENTRY_BYTES, encode_offsets, encode_times};
@@ -19,10 +20,12 @@ use crate::{FlushPoint, paths};
 
 /// Returns how many unwritten offset and time entries refer to data that `plan` flushes.
 pub fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, usize) {
-    let (offsets, times) = (segment.index.offsets_from(0), segment.index.times_from(0));
+    let offsets = segment.index.offsets_from(0);
+    let times = segment.index.times_from(0);
     if plan.seal.is_some() {
         return (offsets.len(), times.len());
     }
+
     let FlushPoint { offset, offset_position, .. } = plan.after;
     let relative = u32::try_from(offset - segment.base_offset).unwrap_or(u32::MAX);
     (
@@ -32,23 +35,20 @@ pub fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, usize) 
 }
 
 /// Returns the steps that read the offset index and then the time index.
-pub fn read_steps(dir: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
+pub fn read_steps(dir: &str, segment: &Segment, ids: &mut Ids) -> Vec<Step> {
     const FILE_BYTES_MAX: usize = 10 << 20;
+
+    // There is at most one entry per batch, and a batch has at least a header.
+    let entries_max = (segment.len / HEADER_LEN as u64 + 1) as usize;
+    let (offsets, times) = if segment.index_loaded { segment.index_written } else { (entries_max, entries_max) };
+    let files = [("index", offsets.max(1) * OFFSET_ENTRY_BYTES), ("timeindex", times.max(1) * TIME_ENTRY_BYTES)];
+
     let mut steps = Vec::with_capacity(6);
-    // There is at most one entry per batch, and a batch has at least 61 bytes.
-    let entries_max = (s.len / 61 + 1) as usize;
-    let (offsets, times) = if s.index_loaded { s.index_written } else { (entries_max, entries_max) };
-    for (extension, entries, entry_bytes) in
-        [("index", offsets, OFFSET_ENTRY_BYTES), ("timeindex", times, TIME_ENTRY_BYTES)]
-    {
+    for (extension, len) in files {
         let file = ids.file();
-        let len = (entries.max(1) * entry_bytes).min(FILE_BYTES_MAX);
-        steps.push(Step::Open {
-            file,
-            path: paths::file(dir, s.base_offset, extension),
-            mode: OpenMode::READ_BUFFERED,
-        });
-        steps.push(Step::Read { file, offset: 0, len });
+        let path = paths::file(dir, segment.base_offset, extension);
+        steps.push(Step::Open { file, path, mode: OpenMode::READ_BUFFERED });
+        steps.push(Step::Read { file, offset: 0, len: len.min(FILE_BYTES_MAX) });
         steps.push(Step::Close { file });
     }
     steps
@@ -90,6 +90,7 @@ pub(crate) fn write_steps_named(
         ("index", new.existing.0 * OFFSET_ENTRY_BYTES, offsets),
         ("timeindex", new.existing.1 * TIME_ENTRY_BYTES, times),
     ];
+
     for (extension, at, content) in files {
         let file = ids.file();
         let end = (at + content.len()) as u64;

@@ -3,6 +3,7 @@
 //! Epochs and start offsets increase strictly. The cache is derived from the batches and exported as Kafka's
 //! `leader-epoch-checkpoint` file.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
@@ -50,6 +51,7 @@ impl LeaderEpochs {
     }
 
     /// The newest epoch with records.
+    #[inline]
     pub fn latest(&self) -> Option<LeaderEpoch> {
         self.starts.last().map(|s| s.epoch)
     }
@@ -69,6 +71,7 @@ impl LeaderEpochs {
         if epoch == leader_epoch {
             return Some((epoch, log_end));
         }
+
         let after = self.starts.partition_point(|s| s.epoch <= epoch);
         // Until it has records, the current epoch starts at the log end.
         let end = self.starts.get(after).map_or(log_end, |next| next.start_offset);
@@ -98,10 +101,10 @@ impl LeaderEpochs {
     /// The content of Kafka's `leader-epoch-checkpoint` file, limited to epochs that begin before `end_offset`.
     pub fn to_checkpoint_file(&self, end_offset: Offset) -> String {
         let kept = self.starts.iter().filter(|s| s.start_offset < end_offset);
-        let mut text = String::new();
-        let written = write!(text, "0\n{}\n", kept.clone().count())
-            .and_then(|()| kept.into_iter().try_for_each(|s| writeln!(text, "{} {}", s.epoch, s.start_offset)));
-        written.expect("writing to a String cannot fail");
+        let mut text = format!("0\n{}\n", kept.clone().count());
+        for start in kept {
+            writeln!(text, "{} {}", start.epoch, start.start_offset).expect("writing to a String cannot fail");
+        }
         text
     }
 }

@@ -214,11 +214,14 @@ impl PartitionLog {
     }
 
     /// Returns the producer's epoch if it has an open transaction at the log end.
+    #[inline]
     pub fn open_transaction(&self, producer_id: i64) -> Option<ProducerEpoch> {
-        self.producers.get(producer_id).filter(|p| p.transaction_first_offset.is_some()).map(|p| p.epoch)
+        let producer = self.producers.get(producer_id)?;
+        producer.transaction_first_offset.is_some().then_some(producer.epoch)
     }
 
     /// Returns the producer's epoch at the log end, if it is known.
+    #[inline]
     pub fn producer_epoch(&self, producer_id: i64) -> Option<ProducerEpoch> {
         self.producers.get(producer_id).map(|producer| producer.epoch)
     }
@@ -239,6 +242,7 @@ impl PartitionLog {
     }
 
     /// Returns the active segment.
+    #[inline]
     pub fn active(&self) -> &Segment {
         self.segments.back().expect("a partition has a segment")
     }
@@ -276,26 +280,33 @@ impl PartitionLog {
         if active.len == 0 {
             return false;
         }
+
         let config = &self.config;
-        let size = active.len + u64::from(batch.size) > config.segment_bytes;
-        let span = self.log_end + i64::from(batch.last_offset_delta) - active.base_offset > i64::from(i32::MAX);
-        let index_full = (active.index_entries() as u64 + 1) * crate::log::index::OFFSET_ENTRY_BYTES as u64
-            > config.segment_index_bytes
+        let is_too_large = active.len + u64::from(batch.size) > config.segment_bytes;
+        let is_too_wide = self.log_end + i64::from(batch.last_offset_delta) - active.base_offset > i64::from(i32::MAX);
+        let is_index_full = active.is_index_full(config.segment_index_bytes)
             || active.aborted.count + active.aborted_unflushed >= aborted::ENTRIES_MAX;
+
+        // As in Kafka, the age is measured in record timestamps if there are any.
         let age_ms = if active.first_timestamp_ms >= 0 && batch.max_timestamp_ms >= 0 {
             batch.max_timestamp_ms.saturating_sub(active.first_timestamp_ms)
         } else {
             now_ms.saturating_sub(active.created_ms)
         };
-        // Deterministic per-segment jitter.
-        let [.., a, b, c, d] = self.topic_id.0;
-        let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
-        let jitter = (partition ^ active.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
-        let due = size || span || index_full || age_ms > config.roll_ms(jitter);
-        if due {
+
+        let is_due = is_too_large || is_too_wide || is_index_full || age_ms > config.roll_ms(self.jitter_seed(active));
+        if is_due {
             self.roll(now_ms);
         }
-        due
+        is_due
+    }
+
+    /// Returns the pseudo-random input of `segment.jitter.ms`, which is the same for every append to the segment.
+    #[inline]
+    fn jitter_seed(&self, segment: &Segment) -> u64 {
+        let [.., a, b, c, d] = self.topic_id.0;
+        let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
+        (partition ^ segment.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16
     }
 
     /// Ends the active segment and begins a new one at the log end.
@@ -316,6 +327,8 @@ impl PartitionLog {
             self.roll(now_ms);
             return;
         }
+
+        // An empty segment is replaced, because its base offset names its files.
         let empty = self.segments.pop_back().expect("a partition has a segment");
         if self.flushed.segment == empty.base_offset {
             self.flushed = FlushPoint::begin(offset);
@@ -330,7 +343,8 @@ impl PartitionLog {
         // Only the batch after the gap shows which leader epoch is current there.
         self.compaction.raise_compacted_end(offset + 1);
         let active = self.segments.back_mut().expect("a partition has a segment");
-        (active.next_offset, active.has_gaps) = (offset, true);
+        active.next_offset = offset;
+        active.has_gaps = true;
     }
 
     /// Begins a segment at `offset`, after a gap too wide for the active one. An empty active segment is kept, with a
@@ -346,11 +360,21 @@ impl PartitionLog {
 
     /// Returns the end of the first batch that reaches `offset`, or the log end, if the tail has all batches from `from` on.
     pub fn cached_batch_end(&self, from: Offset, offset: Offset) -> Option<Offset> {
-        self.cached_from().filter(|first| *first <= from)?;
-        Some(self.tail.batches().get(self.tail.find(offset)).map_or(self.log_end, |batch| batch.last_offset + 1))
+        if !self.is_cached(from) {
+            return None;
+        }
+        let batch = self.tail.batches().get(self.tail.find(offset));
+        Some(batch.map_or(self.log_end, |batch| batch.last_offset + 1))
+    }
+
+    /// Returns whether the tail is not empty and has all batches from `offset` on.
+    #[inline]
+    pub(crate) fn is_cached(&self, offset: Offset) -> bool {
+        self.cached_from().is_some_and(|first| first <= offset)
     }
 
     /// Returns the offset from which all batches are in the tail, or `None` if it is empty.
+    #[inline]
     pub(crate) fn cached_from(&self) -> Option<Offset> {
         // A gap may separate the flushed offset from the first unflushed batch.
         self.tail.first_offset().map(|first| first.min(self.flushed.offset))
@@ -362,9 +386,11 @@ impl PartitionLog {
         if active.base_offset != self.flushed.segment || active.len >= self.flushed.position {
             return;
         }
-        match active.len {
-            0 => self.flushed = FlushPoint::begin(self.flushed.segment),
-            _ => self.roll(0),
+
+        if active.len == 0 {
+            self.flushed = FlushPoint::begin(self.flushed.segment);
+        } else {
+            self.roll(0);
         }
     }
 
@@ -400,6 +426,7 @@ impl PartitionLog {
         if segment.len == 0 {
             segment.created_ms = now_ms;
         }
+
         let tail_batch = Batch {
             base_offset,
             last_offset,
@@ -425,6 +452,7 @@ impl PartitionLog {
             },
             interval,
         );
+
         if let Some(producer) = batch.producer
             && let Some(ended) =
                 self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, placement.last_write)
@@ -435,6 +463,7 @@ impl PartitionLog {
                 self.tail.push_aborted(aborted);
             }
         }
+
         self.epochs.append(placement.leader_epoch, base_offset);
         self.durable_at = self.durable_at.and(AckPoint::of(placement.sequence, placement.level));
         self.log_end = last_offset + 1;
@@ -453,6 +482,7 @@ impl PartitionLog {
             }
             self.durable_end = batch.last_offset + 1;
         }
+
         assert!(self.durable_end <= self.log_end, "the durable end does not exceed the log end");
         self.durable_end > before
     }
@@ -466,24 +496,31 @@ impl PartitionLog {
         max_bytes: usize,
         min_one_batch: bool,
     ) -> Option<(Slices, usize)> {
-        let in_memory = self.cached_from().is_some_and(|first| first <= from);
-        if !in_memory {
+        if !self.is_cached(from) {
             return None;
         }
+
+        let batches = self.tail.batches();
         let mut out = Slices::new();
-        let (batches, mut total) = (self.tail.batches(), 0_usize);
+        let mut total = 0_usize;
         let mut at = self.tail.find(from);
-        // One run of consecutive bytes per segment.
-        while let Some(first) = batches.get(at).filter(|first| first.last_offset < bound) {
+
+        // Each iteration adds one run of consecutive bytes, from one segment.
+        while let Some(first) = batches.get(at)
+            && first.last_offset < bound
+        {
             let limit = first.position.saturating_add(max_bytes.saturating_sub(total) as u64);
             let fits = |b: &Batch| b.segment == first.segment && b.last_offset < bound && b.end() <= limit;
-            let end = self.tail.end_of_run(at, fits).max(at + usize::from(total == 0 && min_one_batch));
+            let required = usize::from(total == 0 && min_one_batch);
+            let end = self.tail.end_of_run(at, fits).max(at + required);
             if end == at {
                 break;
             }
+
             let end_position = batches[end - 1].end();
             self.tail.slices(first.segment, first.position, end_position, &mut out);
-            (total, at) = (total + (end_position - first.position) as usize, end);
+            total += (end_position - first.position) as usize;
+            at = end;
         }
         Some((out, total))
     }
@@ -493,25 +530,25 @@ impl PartitionLog {
         if from >= bound {
             return 0;
         }
+
         let batches = self.tail.batches();
-        let visible_end = match self.tail.find(bound) {
-            0 => None,
-            n => batches.get(n - 1),
-        };
-        let in_memory = self.cached_from().is_some_and(|first| first <= from);
-        let start = if in_memory { batches.get(self.tail.find(from)).map(|b| (b.segment, b.position)) } else { None };
-        match (start, visible_end) {
-            (Some((segment, position)), Some(end)) if segment == end.segment => end.end() - position,
-            _ => {
-                let first = self.segment_of(start.map_or(from, |(segment, _)| segment));
-                let skipped = start.map_or(0, |(_, position)| position);
-                let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
-                total - skipped
-            }
+        let last_visible = self.tail.find(bound).checked_sub(1).and_then(|at| batches.get(at));
+        let first = if self.is_cached(from) { batches.get(self.tail.find(from)) } else { None };
+        if let Some(first) = first
+            && let Some(last) = last_visible
+            && first.segment == last.segment
+        {
+            return last.end() - first.position;
         }
+
+        // Count everything up to the log end, from the first batch or else from the start of its segment.
+        let first_segment = self.segment_of(first.map_or(from, |batch| batch.segment));
+        let total: u64 = self.segments.range(first_segment..).map(|s| s.len).sum();
+        total - first.map_or(0, |batch| batch.position)
     }
 
     /// Returns the index of the last segment starting at or before `offset`, or 0.
+    #[inline]
     pub fn segment_of(&self, offset: Offset) -> usize {
         self.segments.partition_point(|s| s.base_offset <= offset).saturating_sub(1)
     }
@@ -543,33 +580,40 @@ impl PartitionLog {
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
     pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
         let FlushPoint { segment, position: from, .. } = self.flushed;
-        let complete = self.active().base_offset != segment;
+        let is_rolled = self.active().base_offset != segment;
+
+        // Find the end of the segment's data that is durable in the journal, within the size limit of a job.
         let limit = from + WRITE_BACK_BYTES_MAX;
         let mut data_end = from;
-        let mut all_durable = true;
+        let mut covers_segment = true;
         for batch in self.unflushed().take_while(|b| b.segment == segment) {
             if batch.sequence > durable_sequence {
-                all_durable = false;
+                covers_segment = false;
                 break;
             }
             data_end = data_end.max(batch.end().min(limit));
             if batch.end() > limit {
-                all_durable = false;
+                covers_segment = false;
                 break;
             }
         }
-        if complete && all_durable {
-            let next = self.segments[self.segment_of(segment) + 1].base_offset;
-            let len = self.segments[self.segment_of(segment)].len;
+
+        if is_rolled && covers_segment {
+            let at = self.segment_of(segment);
+            let after = FlushPoint::begin(self.segments[at + 1].base_offset);
+            let len = self.segments[at].len;
             // After accepted data loss, a segment may be shorter than its flushed length.
             assert!(data_end == len || len < from, "a sealed segment is written to its end");
-            let (data_end, to) = (len, data_end.next_multiple_of(block).max(from));
-            return Some(WriteBackPlan { segment, from, to, seal: Some(data_end), after: FlushPoint::begin(next) });
+            let to = data_end.next_multiple_of(block).max(from);
+            return Some(WriteBackPlan { segment, from, to, seal: Some(len), after });
         }
+
+        // A partial block would have to be rewritten later, and a torn write could then destroy flushed data.
         let to = data_end - data_end % block;
         if to <= from {
             return None;
         }
+
         let mut after = FlushPoint { position: to, ..self.flushed };
         for batch in self.unflushed().take_while(|b| b.segment == segment && b.end() <= to) {
             after.advance_past(batch);
@@ -583,6 +627,7 @@ impl PartitionLog {
             after.segment > self.flushed.segment || after.position > self.flushed.position,
             "the flush point advances"
         );
+
         let first = self.tail.find(self.flushed.offset);
         for batch in self.tail.batches().range(first..) {
             if batch.base_offset >= after.offset {
@@ -592,8 +637,8 @@ impl PartitionLog {
             let is_needed =
                 |p: &ProducerBatch| p.kind != BatchKind::Idempotent || self.producers.contains(p.producer_id);
             if let Some(producer) = batch.producer.filter(is_needed) {
-                let ts = batch.max_timestamp_ms;
-                self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, LastWrite::Unknown);
+                let Batch { base_offset, last_offset, max_timestamp_ms, .. } = *batch;
+                self.flushed_producers.append(producer, base_offset, last_offset, max_timestamp_ms, LastWrite::Unknown);
             }
         }
         self.flushed = after;
@@ -631,6 +676,7 @@ impl PartitionLog {
         if !self.config.cleanup_policy.delete || self.config.is_migrating {
             return None;
         }
+
         let mut target = self.log_start;
         let mut size = self.size_bytes();
         for (index, segment) in self.segments.iter().enumerate().filter(|(_, s)| s.len > 0) {
@@ -652,14 +698,18 @@ impl PartitionLog {
         assert!(!self.busy, "no job is running on the partition");
         assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
+
+        // The active segment can be deleted only after it has a successor.
         let active = self.active();
         if active.len > 0 && active.next_offset <= offset {
             self.roll(now_ms);
         }
+
         let mut deleted = Vec::new();
         while self.segments.len() > 1 && self.segments[0].next_offset <= offset {
             deleted.extend(self.segments.pop_front());
         }
+
         let first = self.segments[0].base_offset;
         if self.flushed.segment < first {
             self.written_back(FlushPoint::begin(first));

@@ -66,6 +66,7 @@ impl ProducerEntry {
 /// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
 pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntry> {
     assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
+
     let mut state = p.flushed_producers.clone();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
         if let Some(producer) = batch.producer {
@@ -87,9 +88,10 @@ pub(crate) fn restore(content: &[u8], offset: Offset) -> Option<ProducerState> {
         let ProducerEntry { last_sequence, last_offset, offset_delta, timestamp_ms, .. } = entry;
         let has_batch = last_sequence >= 0;
         let is_batch_valid = last_offset < offset && (0..=last_offset.0).contains(&offset_delta.into());
-        if has_batch && !is_batch_valid || entry.producer_id < 0 || entry.transaction_first_offset >= offset {
+        if (has_batch && !is_batch_valid) || entry.producer_id < 0 || entry.transaction_first_offset >= offset {
             return None;
         }
+
         let batch = has_batch.then(|| AppendedBatch {
             base_sequence: last_sequence.wrapping_sub(offset_delta) & i32::MAX,
             last_sequence,
@@ -118,13 +120,9 @@ pub fn shutdown_snapshot_path(p: &PartitionLog) -> Option<String> {
     stray.then(|| paths::file(&p.dir(), p.log_end, "snapshot"))
 }
 
-fn offset_delta(base_offset: Offset, last_offset: Offset) -> i32 {
-    i32::try_from(last_offset - base_offset).expect("a batch spans fewer than 2^31 offsets")
-}
-
 impl AppendedBatch {
     fn offset_delta(&self) -> i32 {
-        offset_delta(self.base_offset, self.last_offset)
+        i32::try_from(self.last_offset - self.base_offset).expect("a batch spans fewer than 2^31 offsets")
     }
 }
 
@@ -135,6 +133,7 @@ pub fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
     out.extend_from_slice(&VERSION.to_be_bytes());
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&count.to_be_bytes());
+
     for p in producers {
         out.extend_from_slice(&p.producer_id.to_be_bytes());
         out.extend_from_slice(&p.producer_epoch.0.to_be_bytes());
@@ -145,6 +144,7 @@ pub fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
         out.extend_from_slice(&p.coordinator_epoch.to_be_bytes());
         out.extend_from_slice(&p.transaction_first_offset.0.to_be_bytes());
     }
+
     let crc = crc32c::crc32c(&out[ENTRIES_AT..]);
     out[CRC_AT..ENTRIES_AT].copy_from_slice(&crc.to_be_bytes());
     out
@@ -187,17 +187,20 @@ pub fn decode(content: &[u8]) -> Result<Vec<ProducerEntry>, MalformedSnapshot> {
     if version != VERSION {
         return Err(MalformedSnapshot::Version(version));
     }
+
     let stored = fields.take().map(u32::from_be_bytes).ok_or(MalformedSnapshot::Short)?;
     let computed = crc32c::crc32c(fields.left);
     if stored != computed {
         return Err(MalformedSnapshot::Crc { stored, computed });
     }
+
     let announced = fields.take().map(i32::from_be_bytes).ok_or(MalformedSnapshot::Short)?;
     let wrong = MalformedSnapshot::Len { announced, len: content.len() };
     let fits = usize::try_from(announced).is_ok_and(|n| n.checked_mul(ENTRY_BYTES) == Some(fields.left.len()));
     if !fits {
         return Err(wrong);
     }
+
     let mut producers = Vec::with_capacity(fields.left.len() / ENTRY_BYTES);
     while !fields.left.is_empty() {
         producers.push(fields.producer().ok_or(wrong)?);

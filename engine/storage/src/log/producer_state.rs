@@ -71,24 +71,27 @@ impl ProducerBatch {
     /// The fields of any batch, or `None` if it does not affect the producer state.
     #[inline]
     pub fn of(batch: &RecordBatch<'_>) -> Option<Self> {
-        let (producer_id, producer_epoch) = (batch.producer_id(), ProducerEpoch(batch.producer_epoch()));
+        let producer_id = batch.producer_id();
+        let producer_epoch = ProducerEpoch(batch.producer_epoch());
         let sequenced = Self::new(producer_id, producer_epoch, batch.base_sequence(), batch.last_offset_delta());
         if producer_id < 0 || !batch.attributes().is_transactional() {
             return sequenced;
         }
+
+        // Offset commits and markers are transactional but have no sequence.
         let kind = BatchKind::Transactional;
         let unsequenced =
             Self { producer_id, producer_epoch, base_sequence: NO_SEQUENCE, last_sequence: NO_SEQUENCE, kind };
         if !batch.attributes().is_control() {
             return Some(Self { kind, ..sequenced.unwrap_or(unsequenced) });
         }
+
         // Compaction empties a marker only after removing its transaction.
-        let control = ControlRecord::parse(&batch.records(batch.payload()).next()?.ok()?)?;
+        let record = batch.records(batch.payload()).next()?.ok()?;
+        let control = ControlRecord::parse(&record)?;
         let is_commit = control.control_type == ControlType::Commit;
-        Some(Self {
-            kind: BatchKind::Marker { is_commit, coordinator_epoch: control.coordinator_epoch? },
-            ..unsequenced
-        })
+        let kind = BatchKind::Marker { is_commit, coordinator_epoch: control.coordinator_epoch? };
+        Some(Self { kind, ..unsequenced })
     }
 }
 
@@ -161,14 +164,18 @@ impl Producer {
         }
     }
 
+    /// Drops the oldest batch, but remembers that its sequences are in the log.
     fn forget_oldest_batch(&mut self) {
-        let Some((oldest, next)) = self.batches.pop_front().zip(self.batches.front()) else { return };
-        let count = sequence_distance(oldest.base_sequence, next.base_sequence);
-        self.earlier_sequences = match add_to_sequence(oldest.last_sequence, 1) == next.base_sequence {
+        let Some(oldest) = self.batches.pop_front() else { return };
+        let Some(next) = self.batches.front() else { return };
+
+        if add_to_sequence(oldest.last_sequence, 1) == next.base_sequence {
             // Beyond half of the sequence space, an earlier batch cannot be told from a later one.
-            true => self.earlier_sequences.saturating_add(count).min(i32::MAX / 2),
-            false => 0,
-        };
+            let count = sequence_distance(oldest.base_sequence, next.base_sequence);
+            self.earlier_sequences = self.earlier_sequences.saturating_add(count).min(i32::MAX / 2);
+        } else {
+            self.earlier_sequences = 0;
+        }
     }
 
     /// Returns whether a marker or a transactional batch has determined this state.
@@ -224,6 +231,8 @@ impl ProducerState {
         if batch.base_sequence == NO_SEQUENCE {
             return Ok(SequenceCheck::New);
         }
+
+        // A new epoch starts at sequence 0.
         let mut expected = 0;
         if batch.producer_epoch == producer.epoch {
             let is_same =
@@ -233,6 +242,7 @@ impl ProducerState {
             }
             expected = producer.batches.back().map_or(0, |last| add_to_sequence(last.last_sequence, 1));
         }
+
         if batch.base_sequence == expected {
             match (batch.kind, producer.transaction_first_offset) {
                 (BatchKind::Idempotent, Some(_)) => Err(AppendError::OpenTransaction(batch.producer_id)),
@@ -247,13 +257,12 @@ impl ProducerState {
 
     /// Returns whether a batch is in the log, but too old for its offset to be known.
     pub fn is_earlier_duplicate(&self, batch: ProducerBatch) -> bool {
-        let producer = self.producers.get(&batch.producer_id).filter(|known| known.epoch == batch.producer_epoch);
-        producer.and_then(|known| Some((known.batches.front()?, known.earlier_sequences))).is_some_and(
-            |(oldest, count)| {
-                let is_earlier = |sequence| (1..=count).contains(&sequence_distance(sequence, oldest.base_sequence));
-                is_earlier(batch.base_sequence) && is_earlier(batch.last_sequence)
-            },
-        )
+        let Some(producer) = self.producers.get(&batch.producer_id) else { return false };
+        let Some(oldest) = producer.batches.front() else { return false };
+
+        let is_earlier =
+            |sequence| (1..=producer.earlier_sequences).contains(&sequence_distance(sequence, oldest.base_sequence));
+        producer.epoch == batch.producer_epoch && is_earlier(batch.base_sequence) && is_earlier(batch.last_sequence)
     }
 
     /// Validates a marker's epochs before it is appended.
@@ -267,6 +276,7 @@ impl ProducerState {
             && producer.transaction_first_offset.is_some()
             && marker.producer_epoch == producer.epoch
             && marker.producer_epoch != ProducerEpoch(i16::MAX);
+
         if marker.producer_epoch < producer.epoch || is_late {
             return Err(AppendError::StaleMarker(marker, producer.epoch));
         }
@@ -299,6 +309,7 @@ impl ProducerState {
         if producer.batches.back().is_some_and(|b| b.last_offset >= base_offset) {
             return None;
         }
+
         if producer.epoch != batch.producer_epoch {
             producer.epoch = batch.producer_epoch;
             producer.batches.clear();
@@ -306,6 +317,7 @@ impl ProducerState {
         }
         producer.last_timestamp_ms = timestamp_ms;
         producer.last_write = last_write;
+
         let ProducerBatch { base_sequence, last_sequence, .. } = batch;
         if base_sequence != NO_SEQUENCE {
             if producer.batches.len() == BATCHES_KEPT {
@@ -314,6 +326,7 @@ impl ProducerState {
             let appended = AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms };
             producer.batches.push_back(appended);
         }
+
         match batch.kind {
             BatchKind::Idempotent => None,
             BatchKind::Transactional => {
@@ -325,9 +338,13 @@ impl ProducerState {
                 None
             }
             BatchKind::Marker { is_commit, coordinator_epoch } => {
-                (self.transactional_end, producer.coordinator_epoch) = (last_offset + 1, coordinator_epoch);
+                self.transactional_end = last_offset + 1;
+                producer.coordinator_epoch = coordinator_epoch;
+
+                // A marker without an open transaction only updates the epochs.
                 let first_offset = producer.transaction_first_offset.take()?;
                 self.open.remove(&(first_offset, producer_id));
+
                 let last_stable_offset = self.first_open_offset().unwrap_or(last_offset + 1);
                 let aborted = AbortedTransaction { producer_id, first_offset, last_offset, last_stable_offset };
                 let first_unstable = first_offset.min(last_stable_offset);
@@ -344,10 +361,12 @@ impl ProducerState {
 
     /// Returns the Unix time in milliseconds of the last write of the oldest open transaction.
     pub fn oldest_transaction_timestamp_ms(&self) -> Option<i64> {
-        Some(self.producers.get(&self.open.first()?.1)?.last_timestamp_ms)
+        let (_, producer_id) = self.open.first()?;
+        Some(self.producers.get(producer_id)?.last_timestamp_ms)
     }
 
     /// Returns the number of open transactions.
+    #[inline]
     pub fn open_transactions(&self) -> usize {
         self.open.len()
     }
@@ -355,7 +374,9 @@ impl ProducerState {
     /// Forgets the open transactions, but not their producers.
     pub(crate) fn clear_open_transactions(&mut self) {
         self.open.clear();
-        self.producers.values_mut().for_each(|producer| producer.transaction_first_offset = None);
+        for producer in self.producers.values_mut() {
+            producer.transaction_first_offset = None;
+        }
     }
 
     /// Retains only the producers that have an open transaction or are also in `at_end`.
@@ -394,10 +415,14 @@ impl ProducerState {
     pub fn restore(&mut self, producer_id: i64, producer: Producer) {
         assert!(producer.batches.len() <= BATCHES_KEPT, "a checkpoint holds at most five batches of a producer");
         let first_offset = producer.transaction_first_offset;
-        if let Some(replaced) = self.producers.insert(producer_id, producer).and_then(|p| p.transaction_first_offset) {
-            self.open.remove(&(replaced, producer_id));
+        let replaced = self.producers.insert(producer_id, producer);
+
+        if let Some(replaced_first) = replaced.and_then(|replaced| replaced.transaction_first_offset) {
+            self.open.remove(&(replaced_first, producer_id));
         }
-        self.open.extend(first_offset.map(|first_offset| (first_offset, producer_id)));
+        if let Some(first_offset) = first_offset {
+            self.open.insert((first_offset, producer_id));
+        }
     }
 
     /// All producers in the order of their ids.
@@ -406,21 +431,25 @@ impl ProducerState {
     }
 
     /// Returns a producer's state.
+    #[inline]
     pub fn get(&self, producer_id: i64) -> Option<&Producer> {
         self.producers.get(&producer_id)
     }
 
     /// Returns whether the producer is known.
+    #[inline]
     pub fn contains(&self, producer_id: i64) -> bool {
         self.producers.contains_key(&producer_id)
     }
 
     /// Returns the number of producers.
+    #[inline]
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
     /// Returns whether there are no producers.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }

@@ -6,7 +6,7 @@
 use corelog_base::types::{Instant, Offset};
 
 use crate::log::aborted::AbortedSummary;
-use crate::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
+use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TimeEntry};
 
 /// Largest valid offset. Leaves enough headroom that journal replay cannot overflow.
 pub const OFFSET_MAX: Offset = Offset(i64::MAX >> 1);
@@ -88,6 +88,7 @@ impl Segment {
     /// Updates the metadata and indexes for an appended batch.
     pub fn append(&mut self, batch: AppendedToSegment, index_interval_bytes: u64) {
         assert!(batch.base_offset >= self.next_offset, "batch offsets must increase");
+
         if self.len == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }
@@ -96,10 +97,13 @@ impl Segment {
             self.offset_of_max_timestamp = batch.offset_of_max_timestamp;
             self.last_offset_of_max_batch = Some(batch.last_offset);
         }
+
+        // Index entries have 32-bit positions.
         if let Ok(position) = u32::try_from(self.len) {
             let entry = OffsetEntry { relative_offset: self.relative(batch.last_offset), position };
             self.index.append(index_interval_bytes, entry, batch.size, self.largest_time());
         }
+
         self.len += batch.size;
         self.next_offset = batch.last_offset + 1;
     }
@@ -111,7 +115,14 @@ impl Segment {
 
     /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compaction leaves gaps.
     pub fn can_follow(&self, expected: Offset, base_offset: Offset) -> bool {
-        base_offset == expected || (self.cleaned > 0 || self.has_gaps) && base_offset > expected
+        let may_have_gaps = self.cleaned > 0 || self.has_gaps;
+        base_offset == expected || (may_have_gaps && base_offset > expected)
+    }
+
+    /// Returns whether another entry would take the offset index above `bytes_max`.
+    #[inline]
+    pub(crate) fn is_index_full(&self, bytes_max: u64) -> bool {
+        (self.index_entries() as u64 + 1) * OFFSET_ENTRY_BYTES as u64 > bytes_max
     }
 
     /// Returns the number of offset index entries, written or not.

@@ -61,6 +61,7 @@ impl Batch {
     }
 
     /// Returns the end position in the segment.
+    #[inline]
     pub fn end(&self) -> u64 {
         self.position + u64::from(self.size)
     }
@@ -100,6 +101,7 @@ impl ChunkPool {
     }
 }
 
+/// A buffer that mirrors a segment file from position `start`, a multiple of the block size.
 #[derive(Debug)]
 struct Chunk {
     segment: Offset,
@@ -146,6 +148,7 @@ impl Tail {
                 if last.segment == batch.segment { last.end() == batch.position } else { batch.position == 0 };
             assert!(contiguous, "batches are contiguous in positions");
         }
+
         let mut filled = 0;
         let mut position = batch.position;
         let mut left = batch.size as usize;
@@ -163,16 +166,21 @@ impl Tail {
                 left -= taken;
             }
         }
+
         self.batches.push_back(batch);
         self.memory += size_of::<Batch>();
         filled
     }
 
+    /// Adds a chunk for the `wanted` bytes at `position` of a segment, or for as many as the largest chunk holds.
     fn begin_chunk(&mut self, segment: Offset, position: u64, wanted: usize, pool: &mut ChunkPool) -> &mut Chunk {
-        let skipped = (position % self.block) as usize;
-        let before = self.chunks.back().filter(|c| c.segment == segment).map_or(0, |c| c.buffer.capacity());
         let block = self.block as usize;
-        let capacity = (before * 2).max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
+        let skipped = (position % self.block) as usize;
+
+        // Chunks double in size, so that a partition with little traffic holds little memory.
+        let previous = self.chunks.back().filter(|c| c.segment == segment).map_or(0, |c| c.buffer.capacity());
+        let capacity = (previous * 2).max(skipped + wanted).clamp(block, CHUNK_BYTES_MAX).next_multiple_of(block);
+
         let mut buffer = pool.take(capacity, block);
         buffer.skip(skipped);
         self.memory += buffer.capacity();
@@ -181,6 +189,7 @@ impl Tail {
     }
 
     /// The batches, oldest first.
+    #[inline]
     pub fn batches(&self) -> &VecDeque<Batch> {
         &self.batches
     }
@@ -210,6 +219,7 @@ impl Tail {
     }
 
     /// The first offset that is in memory, or `None` when nothing is.
+    #[inline]
     pub fn first_offset(&self) -> Option<Offset> {
         self.batches.front().map(|b| b.base_offset)
     }
@@ -223,17 +233,24 @@ impl Tail {
             (older, newer) if newer.first().is_some_and(is_before) => (older.len(), newer),
             (older, _) => (0, older),
         };
-        let (mut end, mut step) = (batches.len(), 1);
+
+        let mut end = batches.len();
+        let mut step = 1;
         while step <= end && !is_before(&batches[end - step]) {
-            (end, step) = (end - step, 2 * step);
+            end = end - step;
+            step = 2 * step;
         }
+
         let start = (end + 1).saturating_sub(step);
         skipped + start + batches[start..end].partition_point(is_before)
     }
 
     /// Returns the end of the batches from index `start` on that satisfy `is_in_run`, which must hold for a prefix.
     pub fn end_of_run(&self, start: usize, is_in_run: impl Fn(&Batch) -> bool) -> usize {
-        let (mut end, mut step, mut is_growing) = (start, 1, true);
+        // The step doubles until it first overshoots, and then halves, which is a binary search.
+        let mut end = start;
+        let mut step = 1;
+        let mut is_growing = true;
         while step > 0 {
             let is_inside = self.batches.get(end + step - 1).is_some_and(&is_in_run);
             end += if is_inside { step } else { 0 };
@@ -245,7 +262,8 @@ impl Tail {
 
     /// Returns the offset after `bytes` of whole batches, starting with the one that contains `from`.
     pub fn end_of_read(&self, from: Offset, bytes: usize) -> Offset {
-        let (mut at, mut left) = (self.find(from), bytes as u64);
+        let mut at = self.find(from);
+        let mut left = bytes as u64;
         loop {
             let first = &self.batches[at];
             at = self.end_of_run(at, |b| b.segment == first.segment && b.position < first.position + left);
@@ -299,6 +317,7 @@ impl Tail {
         self.pieces(batch).concat()
     }
 
+    /// Returns the index of the chunk that has `position` of a segment, or else of the next chunk.
     fn first_chunk(&self, segment: Offset, position: u64) -> usize {
         self.chunks.partition_point(|c| (c.segment, c.end()) <= (segment, position))
     }
@@ -315,17 +334,21 @@ impl Tail {
     /// Evicts the oldest chunk if it is closed and flushed. Returns the bytes freed.
     pub fn evict_oldest(&mut self, flushed: &FlushPoint, pool: &mut ChunkPool) -> Option<usize> {
         let front = self.chunks.front()?;
-        let (segment, end) = (front.segment, front.end());
+        let segment = front.segment;
+        let end = front.end();
+
         let clean = segment < flushed.segment || (segment == flushed.segment && end <= flushed.offset_position);
         let closed = self.chunks.len() > 1 || front.buffer.remaining() == 0;
-        (clean && closed).then(|| self.drop_oldest(segment, end, pool))
+        if clean && closed { Some(self.drop_oldest(segment, end, pool)) } else { None }
     }
 
+    /// Drops the oldest chunk, which ends at `end` of `segment`, and the batches that begin in it. Returns the bytes freed.
     fn drop_oldest(&mut self, segment: Offset, end: u64, pool: &mut ChunkPool) -> usize {
         let before = self.memory;
         let chunk = self.chunks.pop_front().expect("the tail has a chunk");
         self.memory -= chunk.buffer.capacity();
         pool.recycle(chunk.buffer);
+
         while self.batches.front().is_some_and(|b| (b.segment, b.position) < (segment, end)) {
             self.batches.pop_front();
             self.memory -= size_of::<Batch>();
@@ -340,6 +363,7 @@ impl Tail {
             self.batches.pop_front();
             self.memory -= size_of::<Batch>();
         }
+
         let (segment, position) = self.batches.front().map_or((Offset::MAX, 0), |b| (b.segment, b.position));
         while self.chunks.front().is_some_and(|c| (c.segment, c.end()) <= (segment, position)) {
             let chunk = self.chunks.pop_front().expect("the tail has a chunk");
@@ -355,6 +379,7 @@ impl Tail {
         while self.aborted.pop_front_if(|aborted| aborted.last_offset < first).is_some() {
             self.memory -= size_of::<AbortedTransaction>();
         }
+
         if self.aborted.len() < self.aborted.capacity() / 4 {
             self.aborted.shrink_to(self.aborted.len() * 2);
         }
@@ -365,14 +390,19 @@ impl Tail {
 
     /// Moves the contents of a single, mostly unused chunk into a smaller one. Returns the bytes freed.
     pub fn shrink(&mut self) -> usize {
+        if self.chunks.len() != 1 {
+            return 0;
+        }
+        let Some(first) = self.batches.front().copied() else { return 0 };
+
         let before = self.memory;
-        let (Some(first), 1) = (self.batches.front().copied(), self.chunks.len()) else { return 0 };
         let chunk = &self.chunks[0];
         let from = first.position - first.position % self.block;
         let needed = ((chunk.end() - from) as usize).next_multiple_of(self.block as usize);
         if chunk.buffer.capacity() < needed * 4 {
             return 0;
         }
+
         let mut buffer = AppendBuf::with_capacity_and_align(needed, (self.block as usize).max(ALIGN));
         buffer.skip((first.position - from) as usize);
         buffer.append(chunk.buffer.read((first.position - chunk.start) as usize..chunk.buffer.len()));
@@ -387,6 +417,7 @@ impl Tail {
     }
 
     /// Bytes of memory held.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.memory
     }
@@ -426,11 +457,13 @@ mod tests {
         ) {
             let mut tail = Tail::new(4096);
             let mut model: Vec<(Batch, Vec<u8>)> = vec![];
-            let (mut segment, mut position) = (0_i64, 0_u64);
+            let mut segment = 0_i64;
+            let mut position = 0_u64;
             for (i, (size, roll)) in sizes.into_iter().enumerate() {
                 if roll && position > 0 {
                     tail.pad(Offset(segment));
-                    (segment, position) = (i as i64, 0);
+                    segment = i as i64;
+                    position = 0;
                 }
                 let bytes: Vec<u8> = (0..size).map(|n| (n as usize * 7 + i) as u8).collect();
                 let b = batch(i as i64, segment, position, size);
@@ -459,7 +492,8 @@ mod tests {
 
     #[test]
     fn find_handles_ring_wraparound() {
-        let (mut tail, pool) = (Tail::new(4096), &mut ChunkPool::default());
+        let mut tail = Tail::new(4096);
+        let pool = &mut ChunkPool::default();
         assert_eq!(tail.find(Offset(0)), 0);
         for number in 0..100 {
             // With gaps between them.

@@ -15,10 +15,10 @@ pub struct UnstableMarkers(VecDeque<(Offset, Offset)>);
 impl UnstableMarkers {
     /// Records a marker that ended a transaction.
     pub(crate) fn push(&mut self, marker: Offset, first_unstable: Offset) {
-        let is_full = self.0.len() >= MARKERS_MAX;
-        match self.0.back_mut().filter(|_| is_full) {
-            Some(newest) => newest.0 = marker,
-            None => self.0.push_back((marker, first_unstable)),
+        if self.0.len() < MARKERS_MAX {
+            self.0.push_back((marker, first_unstable));
+        } else if let Some((newest, _)) = self.0.back_mut() {
+            *newest = marker;
         }
     }
 
@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn overflow_delays_the_last_stable_offset() {
-        let (mut markers, count) = (UnstableMarkers::default(), 2 * MARKERS_MAX as i64);
+        let mut markers = UnstableMarkers::default();
+        let count = 2 * MARKERS_MAX as i64;
         (0..count).for_each(|number| markers.push(Offset(2 * number + 1), Offset(2 * number)));
         assert_eq!(markers.0.len(), MARKERS_MAX);
         assert_eq!(markers.first_unstable(Offset(3)), Some(Offset(2)));

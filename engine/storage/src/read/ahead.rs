@@ -78,13 +78,14 @@ impl ReadAhead {
     /// Keeps the result of an unclaimed read. After a failure the fetch reads for itself.
     pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult) {
         let at = self.reads.iter().position(|read| read.op == op).expect("the operation is in flight");
-        match self.reads[at].target.is_some() && result.is_ok() {
-            true => self.reads[at].result = Some(result),
-            false => drop(self.reads.swap_remove(at)),
+        if self.reads[at].target.is_some() && result.is_ok() {
+            self.reads[at].result = Some(result);
+        } else {
+            self.reads.swap_remove(at);
         }
     }
 
-    /// Discards the reads of the segments that match.
+    /// Discards the reads of the segments that match. Those in flight stay listed until they complete.
     pub(super) fn remove(&mut self, matches: impl Fn(SegmentKey) -> bool) {
         self.reads.retain_mut(|read| {
             read.target.take_if(|target| matches(target.segment));

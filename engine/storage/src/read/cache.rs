@@ -7,7 +7,8 @@ use core::ops::RangeInclusive;
 use corelog_base::types::Offset;
 
 use crate::PartitionId;
-use crate::log::aborted::{AbortedFile, AbortedSummary, AbortedTransaction};
+use crate::log::aborted::{AbortedSummary, AbortedTransaction};
+use crate::log::aborted_search::AbortedFile;
 use crate::log::index::SegmentIndex;
 use crate::log::partition_log::PartitionLog;
 
@@ -49,11 +50,13 @@ impl ReadCache {
         self.index_bytes += index.memory();
         self.indexes.insert((id, base_offset), index);
         self.index_order.push_back((id, base_offset));
+
         if self.index_order.len() > 2 * self.indexes.len() + 64 {
             // Drop queue entries of invalidated indexes.
             let mut seen = BTreeSet::new();
             self.index_order.retain(|key| self.indexes.contains_key(key) && seen.insert(*key));
         }
+
         while self.index_bytes > self.index_bytes_max && self.index_order.len() > 1 {
             let Some((partition, segment)) = self.index_order.pop_front() else { break };
             // The new index may also have a stale queue entry. Keep it: the current read needs it.
@@ -82,8 +85,11 @@ impl ReadCache {
     ) {
         self.aborted.push_back((partition, file.summary, entries));
         let mut bytes: usize = self.aborted.iter().map(|(_, summary, _)| summary.bytes()).sum();
-        while self.aborted.len() > ABORTED_FILES_MAX || self.aborted.len() > 1 && bytes > self.index_bytes_max / 2 {
-            bytes -= self.aborted.pop_front().map_or(0, |(_, summary, _)| summary.bytes());
+
+        // The newest index stays whatever its size.
+        while self.aborted.len() > ABORTED_FILES_MAX || (self.aborted.len() > 1 && bytes > self.index_bytes_max / 2) {
+            let (_, summary, _) = self.aborted.pop_front().expect("the cache is not empty");
+            bytes -= summary.bytes();
         }
     }
 
@@ -113,7 +119,9 @@ impl ReadCache {
         self.remove_cursors(partition, |_| true);
         self.aborted.retain(|(id, ..)| *id != partition);
         let indexes: Vec<Offset> = self.indexes.range(key_range(partition)).map(|((_, segment), _)| *segment).collect();
-        indexes.into_iter().for_each(|segment| self.remove_index(partition, segment));
+        for segment in indexes {
+            self.remove_index(partition, segment);
+        }
     }
 
     fn remove_cursors(&mut self, partition: PartitionId, should_remove: impl Fn(Offset) -> bool) {
@@ -129,10 +137,12 @@ impl ReadCache {
 pub(super) fn is_corrupt(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
     /// Gaps between index entries up to this size never count as corruption.
     const GAP_BYTES_MIN: u64 = 4 << 20;
+
     let Some(segment) = p.sealed(base_offset) else { return false };
     let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
     // Timestamp 0 is never indexed: it is indistinguishable from preallocated space.
     let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
+
     let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
     times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
 }
@@ -144,7 +154,8 @@ mod tests {
 
     #[test]
     fn newest_index_is_kept_even_if_oversized() {
-        let (id, mut cache) = (PartitionId(0), ReadCache::new(1_000));
+        let id = PartitionId(0);
+        let mut cache = ReadCache::new(1_000);
         let entries: Vec<_> = (1..500).map(|n| OffsetEntry { relative_offset: n, position: n * 100 }).collect();
         let index = SegmentIndex::decode(&encode_offsets(&entries), &[], 1 << 20);
         for segment in [0, 1, 0, 0] {

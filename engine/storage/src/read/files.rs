@@ -59,7 +59,9 @@ impl OpenSegments {
         &mut self,
         key: SegmentKey,
         is_direct: bool,
-        (id, path, lease): (FileId, String, Bytes),
+        id: FileId,
+        path: String,
+        lease: Bytes,
         now: Instant,
     ) -> SharedFile {
         if self.entries.len() >= CACHED_MAX
@@ -67,6 +69,7 @@ impl OpenSegments {
         {
             self.entries.remove(&oldest);
         }
+
         let file = SharedFile::new(id, path, lease, Arc::clone(&self.count));
         self.entries.insert(key, Entry { file: file.clone(), is_direct, used_at: now });
         file
@@ -74,7 +77,11 @@ impl OpenSegments {
 
     /// Returns whether a send from the segment's file has failed, and if so removes the entry.
     pub(super) fn take_failed(&mut self, key: SegmentKey) -> bool {
-        self.entries.get(&key).is_some_and(|entry| entry.file.has_failed()) && self.entries.remove(&key).is_some()
+        let has_failed = self.entries.get(&key).is_some_and(|entry| entry.file.has_failed());
+        if has_failed {
+            self.entries.remove(&key);
+        }
+        has_failed
     }
 
     pub(super) fn remove(&mut self, key: SegmentKey) {

@@ -4,7 +4,7 @@ use corelog_base::types::Offset;
 use corelog_wire::error_code::ErrorCode;
 
 use super::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
-use super::{Job, LOOKUP_BYTES_PER_ITERATION, Purpose, ReadContext, Reads};
+use super::{LOOKUP_BYTES_PER_ITERATION, Purpose, ReadContext, ReadJob, Reads};
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::{FoundOffset, Lookup, ReadId, TimestampTarget};
@@ -34,23 +34,23 @@ impl Reads {
         end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
-        let (purpose, segment) = match target {
+        let at_ms = match target {
             TimestampTarget::Max => return self.find_max(id, partition, None, Offset::NONE, end, cx),
-            TimestampTarget::At(at_ms) => {
-                let begin = |s: &Segment| s.base_offset.max(partition.log_start);
-                let is_candidate = |s: &&Segment| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > begin(s);
-                let candidate = partition.segments.iter().find(is_candidate).filter(|s| begin(s) < end);
-                let Some(segment) = candidate else { return Lookup::Done(None) };
-                if partition.cached_from().is_some_and(|first| first <= begin(segment)) {
-                    return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
-                        Ok(found) => Lookup::Done(found),
-                        Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
-                    };
-                }
-                (Purpose::Time { at_ms }, segment.base_offset)
-            }
+            TimestampTarget::At(at_ms) => at_ms,
         };
-        self.start_scan(id, partition, purpose, segment, end, cx)
+
+        let begin = |s: &Segment| s.base_offset.max(partition.log_start);
+        let is_candidate = |s: &&Segment| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > begin(s);
+        let candidate = partition.segments.iter().find(is_candidate).filter(|s| begin(s) < end);
+        let Some(segment) = candidate else { return Lookup::Done(None) };
+
+        if partition.is_cached(begin(segment)) {
+            return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
+                Ok(found) => Lookup::Done(found),
+                Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
+            };
+        }
+        self.start_scan(id, partition, Purpose::Time { at_ms }, segment.base_offset, end, cx)
     }
 
     /// Continues a max-timestamp lookup that found `best` in the segments up to `scanned`.
@@ -68,6 +68,7 @@ impl Reads {
         if let Some(segment) = segment_to_scan(p, known, scanned, end) {
             return self.start_scan(id, p, Purpose::MaxTimestamp { from: p.log_start, best }, segment, end, cx);
         }
+
         match known {
             // The in-memory state identifies only the batch.
             Some(found) if known != best => self.start_lookup(id, p, TimestampTarget::At(found.timestamp_ms), end, cx),
@@ -84,13 +85,14 @@ impl Reads {
         end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
-        let mut job = Job::new(id, p, purpose, end, segment);
+        let mut job = ReadJob::new(id, p, purpose, end, segment);
         self.set_first_stage(p, &mut job, cx.io.block);
         self.submit(p, job, cx);
         Lookup::Pending(id)
     }
 
     /// Resets the scan budget.
+    #[inline]
     pub(crate) fn reset_lookup_budget(&mut self) {
         self.searched_bytes = 0;
     }

@@ -1,6 +1,6 @@
 //! Timestamp lookups served from the tail cache and segment metadata.
 
-use core::cmp::Ordering;
+use core::cmp::{Ordering, Reverse};
 
 use corelog_base::types::Offset;
 use corelog_wire::compression::Compression;
@@ -27,6 +27,7 @@ pub(super) fn find_in_tail(
         if batch.max_timestamp_ms < at_ms || batch.last_offset < p.log_start {
             continue;
         }
+
         let bytes = p.tail.copy(batch);
         let Ok((view, _)) = RecordBatch::split_from(&bytes) else { continue };
         *searched_bytes += scan_cost(&view);
@@ -49,24 +50,42 @@ fn scan_cost(batch: &RecordBatch<'_>) -> usize {
 /// Finds the largest timestamp below `end` (KIP-734) and a lower bound on the offset of its first record, using only
 /// in-memory state. See [`segment_to_scan`] for the cases that need a disk read. Adds the cost to `searched_bytes`.
 pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
-    let from_segments = (p.segments.iter())
-        .filter(|s| (p.log_start..end).contains(&s.offset_of_max_timestamp))
-        .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
-    let from_tail = (p.tail.batches().iter())
-        .filter(|b| b.last_offset < end && b.offset_of_max_timestamp >= p.log_start)
-        .map(|b| (b.record_timestamp_ms(), b.offset_of_max_timestamp));
-    let from_trimmed_batch = (p.tail.batches().get(p.tail.find(p.log_start)))
-        .filter(|b| b.base_offset < p.log_start && b.offset_of_max_timestamp < p.log_start)
-        .filter(|b| b.last_offset < end)
-        .and_then(|batch| largest_in(&p.tail.copy(batch), p.log_start, searched_bytes));
-    let from_flushed = Some((p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp))
-        .filter(|(_, offset)| (p.log_start..end).contains(offset));
-    let all = from_segments
-        .chain(from_flushed)
-        .chain(from_tail)
-        .chain(from_trimmed_batch)
-        .filter(|(timestamp, _)| *timestamp >= 0);
-    let (timestamp_ms, offset) = all.max_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)))?;
+    // On a tie the lower offset wins.
+    let mut best: Option<(i64, Reverse<Offset>)> = None;
+    let mut consider = |timestamp_ms: i64, offset: Offset| {
+        if timestamp_ms >= 0 {
+            best = best.max(Some((timestamp_ms, Reverse(offset))));
+        }
+    };
+
+    let visible = p.log_start..end;
+    for segment in &p.segments {
+        if visible.contains(&segment.offset_of_max_timestamp) {
+            consider(segment.max_timestamp_ms, segment.offset_of_max_timestamp);
+        }
+    }
+
+    // The maximum of an unsealed segment may not be visible yet, so its flushed part and its batches count too.
+    if visible.contains(&p.flushed.offset_of_max_timestamp) {
+        consider(p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp);
+    }
+    for batch in p.tail.batches() {
+        if batch.last_offset < end && batch.offset_of_max_timestamp >= p.log_start {
+            consider(batch.record_timestamp_ms(), batch.offset_of_max_timestamp);
+        }
+    }
+
+    // If the log starts within a batch and after its maximum, the remaining records must be decoded.
+    if let Some(batch) = p.tail.batches().get(p.tail.find(p.log_start))
+        && batch.base_offset < p.log_start
+        && batch.offset_of_max_timestamp < p.log_start
+        && batch.last_offset < end
+        && let Some((timestamp_ms, offset)) = largest_in(&p.tail.copy(batch), p.log_start, searched_bytes)
+    {
+        consider(timestamp_ms, offset);
+    }
+
+    let (timestamp_ms, Reverse(offset)) = best?;
     let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch);
     Some(FoundOffset { offset, timestamp_ms, leader_epoch })
 }
@@ -99,12 +118,13 @@ pub(super) fn segment_to_scan(
         let may_exceed = known.is_none_or(|known| known.timestamp_ms <= max_ms);
         segment.base_offset > after && begin < end && segment.len > 0 && !in_memory && is_hidden && may_exceed
     };
+
     let boundaries = [p.log_start, end].map(|offset| &p.segments[p.segment_of(offset)]);
     boundaries.into_iter().find(needs_scan).map(|segment| segment.base_offset)
 }
 
 /// Returns the record with the larger timestamp, or the lower offset on a tie.
 pub(super) fn later(a: Option<FoundOffset>, b: Option<FoundOffset>) -> Option<FoundOffset> {
-    let key = |found: &FoundOffset| (found.timestamp_ms, core::cmp::Reverse(found.offset));
+    let key = |found: &FoundOffset| (found.timestamp_ms, Reverse(found.offset));
     a.into_iter().chain(b).max_by_key(key)
 }

@@ -105,14 +105,17 @@ impl VerifiedRanges {
     ) -> Option<Extent> {
         let record = self.record(key, now)?;
         let first = record.chunk(relative(key, from)?)?;
+
         let mut extent = Extent { position: first.position.into(), len: 0, next: from };
         for chunk in core::iter::successors(Some(first), |chunk| record.chunk(chunk.next)) {
-            let (len, next) = (extent.len + chunk.len as usize, key.1 + i64::from(chunk.next));
+            let len = extent.len + chunk.len as usize;
+            let next = key.1 + i64::from(chunk.next);
             let is_required = extent.len == 0 && min_one_batch && chunk.is_one_batch;
-            if next > end || len > max_bytes && !is_required {
+            if next > end || (len > max_bytes && !is_required) {
                 break;
             }
-            (extent.len, extent.next) = (len, next);
+            extent.len = len;
+            extent.next = next;
         }
         (extent.len > 0 || first.is_one_batch).then_some(extent)
     }
@@ -127,24 +130,35 @@ impl VerifiedRanges {
         batches: &[u8],
         now: Instant,
     ) -> Option<Extent> {
-        let (key, stride) = ((p.id, segment), stride(p));
+        let key = (p.id, segment);
+        let stride = stride(p);
         let sealed_len = p.sealed(segment).map(|segment| segment.len);
+
         let mut chunks = Vec::new();
-        let (mut from, mut start, mut at) = (relative(key, from)?, position, position);
+        let mut from = relative(key, from)?;
+        let mut start = position;
+        let mut at = position;
         for batch in record_batch::batches(batches).flatten() {
             let end = at + batch.size() as u64;
             if end / stride > at / stride || Some(end) == sealed_len {
-                let (next, len) = (relative(key, Offset(batch.next_offset()))?, u32::try_from(end - start).ok()?);
+                let next = relative(key, Offset(batch.next_offset()))?;
+                let len = u32::try_from(end - start).ok()?;
                 chunks.push(Chunk { from, next, position: u32::try_from(start).ok()?, len, is_one_batch: start == at });
-                (from, start) = (next, end);
+                from = next;
+                start = end;
             }
             at = end;
         }
-        let (first, last) = (chunks.first()?.from, chunks.last()?.from);
+
+        let first = chunks.first()?.from;
+        let last = chunks.last()?.from;
         self.update(key, now, |record| {
             let below = |from: u32| record.chunks.partition_point(|chunk| chunk.from < from);
             let replaced = below(first)..below(last + 1);
-            record.chunks.splice(replaced, chunks.into_iter().filter(|_| !record.is_suspect));
+            if record.is_suspect {
+                chunks.clear();
+            }
+            record.chunks.splice(replaced, chunks);
         });
         Some(Extent { position, len: (start - position) as usize, next: segment + i64::from(from) })
     }
@@ -155,6 +169,7 @@ impl VerifiedRanges {
         self.update(key, now, |record| record.is_suspect = true);
     }
 
+    /// Changes a segment's record, which is created if it is missing or expired, and evicts others to make room.
     fn update(&mut self, key: SegmentKey, now: Instant, change: impl FnOnce(&mut Record)) {
         let new = Record { expires_at: now.saturating_add(LIFETIME), chunks: Vec::new(), is_suspect: false };
         let mut record = self.remove(key).filter(|record| now < record.expires_at).unwrap_or(new);
@@ -162,6 +177,7 @@ impl VerifiedRanges {
         if record.memory() > self.memory_max {
             record.chunks = Vec::new();
         }
+
         self.memory += record.memory();
         while self.memory > self.memory_max {
             let after = self.evicted.and_then(|key| self.records.range(key..).next());
@@ -173,7 +189,9 @@ impl VerifiedRanges {
     }
 
     fn remove(&mut self, key: SegmentKey) -> Option<Record> {
-        self.records.remove(&key).inspect(|record| self.memory -= record.memory())
+        let record = self.records.remove(&key)?;
+        self.memory -= record.memory();
+        Some(record)
     }
 
     pub(super) fn remove_segment(&mut self, key: SegmentKey) {
@@ -213,7 +231,8 @@ mod tests {
             p.config.segment_bytes = 64 * 500;
             let mut starts = alloc::vec![0];
             record_batch::batches(&bytes).for_each(|it| starts.push(starts[starts.len() - 1] + it.unwrap().size()));
-            let (mut ranges, mut is_verified) = (VerifiedRanges::new(1 << 20), [false; 40]);
+            let mut ranges = VerifiedRanges::new(1 << 20);
+            let mut is_verified = [false; 40];
             for (from, count) in reads.into_iter().filter(|(from, _)| *from < lengths.len()) {
                 let to = lengths.len().min(from + count);
                 is_verified[from..to].fill(true);

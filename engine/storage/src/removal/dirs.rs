@@ -57,9 +57,10 @@ impl DirRemovals {
     pub(crate) fn add(&mut self, id: PartitionId, dir: String, renamed: String, jobs: usize) {
         self.names.insert(dir.clone());
         let removal = Removal::Rename { dir, renamed };
-        match jobs {
-            0 => self.to_rename.push_back(removal),
-            jobs => drop(self.busy.insert(id, (jobs, removal))),
+        if jobs == 0 {
+            self.to_rename.push_back(removal);
+        } else {
+            self.busy.insert(id, (jobs, removal));
         }
     }
 
@@ -154,7 +155,8 @@ mod tests {
             removals.add(PartitionId(0), String::from("t-0"), String::from("t-0-delete"), 0);
             removals.begin().expect("nothing else is in flight")
         };
-        let (missing, rejected) = (begin(), begin());
+        let missing = begin();
+        let rejected = begin();
         removals.ended(missing, Some(ENOENT));
         assert!(!removals.contains("t-0"));
         removals.ended(rejected, Some(EIO));

@@ -50,6 +50,7 @@ impl ClosedChunks {
         if self.entries.len() < self.prune_threshold {
             return;
         }
+
         self.dirty.retain(|id, _| chunks(*id) > 0);
         let mut left = BTreeMap::new();
         self.entries.retain(|id| {

@@ -29,9 +29,12 @@ pub(super) fn steps(
     if !log.may_have_files() {
         return Vec::new();
     }
-    let (dir, end) = (log.dir(), state.flushed_offset);
+
+    let dir = log.dir();
+    let end = state.flushed_offset;
     let removed: Vec<_> = log.segments.range(state.sealed.len()..).cloned().collect();
     let mut steps = removal_steps(log, &removed);
+
     let epoch_file = format!("{dir}/leader-epoch-checkpoint");
     if let Some(Prefix { segment, .. }) = prefix {
         let mut new = log.empty_at(end, io.block);
@@ -62,28 +65,31 @@ pub fn recovery_steps(log: &PartitionLog, entries: &[DirEntry], ids: &mut Ids) -
         let Some((base, extension)) = paths::parse_name(&entry.name) else { continue };
         if log.sealed(base).is_none() {
             steps.push(Step::RemoveFile { path: format!("{dir}/{}", entry.name) });
-        } else if let Some(cut) = cut.filter(|cut| cut.base_offset == base && extension == aborted::EXTENSION) {
-            if entry.len > cut.aborted.bytes() as u64 {
-                steps.extend(shorten_aborted(log, cut, ids));
-            }
-        } else if let Some(cut) =
-            cut.filter(|cut| cut.base_offset == base && extension == "log" && entry.len >= cut.len)
-        {
+            continue;
+        }
+
+        let Some(cut) = cut.filter(|cut| cut.base_offset == base) else { continue };
+        if extension == aborted::EXTENSION && entry.len > cut.aborted.bytes() as u64 {
+            steps.extend(shorten_aborted(log, cut, ids));
+        } else if extension == "log" && entry.len >= cut.len {
             if entry.len > cut.len {
-                steps.extend(
-                    ["index", "timeindex"].map(|index| Step::RemoveFile { path: paths::file(&dir, base, index) }),
-                );
+                // The segment was not shortened yet, so its indexes may be stale too.
+                for index in ["index", "timeindex"] {
+                    steps.push(Step::RemoveFile { path: paths::file(&dir, base, index) });
+                }
                 steps.push(Step::SyncDir { path: dir.clone() });
             }
             steps.extend(shorten(log, cut, ids));
         }
     }
+
     steps.push(Step::SyncDir { path: dir });
     steps
 }
 
 fn shorten(log: &PartitionLog, segment: &Segment, ids: &mut Ids) -> [Step; 4] {
-    let (file, path) = (ids.file(), log.segment_path(segment.base_offset));
+    let file = ids.file();
+    let path = log.segment_path(segment.base_offset);
     let open = Step::Open { file, path, mode: OpenMode::WRITE };
     [open, Step::SetLen { file, len: segment.len }, Step::Sync { file }, Step::Close { file }]
 }
@@ -94,7 +100,8 @@ fn shorten_aborted(log: &PartitionLog, segment: &Segment, ids: &mut Ids) -> Vec<
     if segment.aborted.count == 0 {
         return vec![Step::RemoveFile { path }];
     }
-    let (file, len) = (ids.file(), segment.aborted.bytes() as u64);
+    let file = ids.file();
+    let len = segment.aborted.bytes() as u64;
     let open = Step::Open { file, path, mode: OpenMode::BUFFERED };
     vec![open, Step::SetLen { file, len }, Step::Sync { file }, Step::Close { file }]
 }

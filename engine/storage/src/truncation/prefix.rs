@@ -17,6 +17,7 @@ use crate::log::partition_log::{NewBatch, PartitionLog};
 use crate::log::producer_snapshot;
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerState};
 use crate::log::segment::{AppendedToSegment, Segment};
+use crate::log::tail::Batch;
 use crate::submit::Io;
 use crate::{TruncateError, paths};
 
@@ -41,8 +42,10 @@ pub(super) struct Prefix {
 }
 
 impl Prefix {
+    /// Starts rebuilding the state at `offset`. It is complete at once unless that is below the flushed offset.
     pub(super) fn new(log: &PartitionLog, offset: Offset) -> Self {
-        let (base, flushed) = (log.segments[log.segment_of(offset)].base_offset, log.flushed);
+        let base = log.segments[log.segment_of(offset)].base_offset;
+        let flushed = log.flushed;
         let mut prefix =
             Self { end: offset, segment: Segment::new(base, 0), producers: ProducerState::default(), next: None };
         if offset < flushed.offset {
@@ -51,6 +54,7 @@ impl Prefix {
             prefix.next = Some(if needs_producers { NextRead::Snapshot } else { NextRead::Batches(CHUNK_BYTES) });
             return prefix;
         }
+
         prefix.producers = log.flushed_producers.clone();
         if base == flushed.segment {
             prefix.segment.len = flushed.offset_position;
@@ -58,9 +62,9 @@ impl Prefix {
             prefix.segment.max_timestamp_ms = flushed.max_timestamp_ms;
             prefix.segment.offset_of_max_timestamp = flushed.offset_of_max_timestamp;
         }
+
         for batch in log.unflushed() {
-            let (base_offset, last_offset, max_timestamp_ms) =
-                (batch.base_offset, batch.last_offset, batch.max_timestamp_ms);
+            let Batch { base_offset, last_offset, max_timestamp_ms, .. } = *batch;
             if last_offset >= offset {
                 prefix.end = offset.min(base_offset);
                 break;
@@ -69,7 +73,8 @@ impl Prefix {
                 prefix.producers.append(producer, base_offset, last_offset, max_timestamp_ms, LastWrite::Unknown);
             }
             if batch.segment == base {
-                let (size, offset_of_max_timestamp) = (batch.size.into(), batch.offset_of_max_timestamp);
+                let size = batch.size.into();
+                let offset_of_max_timestamp = batch.offset_of_max_timestamp;
                 let max_timestamp_ms = batch.record_timestamp_ms();
                 let appended =
                     AppendedToSegment { base_offset, last_offset, size, max_timestamp_ms, offset_of_max_timestamp };
@@ -82,7 +87,7 @@ impl Prefix {
     /// Returns whether the producer may lose a batch or marker.
     fn cuts(&self, log: &PartitionLog, producer: &Producer) -> bool {
         producer.batches.back().is_some_and(|batch| batch.last_offset >= self.end)
-            || producer.is_transactional() && self.end < log.producers.transactional_end
+            || (producer.is_transactional() && self.end < log.producers.transactional_end)
     }
 
     /// Returns the steps of the next read, or `None` if the prefix is complete.
@@ -91,31 +96,47 @@ impl Prefix {
             NextRead::Snapshot => ("snapshot", OpenMode::READ_BUFFERED, CHUNK_BYTES),
             NextRead::Batches(len) => ("log", OpenMode::READ, len.next_multiple_of(io.block) + io.block),
         };
-        let (file, path) = (io.ids.file(), paths::file(&log.dir(), self.segment.base_offset, extension));
+        let file = io.ids.file();
+        let path = paths::file(&log.dir(), self.segment.base_offset, extension);
         let offset = self.segment.len - self.segment.len % io.block as u64;
         Some(vec![Step::Open { file, path, mode }, Step::Read { file, offset, len }, Step::Close { file }])
     }
 
     /// Consumes the result of [`Self::next_read`], which is empty if the read failed.
     pub(super) fn handle_read(&mut self, log: &PartitionLog, data: &[u8], block: usize) -> Result<(), TruncateError> {
-        let at = log.segment_of(self.segment.base_offset);
-        let source = &log.segments[at];
         let Some(NextRead::Batches(requested)) = self.next else {
-            let snapshot = producer_snapshot::restore(data, source.base_offset);
-            // Compaction may have removed the markers of the snapshot's open transactions, but only after their records.
-            let is_compacted = log.segments.range(at..=log.segment_of(self.end).max(at)).any(|s| s.cleaned > 0);
-            if at > 0 && snapshot.as_ref().is_none_or(|state| is_compacted && state.open_transactions() > 0) {
-                self.segment = Segment::new(log.segments[at - 1].base_offset, 0);
-                return Ok(());
-            }
-            (self.producers, self.next) = (snapshot.unwrap_or_default(), Some(NextRead::Batches(CHUNK_BYTES)));
-            if is_compacted {
-                self.producers.clear_open_transactions();
-            }
+            self.handle_snapshot(log, data);
             return Ok(());
         };
+        let skipped = self.segment.len as usize % block;
+        self.handle_batches(log, data.get(skipped..).unwrap_or_default(), requested)
+    }
+
+    /// Starts the scan from the segment's producer snapshot, or tries the previous segment if that is unusable.
+    fn handle_snapshot(&mut self, log: &PartitionLog, data: &[u8]) {
+        let at = log.segment_of(self.segment.base_offset);
+        let snapshot = producer_snapshot::restore(data, log.segments[at].base_offset);
+
+        // Compaction may have removed the markers of the snapshot's open transactions, but only after their records.
+        let is_compacted = log.segments.range(at..=log.segment_of(self.end).max(at)).any(|s| s.cleaned > 0);
+        if at > 0 && snapshot.as_ref().is_none_or(|state| is_compacted && state.open_transactions() > 0) {
+            self.segment = Segment::new(log.segments[at - 1].base_offset, 0);
+            return;
+        }
+
+        self.producers = snapshot.unwrap_or_default();
+        if is_compacted {
+            self.producers.clear_open_transactions();
+        }
+        self.next = Some(NextRead::Batches(CHUNK_BYTES));
+    }
+
+    /// Verifies and applies the batches in `left`, the result of reading `requested` bytes after the scanned part.
+    fn handle_batches(&mut self, log: &PartitionLog, mut left: &[u8], requested: usize) -> Result<(), TruncateError> {
+        let at = log.segment_of(self.segment.base_offset);
+        let source = &log.segments[at];
         let begin = self.segment.len;
-        let mut left = data.get(begin as usize % block..).unwrap_or_default();
+
         while self.segment.len < source.len && self.segment.next_offset < self.end {
             let position = self.segment.len;
             let unreadable = TruncateError::Unreadable(source.base_offset, position);
@@ -128,7 +149,9 @@ impl Prefix {
                 }
                 split => split.map_err(|_| unreadable)?,
             };
-            let (base_offset, last_offset) = (Offset(batch.base_offset()), Offset(batch.last_offset()));
+
+            let base_offset = Offset(batch.base_offset());
+            let last_offset = Offset(batch.last_offset());
             let is_inside = (base_offset..source.next_offset).contains(&last_offset);
             if !is_inside || !source.can_follow(self.segment.next_offset, base_offset) || !batch.has_valid_crc() {
                 return Err(unreadable);
@@ -137,6 +160,7 @@ impl Prefix {
                 self.end = self.end.min(base_offset);
                 break;
             }
+
             let new = NewBatch::of(&batch);
             // A long log has more producers than fit into memory. Those that expired matter only for their transactions.
             if let Some(producer) = new.producer
@@ -155,9 +179,11 @@ impl Prefix {
             self.segment.append(appended, u64::MAX);
             left = rest;
         }
-        match at < log.segment_of(self.end) {
-            true => self.segment = Segment::new(log.segments[at + 1].base_offset, 0),
-            false => self.next = None,
+
+        if at < log.segment_of(self.end) {
+            self.segment = Segment::new(log.segments[at + 1].base_offset, 0);
+        } else {
+            self.next = None;
         }
         Ok(())
     }
@@ -210,6 +236,7 @@ impl Prefix {
                 new.flushed_producers.restore(id, retained);
             }
         }
+
         if self.end < log.producers.transactional_end {
             // Removing a marker reopens its transaction, even if the producer has since expired.
             for (id, producer) in self.producers.iter().filter(|(_, p)| p.transaction_first_offset.is_some()) {
@@ -218,12 +245,14 @@ impl Prefix {
                 }
             }
         }
+
         new.flushed_producers.transactional_end = log.producers.transactional_end.min(self.end);
         new.unstable_markers = log.unstable_markers.clone();
         new.high_watermark_hint = log.high_watermark_hint.min(self.end);
         if self.end <= log.log_start {
             return;
         }
+
         new.log_start = log.log_start;
         new.epochs = log.epochs.clone();
         new.compaction.first_dirty = log.compaction.first_dirty.min(self.end);

@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn reports_persistent_conflict_periodically() {
         let mut dir = ForeignDir::default();
-        let (first, second) = (PartitionId(1), PartitionId(2));
+        let first = PartitionId(1);
+        let second = PartitionId(2);
         let mut reports =
             |id, now_s: u64, is_resolved: bool| dir.record_conflict(id, Instant(now_s * 1_000_000), |_| is_resolved);
         assert!(!reports(first, 100, false) && !reports(first, 109, false));

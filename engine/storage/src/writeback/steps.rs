@@ -33,7 +33,10 @@ fn allocation(len: u64) -> u64 {
 pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, free_bytes: u64, block: usize) -> Option<u64> {
     let target = allocation(plan.to);
     let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
-    (target > allocation(plan.from) && free_bytes >= ALLOCATION_FREE_BYTES_MIN).then(|| target.min(limit))
+    if target <= allocation(plan.from) || free_bytes < ALLOCATION_FREE_BYTES_MIN {
+        return None;
+    }
+    Some(target.min(limit))
 }
 
 /// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
@@ -50,6 +53,7 @@ pub fn write_back_steps(
     if !p.has_dir {
         create_dir(p, &dir, ids, &mut steps);
     }
+
     let file = ids.file();
     // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
     let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
@@ -57,25 +61,33 @@ pub fn write_back_steps(
     if plan.from == 0 {
         steps.push(Step::SyncDir { path: dir.clone() });
     }
-    steps.extend(allocate.map(|len| Step::Allocate { file, len }));
-    let mut data = Buffers::new();
+    if let Some(len) = allocate {
+        steps.push(Step::Allocate { file, len });
+    }
+
     // Small writes use `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
     let durable = plan.seal.is_none() && plan.to > plan.from && plan.to - plan.from <= WRITE_PIECE_BYTES;
     if plan.to > plan.from {
+        let mut data = Buffers::new();
         p.tail.slices(plan.segment, plan.from, plan.to, &mut data);
         steps.push(Step::Write { file, offset: plan.from, data, durable });
     }
-    steps.extend(plan.seal.map(|len| Step::SetLen { file, len }));
+    if let Some(len) = plan.seal {
+        // Cut off the padding of the last block and any preallocated space.
+        steps.push(Step::SetLen { file, len });
+    }
     if !durable {
         steps.push(Step::Sync { file });
     }
     steps.push(Step::Close { file });
+
     append_aborted(p, &dir, plan.after.offset, ids, &mut steps);
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
         let new = NewEntries { index: &current.index, count, existing: current.index_written };
         index_files::write_steps(&dir, current.base_offset, new, plan.seal.is_some(), ids, &mut steps);
     }
+
     if plan.seal.is_some() {
         let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
         write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
@@ -102,9 +114,13 @@ fn append_aborted(p: &PartitionLog, dir: &str, end: Offset, ids: &mut Ids, steps
 /// The steps that remove the files of segments.
 pub fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
     let dir = p.dir();
-    let files = ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"];
-    let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&dir, s.base_offset, extension) };
-    deleted.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
+    let mut steps = Vec::new();
+    for segment in deleted {
+        for extension in ["log", "index", "timeindex", aborted::EXTENSION, "snapshot"] {
+            steps.push(Step::RemoveFile { path: paths::file(&dir, segment.base_offset, extension) });
+        }
+    }
+    steps
 }
 
 /// Updates the log after `plan` became durable and `indexed` entries were written.
@@ -113,11 +129,15 @@ pub fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (us
     let at = p.segment_of(plan.segment);
     let aborted = p.segments[at].aborted.extended(p.unflushed_aborted(plan.after.offset));
     p.written_back(plan.after);
+
     let segment = &mut p.segments[at];
     segment.aborted_unflushed -= aborted.count - segment.aborted.count;
     segment.aborted = aborted;
-    segment.index.drop_written(indexed.0, indexed.1);
-    segment.index_written = (segment.index_written.0 + indexed.0, segment.index_written.1 + indexed.1);
+
+    let (offset_entries, time_entries) = indexed;
+    segment.index.drop_written(offset_entries, time_entries);
+    segment.index_written.0 += offset_entries;
+    segment.index_written.1 += time_entries;
     if plan.seal.is_some() {
         assert!(segment.index.memory() == 0, "the whole index of a sealed segment is in its files");
         segment.index = SegmentIndex::default();
@@ -129,6 +149,7 @@ pub fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (us
 pub fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files: &[Bytes]) {
     let FlushPoint { segment, offset, offset_position, .. } = p.flushed;
     assert!(segment == base_offset, "only the flushed segment is partly written");
+
     let at = p.segment_of(base_offset);
     let segment = &mut p.segments[at];
     let position = u32::try_from(offset_position).unwrap_or(u32::MAX);
@@ -143,6 +164,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
     if !p.has_dir {
         create_dir(p, dir, ids, &mut steps);
     }
+
     let active = p.active();
     assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
     let file = ids.file();
@@ -153,20 +175,25 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
         p.tail.slices(active.base_offset, from, active.len, &mut pieces);
         let len = (active.len - from) as usize;
         let mut data = AlignedBuf::with_capacity_and_align(len.next_multiple_of(block), block.max(ALIGN));
-        pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+        for piece in &pieces {
+            data.extend_from_slice(piece);
+        }
         data.pad_with_zeros_to(len.next_multiple_of(block));
         steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
     }
     steps.push(Step::SetLen { file, len: active.len });
     steps.push(Step::Sync { file });
     steps.push(Step::Close { file });
+
     let count = (active.index.offsets_from(0).len(), active.index.times_from(0).len());
     let new = NewEntries { index: &active.index, count, existing: active.index_written };
     index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
     append_aborted(p, dir, p.log_end, ids, &mut steps);
+
     let epochs = p.epochs.to_checkpoint_file(p.log_end);
     write_small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
     write_producer_snapshot(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
+
     // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
     // startup.
     strip_syncs(&mut steps);
@@ -183,6 +210,7 @@ pub fn strip_syncs(steps: &mut Vec<Step>) {
     }
 }
 
+/// Adds the steps that create a partition's directory with its `partition.metadata`.
 fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
     // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
     steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
@@ -191,6 +219,7 @@ fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>)
     write_small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }
 
+/// Adds the steps that overwrite the file at `path` and sync it. The caller syncs the directory.
 pub fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
     let file = ids.file();
     let len = content.len() as u64;

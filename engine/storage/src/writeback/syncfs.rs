@@ -39,7 +39,8 @@ impl SyncfsBatch {
     /// Enables or disables batching for a new pass.
     pub(super) fn begin_pass(&mut self, is_enabled: bool, tail_bytes: usize) {
         assert!(self.is_idle(), "a pass ends when all of it is durable");
-        (self.is_enabled, self.bytes_max) = (is_enabled, tail_bytes as u64 / TAIL_DIVISOR);
+        self.is_enabled = is_enabled;
+        self.bytes_max = tail_bytes as u64 / TAIL_DIVISOR;
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -55,8 +56,10 @@ impl SyncfsBatch {
     /// Records the completion of a batched write-back; `None` if it failed.
     pub(super) fn ended(&mut self, written: Option<SegmentWrite>) {
         self.writing -= 1;
-        self.written_bytes += written.as_ref().map_or(0, |write| write.plan.to - write.plan.from);
-        self.written.extend(written);
+        if let Some(write) = written {
+            self.written_bytes += write.plan.to - write.plan.from;
+            self.written.push(write);
+        }
     }
 
     /// Takes the batch to sync, if no more writes are in flight or a threshold is reached.
@@ -65,7 +68,8 @@ impl SyncfsBatch {
         if self.written.is_empty() || self.is_syncing || !is_due {
             return None;
         }
-        (self.is_syncing, self.written_bytes) = (true, 0);
+        self.is_syncing = true;
+        self.written_bytes = 0;
         Some(core::mem::take(&mut self.written))
     }
 
