@@ -2,6 +2,7 @@
 //!
 //! A [`Handler`] decodes its request, does the work that needs no waiting, and returns a [`HandlerResult`]. The rest
 //! continues as a [delayed operation](delayed). Connections and response order are the server's responsibility.
+//! A handler that changes metadata waits through [`proposals`], and one that spans shards through [`subrequest`].
 //!
 //! # Adding an API
 //!
@@ -14,8 +15,10 @@
 //! 6. `tests/tests/broker/authorization/cases.rs`: add a request, its ACLs, and its errors without them.
 
 pub(crate) mod access;
+mod client_info;
 pub(crate) mod delayed;
 pub(crate) mod messages;
+mod proposals;
 mod request;
 mod response;
 mod services;
@@ -42,7 +45,7 @@ pub(crate) mod configs {
     pub(crate) mod describe_configs;
     pub(crate) mod incremental_alter_configs;
     pub(crate) mod list_config_resources;
-    pub(crate) mod tls_check;
+    mod resources;
 }
 
 pub(crate) mod groups {
@@ -104,11 +107,13 @@ pub(crate) mod topics {
     pub(crate) mod alter_partition_reassignments;
     pub(crate) mod create_partitions;
     pub(crate) mod create_topics;
+    pub(crate) mod creator;
     pub(crate) mod delete_topics;
     pub(crate) mod describe_topic_partitions;
     pub(crate) mod elect_leaders;
     pub(crate) mod list_partition_reassignments;
     pub(crate) mod metadata;
+    mod mutation_quota;
     pub(crate) mod partition_changes;
     pub(crate) mod streams_topics;
 }
@@ -120,6 +125,7 @@ pub(crate) mod transactions {
     pub(crate) mod end_txn;
     pub(crate) mod list_transactions;
     pub(crate) mod operation;
+    mod partition_results;
     pub(crate) mod write_txn_markers;
 }
 
@@ -334,19 +340,14 @@ handlers! {
 delayed_operations! {
     Forwarded(delayed::Forwarded): [] gathers Frame;
     QueuedWrite(write_permit::QueuedWrite): [Expired];
+    Proposals(proposals::DelayedProposals): [ProposalResult, Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
     DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
-    UnregisterBroker(cluster::unregister_broker::DelayedUnregisterBroker): [ProposalResult];
-    DescribeQuorum(cluster::describe_quorum::DelayedDescribeQuorum): [ProposalResult];
-    QuorumChange(cluster::quorum_changes::DelayedQuorumChange): [ProposalResult];
-    AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [ProposalResult];
-    TlsCheck(configs::tls_check::DelayedTlsCheck): [TlsChecked];
-    ConfigChanges(configs::config_changes::DelayedConfigChanges): [ProposalResult];
+    TlsCheck(configs::config_changes::tls_check::DelayedTlsCheck): [TlsChecked];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
         gathers Vec<(usize, (String, ErrorCode))>;
     DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
         gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
-    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [ProposalResult, Expired];
     GroupDescribe(groups::group_describe::DelayedGroupDescribe): [] gathers Vec<(usize, groups::group_describe::Described)>;
     GroupHeartbeat(groups::group_heartbeat::DelayedGroupHeartbeat): [Expired, GroupWritten];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
@@ -370,19 +371,11 @@ delayed_operations! {
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired, Interrupted, NewRecords]
         gathers Vec<(usize, records::produce::PartitionResult)>;
-    AclChanges(security::acl_changes::DelayedAclChanges): [ProposalResult];
-    AlterScram(security::alter_user_scram_credentials::DelayedAlterScram): [ProposalResult];
-    TokenChange(security::delegation_tokens::DelayedTokenChange): [ProposalResult];
     DescribeShareOffsets(share::describe_offsets::DelayedDescribeShareOffsets): [CallReturned]
         gathers Vec<(usize, share::describe_offsets::GroupOffsets)>;
     ShareFetch(share::fetch::DelayedShareFetch): [Expired, Interrupted, ShareReplied];
     ShareOffsetChange(share::change_offsets::DelayedShareOffsetChange): [GroupWritten];
     ShareState(share::state::DelayedShareState): [CallReturned];
-    CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [ProposalResult, Expired];
-    CreateTopics(topics::create_topics::DelayedCreateTopics): [ProposalResult, Expired];
-    DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [ProposalResult, Expired];
-    Metadata(topics::metadata::DelayedMetadata): [ProposalResult, Expired];
-    PartitionChanges(topics::partition_changes::DelayedPartitionChanges): [ProposalResult, Expired];
     AddPartitions(transactions::add_partitions_to_txn::DelayedAddPartitions): [CallCompleted];
     DescribeTransactions(transactions::describe_transactions::DelayedDescribeTransactions): []
         gathers Vec<(usize, transactions::describe_transactions::Description)>;

@@ -1,8 +1,8 @@
 //! The sans-I/O core of one shard: the Kafka server and its API handlers, on top of partitions and coordinators.
 //!
 //! This crate has no I/O, clock, threads or entropy of its own. The reactor in `corelog-engine`, or the simulator,
-//! passes timestamped [`corelog_base::io::Event`]s to a [`shard::Shard`] and executes the resulting [`corelog_base::io::Action`]s. The crate's
-//! README specifies the on-disk formats and durability ordering.
+//! passes timestamped [events](corelog_base::io::Event) to a [`shard::Shard`] and executes the resulting
+//! [actions](corelog_base::io::Action). The crate's README describes the design, including startup recovery.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -119,7 +119,9 @@ impl Quotas {
             unreported: BTreeSet::new(),
             dispatched: Vec::new(),
         };
-        image.quotas().iter().for_each(|(entity, limits)| quotas.rules.set(entity, limits));
+        for (entity, limits) in image.quotas() {
+            quotas.rules.set(entity, limits);
+        }
         quotas
     }
 
@@ -135,32 +137,46 @@ impl Quotas {
         if !self.rules.has_any() {
             return Client::UNTRACKED;
         }
-        let (user, client_id) = (principal.name(), client_id.unwrap_or_default());
+
+        let user = principal.name();
+        let client_id = client_id.unwrap_or_default();
         let (client, is_renewed) = self.find(user, client_id, now_ms);
+
         let slot = &self.clients[client.index as usize];
         let is_evicted = |(owner, _): &(Client, f64)| self.clients[owner.index as usize].generation != owner.generation;
         if is_renewed || slot.version != self.version || slot.limits.iter().flatten().any(is_evicted) {
-            let limits = Kind::ALL.map(|kind| {
-                let (level, limit) = self.rules.client_limit(kind, user, client_id)?;
-                let owner = match level {
-                    Level::UserClient => client,
-                    Level::User => self.find(user, "", now_ms).0,
-                    Level::Client => self.find("", client_id, now_ms).0,
-                };
-                if owner != client {
-                    // It must outlast the pairs that refer to it, or a flood of client ids would reset a user's usage.
-                    self.set_last_used(owner, now_ms + 1);
-                }
-                Some((owner, limit))
-            });
-            let version = self.version;
-            if let Some(slot) = self.slot(client) {
-                (slot.version, slot.limits) = (version, limits);
-            }
+            self.resolve_limits(client, user, client_id, now_ms);
         }
         client
     }
 
+    /// Caches, for each quota type, the client's limit and the slot that holds its usage.
+    fn resolve_limits(&mut self, client: Client, user: &str, client_id: &str, now_ms: u64) {
+        let mut limits = [None; 4];
+        for kind in Kind::ALL {
+            let Some((level, limit)) = self.rules.client_limit(kind, user, client_id) else { continue };
+            let owner = match level {
+                Level::UserClient => client,
+                Level::User => self.find(user, "", now_ms).0,
+                Level::Client => self.find("", client_id, now_ms).0,
+            };
+
+            if owner != client {
+                // It must outlast the pairs that refer to it, or a flood of client ids would reset a user's usage.
+                self.set_last_used(owner, now_ms + 1);
+            }
+            limits[kind as usize] = Some((owner, limit));
+        }
+
+        // Tracking the owners may have evicted the client itself.
+        let version = self.version;
+        if let Some(slot) = self.slot(client) {
+            slot.version = version;
+            slot.limits = limits;
+        }
+    }
+
+    /// Like [`Self::find_key`], for a pair of user and client id.
     fn find(&mut self, user: &str, client_id: &str, now_ms: u64) -> (Client, bool) {
         let mut key = core::mem::take(&mut self.key);
         key.clear();
@@ -178,6 +194,7 @@ impl Quotas {
             Some(index) => *index,
             None => self.track(key, now_ms),
         };
+
         let slot = &mut self.clients[index as usize];
         let is_renewed = now_ms.saturating_sub(slot.last_used_ms) >= LAST_USED_MS;
         let client = Client { index, generation: slot.generation };
@@ -193,17 +210,20 @@ impl Quotas {
         self.by_last_used.insert((ms, client.index));
     }
 
+    /// Allocates a slot, evicting one idle client and as many others as needed to stay within the limits.
     fn track(&mut self, name: &str, now_ms: u64) -> u32 {
         if let Some((last_ms, oldest)) = self.by_last_used.first().copied()
             && now_ms.saturating_sub(last_ms) >= IDLE_MS
         {
             self.evict(oldest);
         }
+
         while let Some((_, oldest)) = self.by_last_used.first().copied()
             && !self.has_capacity(name)
         {
             self.evict(oldest);
         }
+
         let slot = Slot {
             generation: 0,
             name: name.to_string(),
@@ -224,6 +244,7 @@ impl Quotas {
                 u32::try_from(self.clients.len() - 1).expect("client count fits in u32")
             }
         };
+
         self.names.insert(name.to_string(), index);
         self.names_bytes += name.len();
         self.by_last_used.insert((now_ms, index));
@@ -241,6 +262,7 @@ impl Quotas {
         self.names_bytes -= slot.name.len();
         slot.name = String::new();
         self.unreported.remove(&index);
+
         // Invalidate outstanding handles.
         slot.generation = slot.generation.wrapping_add(1);
         slot.meters = Meters::default();
@@ -319,7 +341,8 @@ impl Quotas {
         now: Instant,
     ) -> MutationDecision {
         let Some((index, limit)) = self.limit(client, Kind::Mutation) else { return MutationDecision::default() };
-        let (windows, bucket) = (self.mutation_windows, &mut self.clients[index].meters.mutations);
+        let windows = self.mutation_windows;
+        let bucket = &mut self.clients[index].meters.mutations;
         let (granted, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
         let throttle_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX).min(i32::MAX as u32);
         MutationDecision { rejected: !granted, throttle_ms }
@@ -341,8 +364,13 @@ impl Quotas {
     pub(crate) fn charge_request_time(&mut self, elapsed: Micros, now: Instant) {
         let dispatched = core::mem::take(&mut self.dispatched);
         let per_request_us = elapsed.0 as f64 / dispatched.len().max(1) as f64;
+
         // Convert microseconds to percent of a second.
-        dispatched.iter().for_each(|client| self.record(*client, Kind::Request, per_request_us / 10_000.0, now));
+        for client in &dispatched {
+            self.record(*client, Kind::Request, per_request_us / 10_000.0, now);
+        }
+
+        // Keep the allocation.
         self.dispatched = dispatched;
         self.dispatched.clear();
     }

@@ -15,6 +15,7 @@ mod connection;
 mod connections;
 mod isolation;
 mod metadata_writes;
+mod moves;
 mod read_memory;
 mod scatter_gather;
 mod scheduler;
@@ -27,7 +28,7 @@ use core::cmp::Ordering;
 use core::fmt::Display;
 use core::ops::Range;
 
-use affinity::{Affinity, Moves};
+use affinity::Affinity;
 use authentication::{Authenticator, Progress};
 use bytes::Bytes;
 use connection::Connection;
@@ -45,6 +46,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::{ErrorCode, ErrorCounts};
 use isolation::Isolation;
 use metadata_writes::MetadataWriteQueue;
+use moves::Moves;
 use read_memory::ReadMemory;
 use scatter_gather::ForwardedRequests;
 use scheduler::{Scheduler, Source, Task};
@@ -86,11 +88,17 @@ pub(crate) struct KafkaServer {
     /// Set while the node is cut off from its cluster.
     isolation: Option<Isolation>,
     is_stopping: bool,
-    /// The end of the current interval, and its number of disconnects for bad requests.
-    rejections: (Instant, u32),
+    rejections: RejectionCount,
     /// The session passed to each handler invocation.
     #[cfg(test)]
     seen_sessions: Vec<Session>,
+}
+
+/// Counts the disconnects for bad requests, to limit the rate of their warnings.
+#[derive(Debug, Default)]
+struct RejectionCount {
+    interval_end: Instant,
+    count: u32,
 }
 
 impl KafkaServer {
@@ -98,35 +106,45 @@ impl KafkaServer {
         Self { authenticator: Authenticator::new(config), ..Self::default() }
     }
 
+    /// Registers a connection. Its session already has a principal if the client presented a certificate.
     pub(crate) fn handle_connection_opened(&mut self, env: &mut Env<'_>, id: ConnectionId, session: Session) {
         if session.principal != Principal::Anonymous {
             env.cx.audit(&session, AuditEvent::Login { mechanism: "SSL" });
         }
+
         let must_authenticate = self.authenticator.handle_opened(&env.cx, id, &session);
         self.connections.insert(&env.cx, id, session);
         if let Some(isolation) = &self.isolation {
             isolation.handle_opened(env.cx.now.monotonic, &mut self.connections, id);
         }
+
         if must_authenticate {
             self.connections.get(id).expect("just inserted").authenticated_until = Instant::ZERO;
         }
+
         if let Some(excess) = self.authenticator.excess(&env.cx) {
             self.reject(env, excess, "too many unauthenticated connections (corelog.sasl.pending.connections.max)");
         }
+
         if self.is_stopping {
             self.close(env, id);
         }
     }
 
+    /// Registers a connection that another shard has passed to this one.
     pub(crate) fn handle_connection_moved(&mut self, env: &mut Env<'_>, id: ConnectionId, state: MovedConnection) {
         if let Some(mechanism) = state.mechanism {
             self.authenticator.handle_moved(id, state.session.clone(), mechanism);
         }
-        env.services.clients.extend(state.client.map(|client| (id, client)));
+
+        if let Some(client) = state.client {
+            env.services.clients.insert(id, client);
+        }
+
         self.connections.insert(&env.cx, id, state.session);
         let connection = self.connections.get(id).expect("just inserted");
-        (connection.authenticated_until, connection.affinity) =
-            (state.authenticated_until, Affinity::after(state.moves));
+        connection.authenticated_until = state.authenticated_until;
+        connection.affinity = Affinity::after(state.moves);
         if self.is_stopping {
             self.close(env, id);
         }
@@ -134,20 +152,22 @@ impl KafkaServer {
 
     /// Decides whether a shard that has `connections` may pass one of them to this shard.
     pub(crate) fn accepts_move(&self, connections: usize) -> bool {
-        !self.is_stopping && affinity::is_balanced(connections, self.connections.len())
+        !self.is_stopping && moves::is_balanced(connections, self.connections.len())
     }
 
     /// Starts moving a connection if its `destination` has accepted it.
     pub(crate) fn handle_move_decision(&mut self, env: &mut Env<'_>, id: ConnectionId, destination: Option<ShardId>) {
-        match self.connections.get_open(id).filter(|_| destination.is_some()) {
-            Some(connection) => {
-                connection.destination = destination;
-                self.flush(env, id);
-            }
-            None => self.moves.end(id),
+        if destination.is_some()
+            && let Some(connection) = self.connections.get_open(id)
+        {
+            connection.destination = destination;
+            self.flush(env, id);
+        } else {
+            self.moves.end(id);
         }
     }
 
+    /// Cancels the requests of a connection that the reactor has closed, and releases its memory.
     pub(crate) fn handle_connection_closed(&mut self, env: &mut Env<'_>, id: ConnectionId) {
         let in_flight = self.connections.get(id).map_or(0..0, |connection| connection.in_flight());
         self.cancel_requests(env, id, in_flight);
@@ -182,8 +202,14 @@ impl KafkaServer {
         self.trigger(env, id, Trigger::TlsChecked(TlsChecked(result)));
     }
 
+    /// Adds a request frame to the connection's backlog, and dispatches it unless earlier frames are waiting.
     pub(crate) fn handle_frame(&mut self, env: &mut Env<'_>, id: ConnectionId, frame: Bytes) {
-        let Some(connection) = self.connections.get_open(id).filter(|_| !self.is_stopping) else { return };
+        if self.is_stopping {
+            return;
+        }
+
+        let Some(connection) = self.connections.get_open(id) else { return };
+
         connection.touch(env.cx.now.monotonic);
         let had_backlog = connection.has_backlog();
         if !connection.push_frame(frame) {
@@ -203,6 +229,7 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::Acknowledged(Acknowledged));
             }
         }
+
         let mut watchers = core::mem::take(&mut self.watchers);
         for partition in &events.advanced {
             watchers.extend(self.purgatory.watchers(*partition));
@@ -210,10 +237,12 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::NewRecords(NewRecords(index)));
             }
         }
+
         self.watchers = watchers;
         for partition in &events.removed {
             self.interrupt_watchers(env, *partition);
         }
+
         for (read, result) in &events.reads {
             let Some(ReadWaiter { id, index, bytes }) = self.purgatory.take_read_waiter(*read) else { continue };
             // From here on the bytes are charged through the operation, unless it was cancelled.
@@ -226,6 +255,7 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::ReadDone(ReadDone { index, result }));
             }
         }
+
         for (read, result) in &events.lookups {
             let Some(ReadWaiter { id, index, .. }) = self.purgatory.take_read_waiter(*read) else { continue };
             self.trigger(env, id, Trigger::LookupDone(LookupDone(index, *result)));
@@ -251,6 +281,7 @@ impl KafkaServer {
 
     /// Delivers the result of a metadata proposal that all shards have applied or rejected.
     pub(crate) fn handle_proposal(&mut self, env: &mut Env<'_>, proposal: ProposalId, result: &Result<(), Rejection>) {
+        // If the proposal is a barrier, the writes behind it may start, or must fail as timed out.
         for id in self.metadata_writes.take_synced(proposal) {
             match result {
                 Ok(()) => self.metadata_writes.push(id),
@@ -262,6 +293,7 @@ impl KafkaServer {
         }
     }
 
+    /// Processes a message from the origin shard of a request.
     pub(crate) fn handle_shard_request(&mut self, env: &mut Env<'_>, request: ShardRequest) {
         match request {
             ShardRequest::Handle(request) => {
@@ -272,9 +304,10 @@ impl KafkaServer {
             ShardRequest::Fetch(id, fetch) => {
                 let result = sub_fetch::start(&env.cx, id, fetch);
                 self.apply_result(env, id, None, result);
-                match self.is_stopping {
-                    true => self.trigger(env, id, Trigger::Interrupted(Interrupted)),
-                    false => self.try_read(env, id),
+                if self.is_stopping {
+                    self.trigger(env, id, Trigger::Interrupted(Interrupted));
+                } else {
+                    self.try_read(env, id);
                 }
             }
             ShardRequest::Share(id, request) => {
@@ -290,6 +323,7 @@ impl KafkaServer {
         }
     }
 
+    /// Processes the response of another shard to a sub-request.
     pub(crate) fn handle_shard_response(
         &mut self,
         env: &mut Env<'_>,
@@ -304,6 +338,7 @@ impl KafkaServer {
             }
             ShardResponse::Failed(error) => {
                 self.forwarded.release(from, id);
+                // A request that has already completed or expired no longer affects its connection.
                 if self.purgatory.get_mut(id).is_some() {
                     self.reject(env, id.connection, &error);
                 }
@@ -320,15 +355,19 @@ impl KafkaServer {
         while let Some(id) = self.purgatory.next_expired(env.cx.now.monotonic) {
             self.trigger(env, id, Trigger::Expired(Expired));
         }
+
         while let Some(id) = self.connections.poll_unthrottled(env.cx.now.monotonic) {
             self.flush(env, id);
         }
+
         while let Some((id, progress)) = self.authenticator.poll_timeout(env) {
             self.apply_authentication(env, id, progress);
         }
+
         while let Some(id) = self.connections.poll_idle(&env.cx) {
             self.log_and_close(env, id, LogLevel::Debug, "idle for too long");
         }
+
         if let Some(isolation) = &mut self.isolation {
             for id in isolation.poll(env.cx.now.monotonic, &mut self.connections) {
                 self.log_and_close(env, id, LogLevel::Debug, "this node is cut off from the cluster");
@@ -338,7 +377,7 @@ impl KafkaServer {
 
     /// Starts or stops moving clients to other brokers.
     pub(crate) fn set_isolated(&mut self, now: Instant, is_isolated: bool) {
-        self.isolation = is_isolated.then(|| Isolation::new(now));
+        self.isolation = if is_isolated { Some(Isolation::new(now)) } else { None };
     }
 
     /// Begins shutdown: ends long polls, drops backlogs, and closes each connection after its last response.
@@ -363,11 +402,13 @@ impl KafkaServer {
     pub(crate) fn poll_requests(&mut self, env: &mut Env<'_>) {
         self.scheduler.renew_budget();
         for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
+            // A metadata write is validated only while no proposal is in flight.
             let write = if self.purgatory.awaits_proposals() { None } else { self.metadata_writes.pop() };
             if let Some(id) = write {
                 self.complete(env, id);
                 self.flush(env, id.connection);
             }
+
             match self.scheduler.poll(&mut env.cx, &mut self.connections, &self.memory, &self.forwarded) {
                 Some(Task::Dispatch(id)) => self.dispatch_next(env, id),
                 Some(Task::Resume(source)) => self.resume(env, source),
@@ -396,12 +437,11 @@ impl KafkaServer {
 
     /// Returns the monotonic time by which the next iteration must run.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        if self.scheduler.has_ready()
-            || !self.woken.is_empty()
-            || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty()
-        {
+        let can_start_write = || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty();
+        if self.scheduler.has_ready() || !self.woken.is_empty() || can_start_write() {
             return Some(Instant::ZERO);
         }
+
         let deadlines = [
             self.purgatory.next_deadline(),
             self.connections.next_deadline(),
@@ -440,14 +480,18 @@ impl KafkaServer {
         if !self.scheduler.admit(&mut env.cx, id, connection, &self.memory, &self.forwarded) {
             return update_input(&mut env.cx, id, connection);
         }
+
         let frame = connection.take_frame().expect("an admitted connection has a frame");
-        let (number, session) = (connection.begin(), connection.session().clone());
+        let number = connection.begin();
+        let session = connection.session().clone();
         let request = Request { id: RequestId { connection: id, number }, session, frame };
         if connection.must_authenticate(&request.frame, env.cx.now.monotonic) {
+            // Until the authentication succeeds, all further frames go to the authenticator too.
             connection.authenticated_until = Instant::ZERO;
             let progress = self.authenticator.handle_request(env, &request);
             return self.apply_authentication(env, id, progress);
         }
+
         self.dispatch(env, &request);
         self.flush(env, id);
     }
@@ -463,10 +507,13 @@ impl KafkaServer {
                 Some(pieces)
             }
             Progress::Close(pieces, reason) => {
-                env.cx.actions.extend((!pieces.is_empty()).then_some(Action::Reply { connection: id, pieces }));
+                if !pieces.is_empty() {
+                    env.cx.actions.push(Action::Reply { connection: id, pieces });
+                }
                 return self.reject(env, id, reason);
             }
         };
+
         if let Some(pieces) = response {
             connection.complete(connection.oldest().expect("the request is in flight"), pieces);
         }
@@ -475,6 +522,7 @@ impl KafkaServer {
 
     /// Invokes the handler of a request for the first time.
     fn dispatch(&mut self, env: &mut Env<'_>, request: &Request) {
+        // In a cluster, every write is queued first, because it must wait for a barrier.
         let may_write =
             !self.purgatory.awaits_proposals() && self.metadata_writes.is_empty() && !env.cx.metadata.has_controller();
         let permit = if may_write { WritePermit::Granted } else { WritePermit::Deferred };
@@ -482,6 +530,7 @@ impl KafkaServer {
         self.deliver_service_triggers(env);
     }
 
+    /// Decodes the header, applies the policy of the handler table, and runs the handler.
     fn invoke(&mut self, env: &mut Env<'_>, request: &Request, attempt: Attempt) {
         let result = RequestContext::new(&env.cx, request, attempt).and_then(|mut request_cx| {
             #[cfg(test)]
@@ -494,6 +543,7 @@ impl KafkaServer {
             if api.routing == Routing::MetadataShard && !env.cx.topology.is_metadata_shard() {
                 return Ok(HandlerResult::Forward(METADATA_SHARD));
             }
+
             let result = api.invoke(env.services, &mut env.cx, &request_cx);
             if api.has_large_response
                 && let Ok(HandlerResult::Respond(response)) = &result
@@ -502,7 +552,11 @@ impl KafkaServer {
             }
             result
         });
-        if let Some(repaired) = result.as_ref().err().and_then(|error| request.repaired(error)) {
+
+        // Kafka accepts invalid UTF-8 in strings, so such a request is repaired and tried again.
+        if let Err(error) = &result
+            && let Some(repaired) = request.repaired(error)
+        {
             return self.invoke(env, &repaired, attempt);
         }
         self.apply_result(env, request.id, Some(request), result.unwrap_or_else(HandlerResult::Close));
@@ -516,11 +570,13 @@ impl KafkaServer {
         if is_time_only && !cx.quotas.measures_time() {
             return;
         }
+
         let client = cx.quotas.client(&request_cx.session().principal, request_cx.client_id, now.as_millis());
         cx.quotas.dispatched(client);
         if is_time_only {
             return;
         }
+
         request_cx.to.client = client;
         if let Some(connection) = self.connections.get(request_cx.request.id.connection) {
             connection.client = client;
@@ -547,10 +603,12 @@ impl KafkaServer {
     /// Applies the result of a handler or, if `request` is `None`, of a delayed operation. Responses to local connections
     /// are queued until [`Self::flush`].
     fn apply_result(&mut self, env: &mut Env<'_>, id: RequestId, request: Option<&Request>, result: HandlerResult) {
+        // Without a connection, this is either a sub-request or a request whose connection has closed.
         let connection = self.connections.get_open(id.connection);
         if connection.is_none() && env.cx.topology.owns_connection(id.connection) {
             return;
         }
+
         let original = || request.expect("only handlers forward or suspend a request");
         let now = env.cx.now.monotonic;
         match result {
@@ -558,10 +616,12 @@ impl KafkaServer {
                 let Some(connection) = connection else {
                     return env.send_response(id, ShardResponse::Complete(SubResponse::Forwarded(response)));
                 };
+
                 response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
                 if response.has_records {
                     connection.last_progress = now;
                 }
+
                 let throttle_ms = response.throttle_ms();
                 response.record(&mut env.services.requests);
                 connection.complete(id.number, response.pieces);
@@ -590,12 +650,15 @@ impl KafkaServer {
             HandlerResult::Delay(operation, registrations) => {
                 if let Some(connection) = connection {
                     connection.set_weight(id.number, registrations.weight);
-                    let is_due =
-                        |owner| connection.affinity.record_forwarded(owner, env.cx.config.connection_move_requests);
-                    let owner = if let Delayed::Produce(produce) = &operation { produce.remote_owner() } else { None };
-                    if owner.is_some_and(is_due) {
+
+                    // A producer that keeps writing to one other shard is cheaper to serve there.
+                    if let Delayed::Produce(produce) = &operation
+                        && let Some(owner) = produce.remote_owner()
+                        && connection.affinity.record_forwarded(owner, env.cx.config.connection_move_requests)
+                    {
                         self.moves.propose(env, id.connection, registrations.shards[0], self.connections.len());
                     }
+
                     for shard in &registrations.shards {
                         self.forwarded.forward(env, *shard, original());
                     }
@@ -603,6 +666,7 @@ impl KafkaServer {
                     // A slow follower must not use up the origin's forwarding budget.
                     env.send_response(id, ShardResponse::Appended);
                 }
+
                 match (&operation, registrations.deadline) {
                     (Delayed::Produce(_), Some(deadline)) => self.purgatory.insert_short_lived(id, operation, deadline),
                     (_, deadline) => self.purgatory.insert(id, operation, deadline),
@@ -610,9 +674,10 @@ impl KafkaServer {
                 self.register(id, registrations);
             }
             HandlerResult::QueuedForMetadata(write, deadline) => {
-                match env.cx.metadata.has_controller() {
-                    true => self.metadata_writes.push_unsynced(id),
-                    false => self.metadata_writes.push(id),
+                if env.cx.metadata.has_controller() {
+                    self.metadata_writes.push_unsynced(id);
+                } else {
+                    self.metadata_writes.push(id);
                 }
                 let delayed = Wait::new(write.request.frame.len()).deadline(deadline).delay(write);
                 self.apply_result(env, id, request, delayed);
@@ -628,16 +693,20 @@ impl KafkaServer {
         }
     }
 
+    /// Subscribes a delayed operation to the events that it waits for, other than its deadline.
     fn register(&mut self, id: RequestId, registrations: Registrations) {
         if let Some(ack) = registrations.ack {
             self.purgatory.wait_for_ack(id, ack);
         }
+
         for (partition, index) in registrations.partitions {
             self.purgatory.watch(id, partition, index);
         }
+
         for (read, index) in registrations.lookups {
             self.purgatory.wait_for_read(read, ReadWaiter { id, index, bytes: 0 });
         }
+
         for proposal in registrations.proposals {
             self.purgatory.wait_for_proposal(id, proposal);
         }
@@ -647,9 +716,12 @@ impl KafkaServer {
     pub(crate) fn trigger(&mut self, env: &mut Env<'_>, id: RequestId, trigger: Trigger) {
         let Some(operation) = self.purgatory.get_mut(id) else { return };
         let is_fan_out = matches!(trigger, Trigger::NewRecords(_));
+
+        // The event may change the amount of records that the operation holds.
         self.memory.used_bytes -= operation.held_bytes();
         let status = operation.try_complete(env, trigger);
         self.memory.used_bytes += operation.held_bytes();
+
         match status {
             Status::Pending => {}
             Status::Poll(deadline) => {
@@ -660,10 +732,11 @@ impl KafkaServer {
             }
             Status::ReadyToRead => {
                 self.purgatory.unwatch(id);
-                match is_fan_out {
+                if is_fan_out {
                     // One append may wake any number of consumers. Producers get their responses first.
-                    true => self.woken.push_back(id),
-                    false => self.try_read(env, id),
+                    self.woken.push_back(id);
+                } else {
+                    self.try_read(env, id);
                 }
             }
             Status::Complete => {
@@ -673,12 +746,14 @@ impl KafkaServer {
         }
     }
 
+    /// Delivers the results that the coordinators and share partitions have queued.
     fn deliver_service_triggers(&mut self, env: &mut Env<'_>) {
         while let Some((id, trigger)) = env.services.poll_trigger(&mut env.cx) {
             self.trigger(env, id, trigger);
         }
     }
 
+    /// Removes an operation from the purgatory and applies its result.
     fn complete(&mut self, env: &mut Env<'_>, id: RequestId) {
         let operation = self.purgatory.take(id).expect("operation is in the purgatory");
         self.memory.used_bytes -= operation.held_bytes();
@@ -691,7 +766,8 @@ impl KafkaServer {
         if env.cx.topology.owns_connection(id.connection) {
             self.flush(env, id.connection);
         } else {
-            self.poll_read(env, id, self.memory.budget(&env.cx, None, &self.scheduler));
+            let budget = self.memory.budget(&env.cx, None, self.scheduler.blocked_on_memory());
+            self.poll_read(env, id, budget);
         }
     }
 
@@ -745,16 +821,20 @@ impl KafkaServer {
                     env.cx.actions.push(Action::Reply { connection: id, pieces });
                 }
             }
+
+            // If the oldest request completes by reading, more responses may be ready.
             let Some(number) = connection.oldest() else { break };
-            let budget = self.memory.budget(&env.cx, Some(connection), &self.scheduler);
+            let budget = self.memory.budget(&env.cx, Some(connection), self.scheduler.blocked_on_memory());
             if !self.poll_read(env, RequestId { connection: id, number }, budget) {
                 break;
             }
         }
+
         let connection = self.connections.get(id).expect("checked in the loop");
         if self.is_stopping && connection.is_idle() {
             return self.close(env, id);
         }
+
         self.scheduler.wake(id, connection);
         update_input(&mut env.cx, id, connection);
         if connection.destination.is_some() {
@@ -764,11 +844,14 @@ impl KafkaServer {
 
     /// Closes a connection after a bad request. Warnings are rate-limited, because clients reconnect and retry.
     fn reject(&mut self, env: &mut Env<'_>, id: ConnectionId, error: impl Display) {
-        if env.cx.now.monotonic >= self.rejections.0 {
-            self.rejections = (env.cx.now.monotonic + limits::CLOSE_WARNING_INTERVAL, 0);
+        let now = env.cx.now.monotonic;
+        if now >= self.rejections.interval_end {
+            self.rejections = RejectionCount { interval_end: now + limits::CLOSE_WARNING_INTERVAL, count: 0 };
         }
-        self.rejections.1 += 1;
-        match self.rejections.1.cmp(&limits::CLOSE_WARNINGS_MAX) {
+
+        self.rejections.count += 1;
+
+        match self.rejections.count.cmp(&limits::CLOSE_WARNINGS_MAX) {
             Ordering::Less => self.log_and_close(env, id, LogLevel::Warn, error),
             Ordering::Equal => {
                 let reason = format_args!("{error}; further bad requests are logged at level debug for some seconds");

@@ -132,6 +132,7 @@ impl Telemetry {
         if is_early && !needs_refresh {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
+
         instance.last_get_ms = Some(now_ms);
         instance.last_error = ErrorCode::NONE;
         Ok(instance.resolved.clone())
@@ -148,14 +149,15 @@ impl Telemetry {
         if push.id.is_zero() || push.id == RESERVED {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+
         let instance = self.instance(push.id, source, now_ms);
         let outcome = instance.handle_push(push, bytes_max, now_ms);
         instance.is_terminating = push.is_terminating;
         instance.last_error = outcome.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
-        let summary = outcome?;
+
+        let Some(summary) = outcome? else { return Ok(None) };
         let [client, software, version] = [source.client_id, source.software.0, source.software.1].map(sanitize);
-        Ok(summary
-            .map(|summary| format!("metrics of client '{client}' ({software} {version}, {}): {summary}", push.id)))
+        Ok(Some(format!("metrics of client '{client}' ({software} {version}, {}): {summary}", push.id)))
     }
 
     /// Removes an instance, for example when its connection closes.
@@ -167,6 +169,7 @@ impl Telemetry {
 
     /// Returns the instance and extends its expiry. Recreates it if the subscriptions have changed.
     fn instance(&mut self, id: ClientInstanceId, source: &Source<'_>, now_ms: u64) -> &mut Instance {
+        // Remove the expired instances and, if a new one needs room, those that expire first.
         while let Some(&(expires_ms, oldest)) = self.by_expiry.first() {
             let is_full = self.instances.len() >= limits::TELEMETRY_INSTANCES_MAX;
             if expires_ms > now_ms && (!is_full || self.instances.contains_key(&id)) {
@@ -174,6 +177,7 @@ impl Telemetry {
             }
             self.remove(oldest);
         }
+
         if self.instances.get(&id).is_none_or(|instance| instance.version != self.version) {
             self.remove(id);
             let instance = Instance {
@@ -187,6 +191,7 @@ impl Telemetry {
             };
             self.instances.insert(id, instance);
         }
+
         let instance = self.instances.get_mut(&id).expect("instance was inserted above");
         self.by_expiry.remove(&(instance.expires_ms, id));
         instance.expires_ms = now_ms + (instance.resolved.interval_ms * 3).max(EXPIRY_MS_MIN);
@@ -194,6 +199,7 @@ impl Telemetry {
         instance
     }
 
+    /// Merges the subscriptions that match a client.
     fn resolved(&self, id: ClientInstanceId, source: &Source<'_>) -> Subscription {
         let mut metrics: BTreeSet<&str> = BTreeSet::new();
         let mut interval_ms = DEFAULT_INTERVAL_MS;
@@ -201,11 +207,14 @@ impl Telemetry {
             metrics.extend(subscription.metrics.iter().map(String::as_str));
             interval_ms = interval_ms.min(subscription.interval_ms);
         }
-        let metrics: Vec<String> = match metrics.contains(ALL) {
+
+        let metrics: Vec<String> = if metrics.contains(ALL) {
             // On the wire, an empty prefix means all metrics.
-            true => [String::new()].into(),
-            false => metrics.into_iter().map(ToString::to_string).collect(),
+            [String::new()].into()
+        } else {
+            metrics.into_iter().map(ToString::to_string).collect()
         };
+
         let set = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let subscription_id = (set ^ crc32c::crc32c(&id.0)).cast_signed();
         Subscription { id, subscription_id, metrics, interval_ms }
@@ -230,6 +239,7 @@ impl Instance {
         if self.is_terminating {
             return Err(ErrorCode::INVALID_REQUEST);
         }
+
         // Clients jitter their first push, so it may arrive at any time.
         let is_due = self.last_get_ms > self.last_push_ms
             || self.last_push_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.resolved.interval_ms);
@@ -238,9 +248,11 @@ impl Instance {
         } else if !push.is_terminating {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
+
         if push.subscription_id != self.resolved.subscription_id {
             return Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID);
         }
+
         let codec = codec(push.codec).ok_or(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
         if push.metrics.len() > bytes_max {
             return Err(ErrorCode::TELEMETRY_TOO_LARGE);
@@ -248,6 +260,7 @@ impl Instance {
         if push.metrics.is_empty() || self.resolved.metrics.is_empty() {
             return Ok(None);
         }
+
         let decompressed_max = bytes_max.saturating_mul(limits::TELEMETRY_DECOMPRESSED_MAX);
         let decompressed = decompress(codec, push.metrics, decompressed_max).map_err(|error| match error {
             CompressionError::TooLarge { .. } => ErrorCode::TELEMETRY_TOO_LARGE,

@@ -77,7 +77,10 @@ impl ApiSpec {
         request_cx: &RequestContext<'_>,
     ) -> Option<Result<HandlerResult, RequestError>> {
         let Access::Cluster(operation, deny) = self.access else { return None };
-        request_cx.authorize(cx, operation, Resource::Cluster).is_err().then(|| deny(request_cx))
+        if request_cx.authorize(cx, operation, Resource::Cluster).is_ok() {
+            return None;
+        }
+        Some(deny(request_cx))
     }
 
     /// Invokes the handler, and records the metadata changes that it proposes in the audit log.
@@ -91,11 +94,16 @@ impl ApiSpec {
         if self.appends_records || !request_cx.is_audited(cx) {
             return (self.handler)(services, cx, request_cx);
         }
+
+        // While this is set, the metadata keeps a copy of each proposal.
         cx.metadata.proposed = Some(alloc::vec::Vec::new());
         let result = (self.handler)(services, cx, request_cx);
-        for batch in cx.metadata.proposed.take().into_iter().flatten() {
-            for fields in batch.iter().filter_map(|record| audit::describe(cx.metadata.image(), &batch, record)) {
-                request_cx.audit_change(cx, format_args!("{fields}"));
+
+        for batch in cx.metadata.proposed.take().unwrap_or_default() {
+            for record in &batch {
+                if let Some(fields) = audit::describe(cx.metadata.image(), &batch, record) {
+                    request_cx.audit_change(cx, format_args!("{fields}"));
+                }
             }
         }
         result
@@ -154,7 +162,8 @@ impl RequestContext<'_> {
 
     #[inline]
     fn assert_declared(&self, operation: AclOperation, resource: Resource<'_>) {
-        let (api, resource_type) = (self.to.api, resource.parts().0);
+        let api = self.to.api;
+        let resource_type = resource.parts().0;
         debug_assert!(
             ApiSpec::of(api).declares(operation, resource_type),
             "add `{operation} {resource_type}` to the entry of {api} in `handlers!`"

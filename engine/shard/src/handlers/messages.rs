@@ -10,24 +10,28 @@
 //! - The number of messages in flight is bounded by the per-connection request limits.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, Micros, RequestId, Session};
 use corelog_control::message::ControlMessage;
+use corelog_coordinator::group::state::streams::topology::Topology;
 use corelog_coordinator::share;
 use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
-use super::records::fetch::sub_fetch::SubFetch;
-use super::services::ClientInfo;
-use super::topics::streams_topics::StreamsTopics;
-use super::{Request, RequestError, SubResponse};
+use super::client_info::ClientInfo;
+use super::{ReplyTo, Request, RequestError, SubResponse};
+use crate::fetch_session::FetchPartition;
 use crate::quota::UsageReport;
 
 /// A message from one shard to another, opaque to the reactor.
 #[derive(Debug)]
 pub struct Message(pub(crate) ShardMessage);
 
+/// The contents of a [`Message`].
 #[derive(Debug)]
 pub(crate) enum ShardMessage {
     /// From an origin. Deferred until the receiver has applied metadata up to `metadata_offset`.
@@ -79,6 +83,31 @@ pub(crate) struct MovedConnection {
     pub(crate) moves: u32,
 }
 
+/// Internal topics of a streams topology that a client may create.
+#[derive(Debug)]
+pub(crate) struct StreamsTopics {
+    pub(super) topology: Arc<Topology>,
+    pub(super) names: BTreeSet<String>,
+}
+
+/// The part of a fetch that one owner serves.
+#[derive(Debug)]
+pub(crate) struct SubFetch {
+    pub(super) to: ReplyTo,
+    pub(super) is_read_committed: bool,
+    pub(super) rack: Option<Arc<str>>,
+    /// Partitions, each with its index in the origin's fetch.
+    pub(super) partitions: Vec<(usize, FetchPartition)>,
+    /// Whether to read immediately.
+    pub(super) is_due: bool,
+    pub(super) min_bytes: u64,
+    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
+    pub(super) report_from: u64,
+    pub(super) report_step: u64,
+    pub(super) max_bytes: usize,
+}
+
+/// A message from a request's origin to the owner of some of its partitions or groups.
 #[derive(Debug)]
 pub(crate) enum ShardRequest {
     /// Run the request's handler for the receiver's partitions or groups.
@@ -93,6 +122,7 @@ pub(crate) enum ShardRequest {
     Share(RequestId, share::Request),
 }
 
+/// A message from an owner to a request's origin.
 #[derive(Debug)]
 pub(crate) enum ShardResponse {
     /// The final result.

@@ -55,8 +55,10 @@ impl Request {
     pub(crate) fn repaired(&self, error: &RequestError) -> Option<Self> {
         let is_invalid_text =
             matches!(error, RequestError::Decode { error, .. } if error.kind == DecodeErrorKind::InvalidUtf8);
-        let frame = Some(&self.frame).filter(|frame| is_invalid_text && frame.len() <= REPAIRED_REQUEST_BYTES_MAX)?;
-        Some(Self { frame: replace_invalid_utf8(frame)?.into(), ..self.clone() })
+        if !is_invalid_text || self.frame.len() > REPAIRED_REQUEST_BYTES_MAX {
+            return None;
+        }
+        Some(Self { frame: replace_invalid_utf8(&self.frame)?.into(), ..self.clone() })
     }
 }
 
@@ -89,12 +91,15 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn new(cx: &Context<'_>, request: &'a Request, attempt: Attempt) -> Result<Self, RequestError> {
         let mut body = Decoder::new(&request.frame);
         let header = RequestHeader::decode(&mut body).map_err(RequestError::Header)?;
-        let (key, version) = (header.request_api_key, header.request_api_version);
+        let key = header.request_api_key;
+        let version = header.request_api_version;
         let api = header.api().ok_or(RequestError::UnknownApi { key, version })?;
+
         // ApiVersions responds to unsupported versions with the supported range (KIP-511).
         if !api.serves(version) && api != ApiKey::ApiVersions {
             return Err(RequestError::UnsupportedVersion { api, version });
         }
+
         let to = ReplyTo {
             api,
             version,

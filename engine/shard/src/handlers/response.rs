@@ -83,7 +83,8 @@ impl ReplyTo {
         ranges: &[&FileRange],
         throttle_ms: u32,
     ) -> HandlerResult {
-        let (mut ranges, mut errors) = (ranges.iter(), ErrorCounts::default());
+        let mut ranges = ranges.iter();
+        let mut errors = ErrorCounts::default();
         let piece = |segment| match segment {
             Segment::Bytes(bytes) => Piece::Memory(bytes),
             Segment::Gap(len) => {
@@ -142,8 +143,11 @@ impl Frame {
         if throttle_ms <= self.throttle_ms {
             return;
         }
+
         self.throttle_ms = throttle_ms;
-        if let (Some(position), Some(Piece::Memory(first))) = (self.position.map(usize::from), self.pieces.first_mut())
+
+        if let Some(position) = self.position.map(usize::from)
+            && let Some(Piece::Memory(first)) = self.pieces.first_mut()
         {
             let mut bytes = first.to_vec();
             bytes[position..position + 4].copy_from_slice(&throttle_ms.to_be_bytes());

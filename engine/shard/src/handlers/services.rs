@@ -6,7 +6,6 @@ use alloc::sync::Arc;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
-use corelog_base::limits;
 use corelog_base::metrics::{RequestStats, ShareRequestCounts};
 use corelog_base::types::{ConnectionId, Instant, METADATA_SHARD, Micros, RequestId, ShardId, ShardTopology};
 use corelog_coordinator::group::{GroupCoordinator, Reply};
@@ -15,17 +14,17 @@ use corelog_coordinator::share::sessions::ShareSessions;
 use corelog_coordinator::share::{self, SharePartitions};
 use corelog_coordinator::transaction::TransactionCoordinator;
 use corelog_partition::high_watermarks::RemoteHighWatermarks;
-use corelog_wire::ids::{ClientInstanceId, TopicId};
+use corelog_wire::ids::TopicId;
 
-use super::RequestContext;
+use super::client_info::ClientInfo;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
 use super::messages::{Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
-use super::topics::metadata::TopicCreator;
+use super::topics::creator::TopicCreator;
 use crate::context::Context;
 use crate::fetch_session::FetchSessions;
 use crate::security::sasl::Entropy;
-use crate::telemetry::{Source, Telemetry};
+use crate::telemetry::Telemetry;
 
 /// The broker's identity as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,11 +96,13 @@ impl Services {
     #[inline]
     pub(crate) fn poll_transactions(&mut self, cx: &mut Context<'_>) {
         if self.transactions.poll_id_request() {
-            match cx.topology.is_metadata_shard() {
-                true => self.producer_ids.requesters.push(METADATA_SHARD),
-                false => self.outbox.send(METADATA_SHARD, ShardMessage::RequestProducerIds, cx.actions),
+            if cx.topology.is_metadata_shard() {
+                self.producer_ids.requesters.push(METADATA_SHARD);
+            } else {
+                self.outbox.send(METADATA_SHARD, ShardMessage::RequestProducerIds, cx.actions);
             }
         }
+
         while let Some((shard, ids)) = self.producer_ids.poll_grant(cx) {
             match shard {
                 METADATA_SHARD => self.transactions.handle_producer_ids(&mut cx.for_coordinator(), ids),
@@ -132,7 +133,8 @@ impl Services {
         if owner == cx.topology.shard_id {
             return self.shares.handle_request(&mut cx.for_coordinator(), id, request);
         }
-        let (metadata_offset, request) = (cx.metadata.image().offset().0, ShardRequest::Share(id, request));
+        let metadata_offset = cx.metadata.image().offset().0;
+        let request = ShardRequest::Share(id, request);
         self.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, cx.actions);
     }
 
@@ -142,6 +144,7 @@ impl Services {
         {
             return;
         }
+
         self.next_topic_creation = cx.now.monotonic + Micros::from_secs(1);
         if !cx.topology.is_metadata_shard() {
             self.outbox.send(METADATA_SHARD, ShardMessage::CreateShareStateTopic, cx.actions);
@@ -158,15 +161,14 @@ impl Services {
             if cx.topology.owns_connection(id.connection) {
                 return Some((id, Trigger::ShareReplied(ShareReplied(cx.topology.shard_id, reply))));
             }
-            self.outbox.send(
-                id.connection.shard(),
-                ShardMessage::Response(id, ShardResponse::Share(reply)),
-                cx.actions,
-            );
+            let response = ShardMessage::Response(id, ShardResponse::Share(reply));
+            self.outbox.send(id.connection.shard(), response, cx.actions);
         }
+
         if let Some((id, outcome)) = self.transactions.poll_reply() {
             return Some((id, Trigger::TransactionChanged(TransactionChanged(outcome))));
         }
+
         let reply = self.coordinator.poll_reply()?;
         let id = reply.request();
         let trigger = match reply {
@@ -175,28 +177,6 @@ impl Services {
             Reply::Written(waiter, result) => Trigger::GroupWritten(GroupWritten(waiter.entry, result)),
         };
         Some((id, trigger))
-    }
-}
-
-/// Client attributes of a connection, used to match metrics subscriptions (KIP-714).
-#[derive(Debug, Default)]
-pub(crate) struct ClientInfo {
-    /// Name and version from ApiVersions (KIP-511).
-    software: (String, String),
-    pub(super) instance: Option<ClientInstanceId>,
-}
-
-impl ClientInfo {
-    /// Records the client software, unless its name and version are too long.
-    pub(super) fn set_software(&mut self, name: &str, version: &str) {
-        if name.len() + version.len() <= limits::SOFTWARE_NAME_BYTES_MAX {
-            self.software = (name.into(), version.into());
-        }
-    }
-
-    pub(super) fn source<'a>(&'a self, request_cx: &RequestContext<'a>) -> Source<'a> {
-        let software = (self.software.0.as_str(), self.software.1.as_str());
-        Source { client_id: request_cx.client_id.unwrap_or_default(), software, address: request_cx.session().address }
     }
 }
 
@@ -213,6 +193,7 @@ impl Env<'_> {
             ShardRequest::Handle(_) | ShardRequest::Fetch(..) | ShardRequest::Share(..) => {
                 self.cx.metadata.image().offset().0
             }
+            // These only end an earlier sub-request, so they depend on no metadata.
             ShardRequest::FetchDue(_) | ShardRequest::Cancel(_) => 0,
         };
         self.services.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, self.cx.actions);

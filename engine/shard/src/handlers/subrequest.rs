@@ -1,6 +1,6 @@
-//! Helpers for handlers whose requests name partitions on several shards.
+//! Scatter-gather in handlers whose requests name partitions, groups or transactional ids on several shards.
 //!
-//! The same handler runs on every shard involved and processes the local partitions. On the origin shard it then waits
+//! The same handler runs on every shard involved and processes the local entries. On the origin shard it then waits
 //! for the owners of the others. In a sub-request it returns its results with their indices in the request.
 
 use alloc::string::{String, ToString};
@@ -8,9 +8,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use corelog_base::types::ShardId;
+use corelog_coordinator::group::requests::LocateError;
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{PartitionAssignment, TopicImage};
 use corelog_storage::PartitionId;
+use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 
@@ -67,49 +69,55 @@ pub(crate) fn leader_hint(assignment: &PartitionAssignment) -> (i32, i32) {
     (assignment.leader.map_or(-1, |leader| leader.0), assignment.leader_epoch.0)
 }
 
-/// Per-partition results in request order, gathered from several shards.
+/// The results of a request's entries in request order, gathered from several shards.
 #[derive(Debug)]
-pub(crate) struct PerPartition<R> {
+pub(crate) struct ShardResults<R> {
     is_subrequest: bool,
-    topics: Vec<(String, Range<usize>)>,
     results: Vec<R>,
-    /// Location of each partition; `None` if it does not exist.
-    locations: Vec<Option<Location>>,
+    /// Parallel to `results`: the other shard that supplies the result, or `None` if this shard does.
+    owners: Vec<Option<ShardId>>,
     pending_shards: Vec<ShardId>,
 }
 
-impl<R> PerPartition<R> {
-    /// Creates an empty collection with the given capacities.
-    pub(crate) fn new(is_subrequest: bool, topics: usize, partitions: usize) -> Self {
+impl<R> ShardResults<R> {
+    /// Creates an empty collection with capacity for `entries`.
+    pub(crate) fn new(is_subrequest: bool, entries: usize) -> Self {
         Self {
             is_subrequest,
-            topics: Vec::with_capacity(topics),
-            results: Vec::with_capacity(partitions),
-            locations: Vec::with_capacity(partitions),
+            results: Vec::with_capacity(entries),
+            owners: Vec::with_capacity(entries),
             pending_shards: Vec::new(),
         }
     }
 
-    /// Appends a partition. For a remote partition, `result` is a placeholder.
-    pub(crate) fn push(&mut self, location: Option<Location>, result: R) {
-        if let Some(Location::Remote(shard)) = location
+    /// Appends a group or transactional id. `result` receives its partition of the internal topic, or the error to
+    /// report unless another shard supplies a result.
+    pub(crate) fn push(&mut self, found: Result<i32, LocateError>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
+        match found {
+            Ok(index) => self.push_entry(None, result(Ok(index))),
+            Err(LocateError::OtherShard(shard)) => {
+                self.push_entry(Some(shard), result(Err(ErrorCode::NOT_COORDINATOR)))
+            }
+            // A sub-request also returns these errors to the origin.
+            Err(LocateError::Rejected(error)) => self.push_entry(None, result(Err(error))),
+        }
+    }
+
+    /// Appends an entry. If it has a `remote_owner`, `result` is a placeholder.
+    fn push_entry(&mut self, remote_owner: Option<ShardId>, result: R) {
+        // Only the origin sends sub-requests.
+        if let Some(shard) = remote_owner
             && !self.is_subrequest
             && !self.pending_shards.contains(&shard)
         {
             self.pending_shards.push(shard);
         }
-        self.locations.push(location);
+        self.owners.push(remote_owner);
         self.results.push(result);
     }
 
     pub(crate) fn len(&self) -> usize {
         self.results.len()
-    }
-
-    /// Assigns the partitions pushed since the previous call to the topic `name`.
-    pub(crate) fn end_topic(&mut self, name: &str) {
-        let first = self.topics.last().map_or(0, |(_, range)| range.end);
-        self.topics.push((name.to_string(), first..self.results.len()));
     }
 
     /// Returns the shards that have not responded.
@@ -121,37 +129,94 @@ impl<R> PerPartition<R> {
         &mut self.results[entry]
     }
 
+    /// Merges the results of another shard. Returns whether all shards have responded.
+    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
+        self.pending_shards.retain(|shard| *shard != from);
+        for (entry, result) in results {
+            // After a metadata change, a shard may report on an entry that was not routed to it.
+            if self.owners.get(entry) == Some(&Some(from)) {
+                self.results[entry] = result;
+            }
+        }
+        self.pending_shards.is_empty()
+    }
+
+    /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
+    pub(crate) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
+        if !self.is_subrequest {
+            return Ok(self.results);
+        }
+
+        let mut local = Vec::new();
+        for (entry, result) in self.results.into_iter().enumerate() {
+            if self.owners[entry].is_none() {
+                local.push((entry, result));
+            }
+        }
+        Err(local)
+    }
+}
+
+/// [`ShardResults`] whose entries are partitions, grouped by topic.
+#[derive(Debug)]
+pub(crate) struct PerPartition<R> {
+    /// The name and the entries of each topic.
+    topics: Vec<(String, Range<usize>)>,
+    partitions: ShardResults<R>,
+}
+
+impl<R> PerPartition<R> {
+    /// Creates an empty collection with the given capacities.
+    pub(crate) fn new(is_subrequest: bool, topics: usize, partitions: usize) -> Self {
+        Self { topics: Vec::with_capacity(topics), partitions: ShardResults::new(is_subrequest, partitions) }
+    }
+
+    /// Appends a partition. `location` is `None` if it does not exist. For a remote one, `result` is a placeholder.
+    pub(crate) fn push(&mut self, location: Option<Location>, result: R) {
+        let remote_owner = match location {
+            Some(Location::Remote(shard)) => Some(shard),
+            Some(Location::Local(_) | Location::NotLeader) | None => None,
+        };
+        self.partitions.push_entry(remote_owner, result);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// Assigns the partitions pushed since the previous call to the topic `name`.
+    pub(crate) fn end_topic(&mut self, name: &str) {
+        let first = self.topics.last().map_or(0, |(_, range)| range.end);
+        self.topics.push((name.to_string(), first..self.len()));
+    }
+
+    /// Returns the shards that have not responded.
+    pub(crate) fn pending_shards(&self) -> &[ShardId] {
+        self.partitions.pending_shards()
+    }
+
+    pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
+        self.partitions.result_mut(entry)
+    }
+
     pub(crate) fn results_mut(&mut self) -> &mut [R] {
-        &mut self.results
+        &mut self.partitions.results
     }
 
     /// Merges the results of another shard. `mark_missing` sets the result of partitions that it omitted because their
     /// topic was deleted.
     pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>, mark_missing: impl Fn(&mut R)) {
-        self.pending_shards.retain(|shard| *shard != from);
-        let remote = self
-            .locations
-            .iter()
-            .zip(&mut self.results)
-            .filter(|(location, _)| **location == Some(Location::Remote(from)));
-        remote.for_each(|(_, result)| mark_missing(result));
-        for (entry, result) in results {
-            if self.locations[entry] == Some(Location::Remote(from)) {
-                self.results[entry] = result;
+        for (owner, result) in self.partitions.owners.iter().zip(&mut self.partitions.results) {
+            if *owner == Some(from) {
+                mark_missing(result);
             }
         }
+        self.partitions.merge(from, results);
     }
 
     /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
     pub(crate) fn finish(self) -> Result<ByTopic<R>, Vec<(usize, R)>> {
-        if !self.is_subrequest {
-            return Ok(ByTopic { topics: self.topics, results: self.results });
-        }
-        let all = self.results.into_iter().enumerate().zip(self.locations);
-        Err(all
-            .filter(|(_, location)| !matches!(location, Some(Location::Remote(_))))
-            .map(|(result, _)| result)
-            .collect())
+        Ok(ByTopic { topics: self.topics, results: self.partitions.finish()? })
     }
 }
 

@@ -103,14 +103,17 @@ impl TokenBucket {
     /// Returns whether the tokens were granted, and the throttle time in milliseconds.
     pub(crate) fn take(&mut self, windows: Windows, limit: f64, tokens: f64, strict: bool, now_ms: u64) -> (bool, u64) {
         let capacity = windows.span_s() * limit;
-        let balance = self.state.map_or(capacity, |(balance, at_ms)| {
-            (balance + limit * now_ms.saturating_sub(at_ms) as f64 / 1_000.0).min(capacity)
-        });
+        let balance = match self.state {
+            Some((balance, at_ms)) => (balance + limit * now_ms.saturating_sub(at_ms) as f64 / 1_000.0).min(capacity),
+            None => capacity,
+        };
+
         let wait_ms = |balance: f64| if balance < 0.0 { (-balance / limit * 1_000.0 + 0.5) as u64 } else { 0 };
         if strict && balance < 0.0 {
             self.state = Some((balance, now_ms));
             return (false, wait_ms(balance));
         }
+
         self.state = Some((balance - tokens, now_ms));
         (true, if strict { 0 } else { wait_ms(balance - tokens) })
     }

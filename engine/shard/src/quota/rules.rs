@@ -70,16 +70,20 @@ impl Rules {
         if entity.ip.is_some() {
             return;
         }
+
         let mut by_kind = [None; 4];
         for (key, limit) in limits {
             if let Some(kind) = Kind::from_key(key) {
                 by_kind[kind as usize] = Some(limit.value());
             }
         }
-        let before = match by_kind.iter().any(Option::is_some) {
-            true => self.limits.insert(entity.clone(), by_kind),
-            false => self.limits.remove(entity),
+
+        let before = if by_kind.iter().any(Option::is_some) {
+            self.limits.insert(entity.clone(), by_kind)
+        } else {
+            self.limits.remove(entity)
         };
+
         for (kind, count) in self.counts.iter_mut().enumerate() {
             *count += usize::from(by_kind[kind].is_some());
             *count -= usize::from(before.is_some_and(|before| before[kind].is_some()));
@@ -98,6 +102,7 @@ impl Rules {
             // Only user quotas apply to an empty client id.
             return user_limit(principal()).or_else(|| user_limit(default()));
         }
+
         let named = || Some(QuotaName::Named(client.to_string()));
         let client_limit = |user: Option<QuotaName>, client| {
             Some((if user.is_some() { Level::UserClient } else { Level::Client }, get(user, client)?))

@@ -36,7 +36,8 @@ fn nothing_is_tracked_without_quotas() {
 #[test]
 fn limits_are_node_wide() {
     for per_user in [false, true] {
-        let (mut local, mut remote) = (quotas(2), quotas(2));
+        let mut local = quotas(2);
+        let mut remote = quotas(2);
         for shard in [&mut local, &mut remote] {
             limit(shard, per_user, PRODUCER_BYTE_RATE, 1_000.0);
         }
@@ -70,8 +71,10 @@ fn usage_is_summed_over_the_entity_of_the_quota() {
     for (user, client_id, expected) in
         [(default(), None, [true, false]), (None, default(), [false, true]), (default(), default(), [false, false])]
     {
-        let (entity, now) = (QuotaEntity { user, client_id, ip: None }, Instant::ZERO);
-        let (mut local, mut remote) = (quotas(2), quotas(2));
+        let entity = QuotaEntity { user, client_id, ip: None };
+        let now = Instant::ZERO;
+        let mut local = quotas(2);
+        let mut remote = quotas(2);
         for shard in [&mut local, &mut remote] {
             shard.set(&entity, &[(PRODUCER_BYTE_RATE.to_string(), QuotaLimit::new(1_000.0))].into());
         }
@@ -154,7 +157,8 @@ fn request_time_is_split_among_clients() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, REQUEST_PERCENTAGE, 1.0);
     assert!(quotas.measures_time());
-    let (a, b) = (quotas.client(ANONYMOUS, Some("a"), 0), quotas.client(ANONYMOUS, Some("b"), 0));
+    let a = quotas.client(ANONYMOUS, Some("a"), 0);
+    let b = quotas.client(ANONYMOUS, Some("b"), 0);
     quotas.dispatched(a);
     quotas.charge_request_time(Micros(90_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 0, "0.9 percent of ten seconds");

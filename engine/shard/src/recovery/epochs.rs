@@ -32,6 +32,7 @@ impl Recovery<'_> {
         if lost == 0 {
             return Ok(());
         }
+
         if lost <= LOST_EPOCHS_MAX {
             self.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
             let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
@@ -39,6 +40,7 @@ impl Recovery<'_> {
             self.drive_metadata(metadata)?;
             apply_leader_epochs(metadata.image(), logs);
         }
+
         match lost_epochs(metadata.image(), node, logs, 0) {
             0 => Ok(()),
             lost => Err(start_error(format!(

@@ -30,18 +30,21 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids
     if !p.active().len.is_multiple_of(block) {
         p.roll(0);
     }
+
     while let Some(plan) = p.plan_write_back(u64::MAX, block) {
         let at = p.segment_of(plan.segment);
         if !p.segments[at].index_loaded {
             let files = read_index(disk, p, plan.segment, ids);
             apply_index_files(p, plan.segment, &files);
         }
+
         let indexed = index_files::entries_below(&p.segments[at], &plan);
         let mut steps = write_back_steps(p, &plan, Some(indexed), None, ids);
         strip_syncs(&mut steps);
         run_chain(disk, steps)?;
         apply_write_back(p, &plan, indexed);
     }
+
     assert!(p.unflushed().next().is_none() && p.flushed.offset == p.log_end, "everything is in the segments");
     Ok(())
 }
@@ -50,8 +53,13 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids
 fn read_index(disk: &mut dyn Disk, p: &PartitionLog, base_offset: Offset, ids: &mut Ids) -> Vec<Bytes> {
     let current = &p.segments[p.segment_of(base_offset)];
     let steps = index_files::read_steps(&p.dir(), current, ids);
-    let opened = steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
-    let opened: Vec<_> = opened.collect();
+    let mut opened = Vec::new();
+    for step in &steps {
+        if let Step::Open { file, .. } = step {
+            opened.push(*file);
+        }
+    }
+
     run_chain(disk, steps).unwrap_or_else(|_| {
         for file in opened {
             // The files were only read, so errors from closing them are harmless.
@@ -102,7 +110,8 @@ mod tests {
         p.flushed = FlushPoint { offset: Offset(offset), offset_position, position, ..FlushPoint::begin(Offset(0)) };
         p.log_end = Offset(offset);
         let segment = p.segments.back_mut().unwrap();
-        (segment.len, segment.next_offset) = (offset_position, Offset(offset));
+        segment.len = offset_position;
+        segment.next_offset = Offset(offset);
         p
     }
 

@@ -87,7 +87,8 @@ impl Recovery<'_> {
     /// because it has written no journal header.
     pub(super) fn check_other_layouts(&mut self, layout: Layout, superblock: &Superblock) -> Result<(), StartError> {
         for dir in self.list_log_dirs()?.into_iter().filter(|dir| layout.is_older_than(dir)) {
-            let (file, path) = (self.ids.file(), format!("{dir}/journal-0000"));
+            let file = self.ids.file();
+            let path = format!("{dir}/journal-0000");
             let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
             let steps = [Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }];
             let header = match run_chain(self.disk, steps) {

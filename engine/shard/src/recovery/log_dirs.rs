@@ -32,7 +32,6 @@ impl Recovery<'_> {
             let expected = LogDirMarker { directory_id: contents.directory_id, number };
             let file = read_file(self.disk, &paths::in_log_dir(number, MARKER), &mut self.ids, false);
             let found = file.map_err(start_error)?.and_then(|bytes| LogDirMarker::decode(&bytes));
-            let is_known = number < contents.log_dirs;
             if found.is_some_and(|found| found != expected) {
                 return Err(start_error(format!("log directory {path} belongs to another broker or data directory")));
             }
@@ -44,34 +43,46 @@ impl Recovery<'_> {
                 );
                 return Err(StartError { message, kind: StartErrorKind::Corrupt });
             }
-            if !is_known {
-                self.check_unused(number, path)?;
-            } else if found.is_some() {
+
+            let is_known = number < contents.log_dirs;
+            if is_known && found.is_some() {
                 continue;
-            } else {
+            }
+
+            if is_known {
                 let line = format!("log directory {path} has no valid {MARKER} (is its file system mounted?)");
                 if !self.options.accept_loss {
                     return Err(data_loss(line));
                 }
                 self.report.warn(line);
+            } else {
+                self.check_unused(number, path)?;
             }
-            let sync_dir = || Step::SyncDir { path: paths::log_dir(number) };
-            let mut steps = vec![Step::CreateDir { path: paths::topics(number), is_new: false }, sync_dir()];
-            write_small_file(paths::in_log_dir(number, MARKER), expected.encode().into(), &mut self.ids, &mut steps);
-            run_chain(self.disk, steps.into_iter().chain([Step::SyncAll, sync_dir()])).map_err(start_error)?;
+            self.write_marker(number, expected)?;
         }
         Ok(())
+    }
+
+    /// Initializes a log directory and makes that durable.
+    fn write_marker(&mut self, number: u8, marker: LogDirMarker) -> Result<(), StartError> {
+        let sync_dir = || Step::SyncDir { path: paths::log_dir(number) };
+        let mut steps = vec![Step::CreateDir { path: paths::topics(number), is_new: false }, sync_dir()];
+        write_small_file(paths::in_log_dir(number, MARKER), marker.encode().into(), &mut self.ids, &mut steps);
+        steps.extend([Step::SyncAll, sync_dir()]);
+        run_chain(self.disk, steps).map(drop).map_err(start_error)
     }
 
     /// Records this incarnation in the other log directories. Call once it is durable in the superblock.
     pub(super) fn record_incarnation(&mut self) -> Result<(), StartError> {
         for number in 1..self.log_dirs {
             let path = |incarnation: u64| paths::in_log_dir(number, format!("{INCARNATION_PREFIX}{incarnation}"));
-            let (file, to) = (self.ids.file(), path(self.incarnation));
+            let file = self.ids.file();
+            let to = path(self.incarnation);
             let mut steps = match self.recorded_incarnation(number)? {
                 Some(previous) => vec![Step::Rename { from: path(previous), to }],
                 None => vec![Step::Open { file, path: to, mode: OpenMode::BUFFERED }, Step::Close { file }],
             };
+
             steps.push(Step::SyncDir { path: paths::log_dir(number) });
             match run_chain(self.disk, steps) {
                 // The broker must start on a full disk, so that topics can be deleted.
@@ -82,6 +93,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Returns the last incarnation that used a log directory.
     fn recorded_incarnation(&mut self, number: u8) -> Result<Option<u64>, StartError> {
         let entries = self.disk.list(&paths::log_dir(number)).map_err(start_error)?;
         Ok(entries.iter().filter_map(|entry| entry.name.strip_prefix(INCARNATION_PREFIX)?.parse().ok()).max())

@@ -16,8 +16,8 @@ use corelog_metadata::{
     BrokerEndpoint, BrokerImage, CORDONED_LOG_DIRS, LOG_DIR_FACTS, MetadataRecord, PreviousShutdown, controller,
     encoding,
 };
-use corelog_storage::journal::{Files, Journal};
-use corelog_storage::superblock::Superblock;
+use corelog_storage::journal::{Files, Journal, RecoveredJournal};
+use corelog_storage::superblock::{Contents, Superblock};
 
 use super::recovery_point::RecoveryPoint;
 use super::{NO_SHARD, Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
@@ -50,29 +50,20 @@ impl Recovery<'_> {
         metadata: &mut MetadataLog,
         config: &BrokerConfig,
     ) -> Result<Option<Vec<u8>>, StartError> {
-        let local = metadata.local();
         let is_broker = config.cluster.as_ref().is_none_or(|cluster| cluster.is_broker);
         assert!(
             !is_broker || config.listeners.iter().count() == self.options.advertised.len(),
             "one address per listener"
         );
-        let names = config.listeners.iter().map(|listener| listener.name.clone());
-        let endpoint = |(listener, (host, port))| BrokerEndpoint { listener, host, port };
-        let broker = BrokerImage {
-            id: local.id,
-            incarnation: local.incarnation,
-            endpoints: names.zip(self.options.advertised.clone()).map(endpoint).collect(),
-            directory_id: local.directory_id,
-            rack: config.replication.rack.clone(),
-            shard_count: self.options.shards,
-            ..BrokerImage::default()
-        };
+        let broker = self.broker_image(metadata.local(), config);
         let cannot_register =
             |error: &dyn core::fmt::Display| start_error(format!("cannot register the broker: {error}"));
+
         let mut entropy = Entropy::new(&self.options.entropy, NO_SHARD);
         let mut records = initial_user(&config.sasl, metadata.image().credentials(), &mut entropy);
-        let mut registration = None;
         records.extend(log_dir_facts(metadata, config));
+
+        let mut registration = None;
         if config.cluster.is_none() {
             self.drive_metadata(metadata)?;
             records.extend(controller::start_broker(&broker, self.report.was_clean));
@@ -80,16 +71,35 @@ impl Recovery<'_> {
             self.drive_metadata(metadata)?;
         } else if is_broker {
             let record = broker.registration(self.previous_shutdown(metadata, config));
-            let lost = self.repair.lost_replicas().filter(|partitions| !partitions.is_empty());
-            let lost = lost.map(|partitions| MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
-            records.extend(lost.into_iter().chain([record]));
+            if let Some(partitions) = self.repair.lost_replicas()
+                && !partitions.is_empty()
+            {
+                records.push(MetadataRecord::ReplicasLost { broker_id: broker.id, partitions });
+            }
+            records.push(record);
             registration = Some(encoding::encode(&records).map_err(|e| cannot_register(&e))?);
         }
+
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
         metadata::SNAPSHOT
             .preallocate(self.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.ids)
             .map_err(start_error)?;
         Ok(registration)
+    }
+
+    /// Describes this broker as it registers.
+    fn broker_image(&self, local: LocalNode, config: &BrokerConfig) -> BrokerImage {
+        let names = config.listeners.iter().map(|listener| listener.name.clone());
+        let endpoint = |(listener, (host, port))| BrokerEndpoint { listener, host, port };
+        BrokerImage {
+            id: local.id,
+            incarnation: local.incarnation,
+            endpoints: names.zip(self.options.advertised.clone()).map(endpoint).collect(),
+            directory_id: local.directory_id,
+            rack: config.replication.rack.clone(),
+            shard_count: self.options.shards,
+            ..BrokerImage::default()
+        }
     }
 
     /// Describes the last run in which this directory served as a broker. Its own image has that registration.
@@ -110,41 +120,16 @@ impl Recovery<'_> {
     /// Recovers the metadata log without appending, and applies the entries that are known to be committed.
     pub(super) fn read_metadata(
         &mut self,
-        mut files: Files,
+        files: Files,
         config: &BrokerConfig,
         superblock: &Superblock,
         ids: &mut Ids,
     ) -> Result<MetadataLog, StartError> {
-        let (contents, node) = (superblock.contents(), BrokerId(config.node_id));
-        let unrecoverable =
-            |error: MetadataError| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR));
-        files.set_expected_count(contents.metadata_files);
-        let recovery_point = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
-        let founders = Membership::from_voters((!contents.has_joined).then_some(node));
-        let mut log = RecoveredLog::new(recovery_point.slot.as_ref(), founders).map_err(unrecoverable)?;
-        let mut first_error = None;
-        let recovered = files.scan(self.disk, recovery_point.first_ordinal, &mut |found| {
-            if let Err(error) = log.add_entry(found.header, &found.payload) {
-                first_error.get_or_insert(error);
-            }
-        })?;
-        recovery_point.check(&recovered, self)?;
-        if recovered.is_torn {
-            self.report.events.insert(RecoveryEvent::TornJournal);
-        }
-        if let Some(error) = first_error {
-            return Err(start_error(format!("cannot read the metadata log: {error}")));
-        }
-        for corruption in &recovered.corruption {
-            self.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
-            self.is_metadata_lost = true;
-        }
-        if self.options.accept_loss
-            && let Some(line) = log.truncate_at_gap()
-        {
-            self.is_metadata_lost = true;
-            self.accept_loss(line)?;
-        }
+        let contents = superblock.contents();
+        let node = BrokerId(config.node_id);
+        let (mut log, recovered) = self.scan_metadata(files, contents, node)?;
+
+        // A standalone node commits alone, which would split the log of a quorum.
         let (membership, is_committed) = log.last_membership();
         if config.cluster.is_none() && !(is_committed && membership.members().eq([node])) {
             let others: Vec<_> = membership.members().filter(|id| *id != node).map(|id| id.0).collect();
@@ -154,12 +139,15 @@ impl Recovery<'_> {
             )));
         }
         let is_forced = self.options.force_new_quorum && config.cluster.is_some();
-        match is_forced {
-            true => log.commit_all(),
-            false => log.commit_if_sole_voter(node, contents.has_joined),
+        if is_forced {
+            log.commit_all();
+        } else {
+            log.commit_if_sole_voter(node, contents.has_joined);
         }
+
         let journal = Journal::start(self.disk, recovered, contents.incarnation, ids)?;
-        let (directory_id, incarnation) = (DirectoryId(contents.directory_id), Incarnation(contents.incarnation));
+        let directory_id = DirectoryId(contents.directory_id);
+        let incarnation = Incarnation(contents.incarnation);
         let options = LogOptions {
             local: LocalNode { id: node, directory_id, incarnation },
             cluster_id: config.cluster.as_ref().map(|_| ClusterId(contents.cluster_id)),
@@ -172,19 +160,65 @@ impl Recovery<'_> {
             // Otherwise the next start would report the same corruption.
             log.request_snapshot();
         }
-        if is_forced {
-            if !log.image().nodes().contains_key(&node) || options.local.is_foreign_id(log.image()) {
-                return Err(start_error("--force-new-quorum needs the data directory of a member of the cluster"));
+        if is_forced { self.force_new_quorum(log, &options) } else { Ok(log) }
+    }
+
+    /// Reads the snapshot and the journal's entries, failing on data loss that was not accepted.
+    fn scan_metadata(
+        &mut self,
+        mut files: Files,
+        contents: &Contents,
+        node: BrokerId,
+    ) -> Result<(RecoveredLog, RecoveredJournal), StartError> {
+        files.set_expected_count(contents.metadata_files);
+        let recovery_point = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
+        let founders = Membership::from_voters((!contents.has_joined).then_some(node));
+        let mut log = RecoveredLog::new(recovery_point.slot.as_ref(), founders).map_err(unrecoverable)?;
+
+        let mut first_error = None;
+        let recovered = files.scan(self.disk, recovery_point.first_ordinal, &mut |found| {
+            if let Err(error) = log.add_entry(found.header, &found.payload) {
+                first_error.get_or_insert(error);
             }
-            self.report.warn(format!(
-                "forcing a new metadata quorum at offset {} with node {node} as its only voter; later metadata changes \
-                 are lost; do not use --force-new-quorum at the next start",
-                log.image().offset()
-            ));
-            log = log.force_new_quorum().map_err(unrecoverable)?;
-            self.drive_metadata(&mut log)?;
-            log.discard_updates();
+        })?;
+        recovery_point.check(&recovered, self)?;
+        if recovered.is_torn {
+            self.report.events.insert(RecoveryEvent::TornJournal);
         }
+
+        if let Some(error) = first_error {
+            return Err(start_error(format!("cannot read the metadata log: {error}")));
+        }
+
+        for corruption in &recovered.corruption {
+            self.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
+            self.is_metadata_lost = true;
+        }
+
+        if self.options.accept_loss
+            && let Some(line) = log.truncate_at_gap()
+        {
+            self.is_metadata_lost = true;
+            self.accept_loss(line)?;
+        }
+        Ok((log, recovered))
+    }
+
+    /// Makes this node the only voter, and stores the result.
+    fn force_new_quorum(&mut self, log: MetadataLog, options: &LogOptions) -> Result<MetadataLog, StartError> {
+        let node = options.local.id;
+        if !log.image().nodes().contains_key(&node) || options.local.is_foreign_id(log.image()) {
+            return Err(start_error("--force-new-quorum needs the data directory of a member of the cluster"));
+        }
+
+        self.report.warn(format!(
+            "forcing a new metadata quorum at offset {} with node {node} as its only voter; later metadata changes \
+             are lost; do not use --force-new-quorum at the next start",
+            log.image().offset()
+        ));
+        let mut log = log.force_new_quorum().map_err(unrecoverable)?;
+        self.drive_metadata(&mut log)?;
+        log.discard_updates();
         Ok(log)
     }
 
@@ -194,11 +228,13 @@ impl Recovery<'_> {
             let mut actions = Vec::new();
             metadata.poll(self.options.now, &mut actions);
             if actions.is_empty() {
-                return match metadata.quorum.caught_up() && !metadata.has_pending_writes() {
-                    true => Ok(()),
-                    false => Err(start_error("cannot write the metadata log; free disk space")),
+                return if metadata.quorum.caught_up() && !metadata.has_pending_writes() {
+                    Ok(())
+                } else {
+                    Err(start_error("cannot write the metadata log; free disk space"))
                 };
             }
+
             while !actions.is_empty() {
                 for (op, result) in self.run_io(core::mem::take(&mut actions))? {
                     metadata.handle_completion(op, &result, &mut actions);
@@ -220,17 +256,27 @@ impl Recovery<'_> {
     }
 }
 
+fn unrecoverable(error: MetadataError) -> StartError {
+    data_loss(format!("cannot recover directory {}: {error}", metadata::DIR))
+}
+
 /// Returns the records that bring the broker's [`LOG_DIR_FACTS`] up to date.
 fn log_dir_facts(metadata: &MetadataLog, config: &BrokerConfig) -> Vec<MetadataRecord> {
-    let (broker_id, image) = (metadata.local().id, metadata.image());
+    let broker_id = metadata.local().id;
+    let image = metadata.image();
+
     // A cluster may have the entries of a previous disk, which the local image lacks.
     let is_unknown = config.cluster.is_some() && metadata.local().last_registration(image).is_none();
-    let count = Some(config.log_dir_count()).filter(|count| *count > 1).map(|count| format!("{count}"));
-    let facts = LOG_DIR_FACTS.map(String::from).into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]);
-    facts
-        .filter(|(key, value)| {
-            is_unknown || image.per_broker_configs().get(&(broker_id, key.clone())) != value.as_ref()
-        })
-        .map(|(key, value)| MetadataRecord::PerBrokerConfig { broker_id, key, value })
-        .collect()
+    let count = match config.log_dir_count() {
+        0 | 1 => None,
+        count => Some(format!("{count}")),
+    };
+
+    let mut records = Vec::new();
+    for (key, value) in LOG_DIR_FACTS.map(String::from).into_iter().zip([config.explicit(CORDONED_LOG_DIRS), count]) {
+        if is_unknown || image.per_broker_configs().get(&(broker_id, key.clone())) != value.as_ref() {
+            records.push(MetadataRecord::PerBrokerConfig { broker_id, key, value });
+        }
+    }
+    records
 }

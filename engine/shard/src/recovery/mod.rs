@@ -148,23 +148,30 @@ pub fn start_node(
 ) -> Result<(Vec<Machine>, StartReport), StartError> {
     let (parts, report) = recover(disk, config, options)?;
     let (shards, control) = assemble(parts, options, &report);
-    let shards = shards.into_iter().map(|shard| Machine::Shard(shard.into()));
-    Ok((shards.chain(control.map(|control| Machine::Control(control.into()))).collect(), report))
+
+    let mut machines: Vec<_> = shards.into_iter().map(|shard| Machine::Shard(shard.into())).collect();
+    if let Some(control) = control {
+        machines.push(Machine::Control(control.into()));
+    }
+    Ok((machines, report))
 }
 
 /// Builds the state machines. The first shard owns the superblock and, unless there is a control plane, the metadata log.
 fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) -> (Vec<Shard>, Option<ControlPlane>) {
     let RecoveredNode { logs, metadata, registration, superblock, config } = parts;
     let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
-    let (local, image) = (metadata.local(), metadata.image().clone());
+    let local = metadata.local();
+    let image = metadata.image().clone();
     let (metadata, control) = if config.cluster.is_some() {
         let control = ControlPlane::new(logs[0].0, config.clone(), metadata, registration, report.needs_repair);
         (Metadata::follower(local, image.clone(), true), Some(control))
     } else {
         (Metadata::owner(local, metadata), None)
     };
+
     let mut first = Some((metadata, superblock));
-    let shard = |(topology, logs): (ShardTopology, LogStore)| {
+    let mut shards = Vec::with_capacity(logs.len());
+    for (topology, logs) in logs {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
@@ -173,9 +180,9 @@ fn assemble(parts: RecoveredNode, options: &StartOptions, report: &StartReport) 
             Some((metadata, superblock)) => (metadata, Some(superblock)),
             None => (Metadata::follower(local, image.clone(), false), None),
         };
-        Shard::new(topology, config.clone(), logs, metadata, services, superblock)
-    };
-    (logs.into_iter().map(shard).collect(), control)
+        shards.push(Shard::new(topology, config.clone(), logs, metadata, services, superblock));
+    }
+    (shards, control)
 }
 
 /// Recovers the node's state without building shards.
@@ -191,6 +198,7 @@ pub fn recover(
     recover_directory(disk, config, options).map_err(|error| if is_cluster { error.for_cluster_node() } else { error })
 }
 
+/// Runs the steps of recovery. The crate's README gives the reasons for their order.
 fn recover_directory(
     disk: &mut dyn Disk,
     mut config: BrokerConfig,
@@ -209,54 +217,43 @@ fn recover_directory(
         has_stale_shard: false,
         repair: RepairPolicy::new(&config),
     };
+
+    // The superblock determines the layout and the sizes of the journal files, whatever the configuration says.
     config.check_cordoned(&config.explicit(CORDONED_LOG_DIRS).unwrap_or_default()).map_err(start_error)?;
     let superblock = recovery.open_superblock(&config)?;
     let contents = *superblock.contents();
     recovery.open_log_dirs(&config, &contents)?;
     let layout = Layout::of(&contents)?;
-    let lens = (contents.journal_file_len, contents.metadata_file_len);
-    if lens != (config.journal.file_bytes, config.journal.metadata_file_bytes) {
-        config.adopt_journal_files(lens.0, lens.1).map_err(start_error)?;
+    let journal = &config.journal;
+    if contents.journal_file_len != journal.file_bytes || contents.metadata_file_len != journal.metadata_file_bytes {
+        config.adopt_journal_files(contents.journal_file_len, contents.metadata_file_len).map_err(start_error)?;
     }
+
     let mut config = config.for_shard(options.shards);
 
+    // Opening the journals locks them against other processes.
     let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
     let mut control_ids = config.cluster.is_some().then(|| Ids::of_shard(recovery.metadata_owner(&config)));
     let metadata_files = Files::open(recovery.disk, metadata_geometry, control_ids.as_mut().unwrap_or(&mut ids[0]))?;
     let mut files = Vec::new();
-    let needs_relayout = (layout.shards, layout.log_dirs) != (options.shards, recovery.log_dirs);
+    let needs_relayout = layout.shards != options.shards || layout.log_dirs != recovery.log_dirs;
     for topology in layout.topologies() {
         // Files of a layout being replaced are closed before recovery ends.
         let ids = if needs_relayout { &mut recovery.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
         files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
     }
-    // Re-read the superblock now that the journals are locked.
-    let lines = core::mem::take(&mut recovery.report.lines);
-    let mut superblock = recovery.open_superblock(&config)?;
-    recovery.report.lines = lines;
-    if Layout::of(superblock.contents())? != layout {
-        let message = String::from("another process changed the shard count during startup; try again");
-        return Err(StartError { message, kind: StartErrorKind::Locked });
-    }
-    // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
-    metadata_files.check_incarnation(recovery.disk, superblock.contents().incarnation)?;
-    recovery.check_other_layouts(layout, &superblock)?;
-    recovery.check_stale_marker()?;
-    let was_clean = superblock.begin_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
-    recovery.report.was_clean = was_clean || recovery.report.is_new;
-    recovery.incarnation = superblock.contents().incarnation;
-    recovery.record_incarnation()?;
-    recovery.read_repair_marker()?;
-    if recovery.remove_other_layouts(layout)? {
-        recovery.report.events.insert(RecoveryEvent::OrphanedLayout);
-    }
+
+    let mut superblock = recovery.reopen_superblock(&config, layout)?;
+    recovery.begin_incarnation(&mut superblock, layout, &metadata_files)?;
+
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
     let metadata_ids = control_ids.as_mut().unwrap_or(&mut ids[0]);
     let mut metadata = recovery.read_metadata(metadata_files, &config, &superblock, metadata_ids)?;
     let image = metadata.image().clone();
     let node = BrokerId(config.node_id);
-    let rejected = set_dynamic(&mut config, &image, node);
-    rejected.into_iter().for_each(|line| recovery.report.warn(line));
+    for rejection in set_dynamic(&mut config, &image, node) {
+        recovery.report.warn(rejection);
+    }
 
     let mut layout = layout;
     if needs_relayout {
@@ -267,22 +264,30 @@ fn recover_directory(
             files.push(ShardFiles::open(recovery.disk, &superblock, layout, topology, &config, ids)?);
         }
     }
+
+    // Validate all shards, and only then restore their partitions.
     let shards = recovery.read_shards(files, layout, &superblock, &image, &config, &mut ids)?;
     if recovery.has_stale_shard {
         superblock.clear_clean_incarnation(recovery.disk, &mut recovery.ids).map_err(start_error)?;
     }
+
     let mut unclaimed = UnclaimedDirs::list(&mut recovery)?;
     let mut logs = Vec::new();
     for (shard, ids) in shards.into_iter().zip(ids) {
         logs.push(recovery.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
     }
+
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
     unclaimed.finish(&mut recovery, &image)?;
+
+    // From here on, the metadata log may be written.
     let registration = recovery.register(&mut metadata, &config)?;
     apply_leader_epochs(metadata.image(), &mut logs);
     if config.cluster.is_none() {
         recovery.raise_epochs(&mut metadata, &mut logs, node)?;
     }
+
+    // With these counts, the next start can detect missing journal files.
     let journal_files = logs.iter().map(|(_, logs)| logs.journal_files()).min().unwrap_or(0);
     superblock
         .record_file_counts(recovery.disk, &mut recovery.ids, journal_files, metadata.journal().files())
@@ -321,6 +326,45 @@ impl Recovery<'_> {
         format!("{topics}/stray.{}", self.incarnation)
     }
 
+    /// Reads the superblock again, now that the journals are locked.
+    fn reopen_superblock(&mut self, config: &BrokerConfig, layout: Layout) -> Result<Superblock, StartError> {
+        // The first read has already reported any invalid copy.
+        let lines = core::mem::take(&mut self.report.lines);
+        let superblock = self.open_superblock(config)?;
+        self.report.lines = lines;
+
+        if Layout::of(superblock.contents())? != layout {
+            let message = String::from("another process changed the shard count during startup; try again");
+            return Err(StartError { message, kind: StartErrorKind::Locked });
+        }
+        Ok(superblock)
+    }
+
+    /// Makes the new incarnation durable and removes the directories of other layouts.
+    fn begin_incarnation(
+        &mut self,
+        superblock: &mut Superblock,
+        layout: Layout,
+        metadata_files: &Files,
+    ) -> Result<(), StartError> {
+        // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
+        metadata_files.check_incarnation(self.disk, superblock.contents().incarnation)?;
+        self.check_other_layouts(layout, superblock)?;
+        self.check_stale_marker()?;
+
+        let was_clean = superblock.begin_incarnation(self.disk, &mut self.ids).map_err(start_error)?;
+        self.report.was_clean = was_clean || self.report.is_new;
+        self.incarnation = superblock.contents().incarnation;
+        self.record_incarnation()?;
+
+        self.read_repair_marker()?;
+        if self.remove_other_layouts(layout)? {
+            self.report.events.insert(RecoveryEvent::OrphanedLayout);
+        }
+        Ok(())
+    }
+
+    /// Reads the superblock, or creates the data directory if there is none.
     fn open_superblock(&mut self, config: &BrokerConfig) -> Result<Superblock, StartError> {
         let superblock = match Superblock::read(self.disk, &mut self.ids).map_err(start_error)? {
             Some(superblock) => superblock,
@@ -339,14 +383,17 @@ impl Recovery<'_> {
                 Superblock::create(self.disk, new, &mut self.ids).map_err(start_error)?
             }
         };
+
         superblock.check_node_id(config.node_id).map_err(start_error)?;
         if let Some(item) = &superblock.repaired {
             self.report.events.insert(RecoveryEvent::InvalidSuperblockCopy);
             self.report.warn(item.clone());
         }
+
         for dir in [TOPICS, metadata::DIR] {
             self.disk.run(Step::CreateDir { path: dir.to_string(), is_new: false }).map_err(start_error)?;
         }
+
         self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
         Ok(superblock)
     }
@@ -380,16 +427,19 @@ impl Recovery<'_> {
                 logs.create(topic.id(), topic.name(), p.index.0, p.leader_epoch, topic_config.clone());
             }
         }
+
         for action in actions {
             if let Action::Log { level, message } = action {
                 self.report.lines.push((level, message));
             }
         }
+
         let all: Vec<_> = logs.iter().map(|p| p.id).collect();
         for id in &all {
             unclaimed.locate(self, logs.partition_mut(*id))?;
             shard.replay.restore(logs.partition_mut(*id), self)?;
         }
+
         unclaimed.count_missing(logs.iter());
         for id in all {
             if unclaimed.claim(self, logs.partition_mut(id))? {
@@ -397,13 +447,16 @@ impl Recovery<'_> {
             }
             logs.account_recovered(id);
         }
+
         if self.report.needs_repair {
             // Release the corrupt journal files, so that the next start does not report the same loss.
             logs.request_checkpoint();
         }
+
         if config.touch_memory {
             logs.prefault_memory();
         }
+
         if shard.replay.has_unclaimed_records() {
             self.report.events.insert(RecoveryEvent::DeletedTopic);
         }
@@ -423,6 +476,7 @@ impl Recovery<'_> {
                 }
                 run_chain(self.disk, steps).map_err(start_error)?;
             }
+
             for path in logs.iter().filter_map(producer_snapshot::shutdown_snapshot_path) {
                 // No sync needed: a snapshot that reappears is still valid.
                 self.disk.run(Step::RemoveFile { path }).map_err(start_error)?;

@@ -56,14 +56,20 @@ impl UnclaimedDirs {
         if candidates.iter().all(|log_dir| *log_dir == p.log_dir) {
             return Ok(());
         }
+
+        // Prefer a directory with the right topic id, and then one with records.
         let mut best = None;
         for log_dir in candidates {
             let id = read_topic_id(recovery.disk, &path(log_dir), &mut recovery.ids)?;
             if id.is_none_or(|id| id == p.topic_id) {
-                best = best.max(Some((id.is_some(), has_records(recovery.disk, &path(log_dir))?, log_dir)));
+                let rank = (id.is_some(), has_records(recovery.disk, &path(log_dir))?);
+                best = best.max(Some((rank, log_dir)));
             }
         }
-        p.log_dir = best.map_or(p.log_dir, |(.., log_dir)| log_dir);
+
+        if let Some((_, log_dir)) = best {
+            p.log_dir = log_dir;
+        }
         Ok(())
     }
 
@@ -86,6 +92,7 @@ impl UnclaimedDirs {
             if exists && has_active_segment(recovery, p, &path)? {
                 return Ok(false);
             }
+
             p.has_partial_dir = exists;
             let log_start_moved = skip_lost_segments(recovery, p, &path, self.missing)?;
             if log_start_moved && exists {
@@ -95,9 +102,11 @@ impl UnclaimedDirs {
             }
             return Ok(log_start_moved);
         }
+
         if !exists {
             return Ok(false);
         }
+
         if read_topic_id(recovery.disk, &path, &mut recovery.ids)? != Some(p.topic_id) {
             self.discard(recovery, path, p.deleted_dir())?;
         } else if p.log_end == Offset(0) && has_records(recovery.disk, &path)? {
@@ -115,15 +124,20 @@ impl UnclaimedDirs {
     /// Discards unclaimed directories and makes all changes durable. Call after claiming every partition of the node.
     pub(super) fn finish(mut self, recovery: &mut Recovery<'_>, image: &MetadataImage) -> Result<(), StartError> {
         for path in core::mem::take(&mut self.paths) {
-            let is_live = !path.ends_with(DELETED_SUFFIX)
-                && read_topic_id(recovery.disk, &path, &mut recovery.ids)?
-                    .is_some_and(|id| image.topic_by_id(id).is_some());
+            let topic_id = if path.ends_with(DELETED_SUFFIX) {
+                None
+            } else {
+                read_topic_id(recovery.disk, &path, &mut recovery.ids)?
+            };
+
+            let is_live = topic_id.is_some_and(|id| image.topic_by_id(id).is_some());
             if is_live && has_records(recovery.disk, &path)? {
                 self.quarantine(recovery, path)?;
             } else {
                 self.discard(recovery, path.clone(), path)?;
             }
         }
+
         if self.strays > 0 {
             recovery.report.warn(format!(
                 "moved {} partition directories with untracked data to {}",
@@ -131,6 +145,7 @@ impl UnclaimedDirs {
                 recovery.stray_dir(TOPICS)
             ));
         }
+
         if self.needs_sync {
             recovery.disk.run(Step::SyncAll).map_err(start_error)?;
         }
@@ -142,14 +157,18 @@ impl UnclaimedDirs {
         if (recovery.is_metadata_lost || recovery.report.needs_repair) && !path.ends_with(DELETED_SUFFIX) {
             return self.quarantine(recovery, path);
         }
+
         self.needs_sync = true;
         recovery.report.events.insert(RecoveryEvent::DeletedDir);
         let mut steps = Vec::new();
         if path != deletion_path {
             // An earlier replica of this partition may still occupy the name.
-            steps.extend(self.paths.take(&deletion_path).map(|path| Step::RemoveDir { path }));
+            if let Some(path) = self.paths.take(&deletion_path) {
+                steps.push(Step::RemoveDir { path });
+            }
             steps.push(Step::Rename { from: path, to: deletion_path.clone() });
         }
+
         steps.push(Step::RemoveDir { path: deletion_path });
         run_chain(recovery.disk, steps).map(|_| ()).map_err(start_error)
     }
@@ -172,7 +191,9 @@ fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) 
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
     }
-    let (file, path) = (recovery.ids.file(), paths::file(dir, p.flushed.segment, "log"));
+
+    let file = recovery.ids.file();
+    let path = paths::file(dir, p.flushed.segment, "log");
     let open = Step::Open { file, path: path.clone(), mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(recovery.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= p.flushed.position),
@@ -189,8 +210,8 @@ fn written_end(p: &PartitionLog) -> Offset {
     }
 }
 
-/// Handles a missing directory or a missing or short active segment by advancing the log start offset. Segments held entirely by the
-/// journal survive. Returns whether the offset moved.
+/// Handles a missing directory or a missing or short active segment by advancing the log start offset. Segments held
+/// entirely by the journal survive. Returns whether the offset moved.
 fn skip_lost_segments(
     recovery: &mut Recovery<'_>,
     p: &mut PartitionLog,
@@ -203,19 +224,20 @@ fn skip_lost_segments(
         // The contents can be rebuilt from the journal, or were already deleted.
         return Ok(false);
     }
-    let missing_path = match p.has_partial_dir {
-        true => paths::file(path, p.flushed.segment, "log"),
-        false => String::from(path),
+
+    let missing_path = if p.has_partial_dir { paths::file(path, p.flushed.segment, "log") } else { String::from(path) };
+    let state = if p.has_partial_dir && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
+        "truncated or older than the checkpoint"
+    } else {
+        "missing"
     };
-    let state = match p.has_partial_dir && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
-        true => "truncated or older than the checkpoint",
-        false => "missing",
-    };
+
     let line = format!("{missing_path} is {state}; it held acknowledged records");
     let hint = match missing {
         0 | 1 => String::new(),
         _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
     };
+
     recovery.accept_replica_loss(Scope::Log(p), format!("{line}{hint}"))?;
     recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
     p.advance_log_start(lost_end, recovery.options.now.wall_ms, &mut ChunkPool::default());

@@ -50,6 +50,7 @@ impl RecoveryPoint {
             Err(error @ ReadError::Io(_)) => return Err(unusable(error)),
             Err(error @ ReadError::Unsupported { .. }) => return Err(start_error(error.to_string())),
         };
+
         let (generation, first_ordinal) = slot.as_ref().map_or((0, 1), |c| (c.generation, c.first_ordinal.max(1)));
         let incarnation = slot.as_ref().map_or(0, |c| c.incarnation);
         Ok(Ok(Self { kind, dir: String::from(dir), slot, generation, first_ordinal, incarnation, slot_errors }))
@@ -60,7 +61,8 @@ impl RecoveryPoint {
         if self.slot.is_some() {
             return Ok(());
         }
-        let (a, b) = (self.kind.path(&self.dir, 0), self.kind.path(&self.dir, 1));
+        let a = self.kind.path(&self.dir, 0);
+        let b = self.kind.path(&self.dir, 1);
         Err(start_error(format!("{}{a} and {b} are both missing or corrupt; {RESTORE_ADVICE}", self.error_prefix())))
     }
 
@@ -73,14 +75,18 @@ impl RecoveryPoint {
             if !self.slot_errors.is_empty() {
                 recovery.report.events.insert(RecoveryEvent::InvalidSlot);
             }
-            self.slot_errors.iter().for_each(|error| recovery.report.warn(error.to_string()));
+            for error in &self.slot_errors {
+                recovery.report.warn(error.to_string());
+            }
             return Ok(());
         }
+
         let missing = self.kind.path(&self.dir, newest);
         let older = match self.generation {
             0 => format!("so is {}", self.kind.path(&self.dir, newest + 1)),
             older => format!("the journal is incomplete for the older {}", self.kind.path(&self.dir, older)),
         };
+
         Err(start_error(format!(
             "{}{missing} is missing or corrupt, and {older}; {RESTORE_ADVICE}",
             self.error_prefix()

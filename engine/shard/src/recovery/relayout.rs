@@ -53,6 +53,7 @@ impl Recovery<'_> {
             let prepared = self.prepare_shard(topology, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.abort_layout_change(&error, old, new))?;
         }
+
         self.sync_log_dirs()?;
         superblock.change_layout(self.disk, &mut self.ids, new.shards, new.log_dirs).map_err(start_error)?;
         self.remove_other_layouts(new)?;
@@ -76,11 +77,13 @@ impl Recovery<'_> {
         config: &BrokerConfig,
     ) -> Result<Vec<Vec<PartitionCheckpoint>>, StartError> {
         let contents = superblock.contents();
-        let (node, block) = (BrokerId(config.node_id), contents.block as usize);
+        let node = BrokerId(config.node_id);
+        let block = contents.block as usize;
         let new_topology = ShardTopology { shard_id: corelog_base::types::METADATA_SHARD, shard_count: new.shards };
         let mut moved = vec![Vec::new(); new.shards as usize];
         let shards = self.read_shards(files, old, superblock, image, config, &mut [])?;
         let mut unclaimed = UnclaimedDirs::list(self)?;
+
         // A new log directory gets no records before the superblock counts it.
         let log_dirs = LogDirs { usable: (0..old.log_dirs).collect(), ..LogDirs::default() };
         for mut shard in shards {
@@ -102,6 +105,7 @@ impl Recovery<'_> {
             }
             shard.journal.close(self.disk);
         }
+
         // Do this while the old checkpoints still reveal metadata loss. It also syncs the flushed segments.
         unclaimed.needs_sync = true;
         unclaimed.finish(self, image)?;
@@ -122,10 +126,12 @@ impl Recovery<'_> {
         self.disk.run(Step::CreateDir { path: dir.clone(), is_new: false })?;
         let content = checkpoint.to_bytes();
         for generation in FIRST_CHECKPOINTS {
-            let (version, incarnation) = (checkpoint::KIND.version, contents.incarnation);
+            let version = checkpoint::KIND.version;
+            let incarnation = contents.incarnation;
             let slot = Slot { version, generation, first_ordinal: 1, incarnation, content: content.clone() };
             run_chain(self.disk, checkpoint::KIND.write(&dir, &slot, contents.block as usize, &mut self.ids))?;
         }
+
         let journal = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
         let file = self.ids.file();
         let steps = vec![

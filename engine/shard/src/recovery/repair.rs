@@ -10,20 +10,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::ids::Ids;
 use corelog_base::io::Step;
 use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_storage::checkpoint::Checkpoint;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::repair_marker;
-use corelog_storage::superblock::Superblock;
 use corelog_wire::ids::TopicId;
 
-use super::advice::{self, CLUSTER_ADVICE};
-use super::layout::Layout;
-use super::shard_files::{RecoveredShard, ShardFiles};
+use super::advice::CLUSTER_ADVICE;
 use super::{Recovery, StartError, StartErrorKind, data_loss, start_error};
 
 /// The partitions that a loss may affect.
@@ -55,27 +50,39 @@ impl RepairPolicy {
         Self { is_cluster: config.cluster.is_some(), ..Self::default() }
     }
 
+    /// Learns which partitions exist only on `node`.
     pub(super) fn set_image(&mut self, image: &MetadataImage, node: BrokerId) {
-        let sole = image.topics().flat_map(|topic| {
-            let partitions = topic.partitions().iter().filter(move |p| p.replicas[..] == [node]);
-            partitions.map(|p| (topic.id(), p.index.0))
-        });
-        self.sole_replicas = self.is_cluster.then(|| sole.collect());
+        if !self.is_cluster {
+            return;
+        }
+
+        let mut sole = BTreeSet::new();
+        for topic in image.topics() {
+            for partition in topic.partitions() {
+                if partition.replicas[..] == [node] {
+                    sole.insert((topic.id(), partition.index.0));
+                }
+            }
+        }
+        self.sole_replicas = Some(sole);
     }
 
     /// Returns the replicas that lost data, or `None` if any may have.
     pub(super) fn lost_replicas(&self) -> Option<Vec<(TopicId, PartitionIndex)>> {
-        let is_known = !self.is_loss_unbounded && self.lost.len() <= LOST_REPLICAS_MAX;
-        is_known.then(|| self.lost.iter().map(|(topic, index)| (*topic, PartitionIndex(*index))).collect())
+        if self.is_loss_unbounded || self.lost.len() > LOST_REPLICAS_MAX {
+            return None;
+        }
+        Some(self.lost.iter().map(|(topic, index)| (*topic, PartitionIndex(*index))).collect())
     }
 
     /// Returns whether every partition in `scope` has other replicas.
     pub(super) fn is_replicated(&self, scope: Scope<'_>) -> bool {
-        self.sole_replicas.as_ref().is_some_and(|sole| match scope {
+        let Some(sole) = &self.sole_replicas else { return false };
+        match scope {
             Scope::Partitions(partitions) => !partitions.iter().any(|key| sole.contains(key)),
             Scope::Log(log) => !sole.contains(&(log.topic_id, log.index)),
             Scope::Shard(topology) => !sole.iter().any(|(topic, index)| topology.owns(*topic, *index)),
-        })
+        }
     }
 }
 
@@ -97,9 +104,10 @@ impl Recovery<'_> {
 
     /// Like [`Self::accept_loss`], but needs no consent if every partition in `scope` has other replicas.
     pub(super) fn accept_replica_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
-        match self.repair.is_replicated(scope) {
-            true => self.report.warn(format!("{message}; repairing from other replicas")),
-            false => self.require_consent(message)?,
+        if self.repair.is_replicated(scope) {
+            self.report.warn(format!("{message}; repairing from other replicas"));
+        } else {
+            self.require_consent(message)?;
         }
         self.record_loss(Some(scope))
     }
@@ -125,54 +133,12 @@ impl Recovery<'_> {
             Some(Scope::Log(log)) => self.repair.lost.extend([(log.topic_id, log.index)]),
             Some(Scope::Shard(_)) | None => self.repair.is_loss_unbounded = true,
         }
+
         self.report.was_clean = false;
         if self.repair.is_cluster && !self.report.needs_repair {
             repair_marker::write(self.disk, &mut self.ids).map_err(start_error)?;
             self.report.needs_repair = true;
         }
         Ok(())
-    }
-
-    /// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
-    /// if the files are closed before recovery ends.
-    ///
-    /// A shard without a usable checkpoint is replaced by an empty one if all of its partitions have other replicas. Its
-    /// partition directories are then unexplained, and get quarantined.
-    pub(super) fn read_shards(
-        &mut self,
-        files: Vec<ShardFiles>,
-        layout: Layout,
-        superblock: &Superblock,
-        image: &MetadataImage,
-        config: &BrokerConfig,
-        ids: &mut [Ids],
-    ) -> Result<Vec<RecoveredShard>, StartError> {
-        self.repair.set_image(image, BrokerId(config.node_id));
-        let mut read = Vec::new();
-        for files in files {
-            let topology = files.topology;
-            match files.read(self, layout, superblock, image)? {
-                Err(error) if !self.repair.is_replicated(Scope::Shard(topology)) => return Err(error),
-                result => read.push((topology, result)),
-            }
-        }
-        let replace = |(topology, result): (ShardTopology, Result<RecoveredShard, StartError>)| {
-            let Err(error) = result else { return result };
-            let dir = layout.dir(topology.shard_id);
-            let cause = advice::cause(&error.message);
-            self.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
-            // Without the sync, files of the old shard could reappear beside the new checkpoint.
-            for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
-                self.disk.run(step).map_err(start_error)?;
-            }
-            let journal_end = (self.incarnation, 0);
-            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
-            self.prepare_shard(topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
-            let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut self.ids);
-            let mut files = ShardFiles::open(self.disk, superblock, layout, topology, config, ids)?;
-            files.files.set_expected_count(0);
-            files.read(self, layout, superblock, image)?
-        };
-        read.into_iter().map(replace).collect()
     }
 }

@@ -84,10 +84,8 @@ impl Replay {
         match header.kind {
             EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {
                 // Skip flushed batches: the journal may be larger than memory.
-                if self
-                    .checkpointed(header)
-                    .is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset)
-                {
+                let checkpointed = self.checkpointed(header);
+                if checkpointed.is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset) {
                     return;
                 }
                 let entry = ReplayEntry { header: *header, payload, ordinal };
@@ -110,9 +108,17 @@ impl Replay {
                 self.records.remove(&key);
                 self.log_starts.remove(&key);
                 self.replacements.remove(&key);
+
+                // Otherwise the checkpoint already contains this state or a later one.
                 if (header.incarnation, header.sequence) > self.journal_end {
-                    let state = PartitionCheckpoint::decode(&payload);
-                    self.truncated.insert(key, state.map(|state| drop(self.checkpointed.insert(key, state))));
+                    let decoded = match PartitionCheckpoint::decode(&payload) {
+                        Ok(state) => {
+                            self.checkpointed.insert(key, state);
+                            Ok(())
+                        }
+                        Err(error) => Err(error),
+                    };
+                    self.truncated.insert(key, decoded);
                 }
             }
             EntryKind::RaftEntries | EntryKind::RaftHardState => {}
@@ -151,6 +157,7 @@ impl Replay {
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
+
         if let Some(decoded) = self.truncated.remove(&key) {
             decoded.map_err(|error| start_error(format!("{}: invalid journal entry: {error}", partition.dir())))?;
             // A later compaction proves that the truncation was completed.
@@ -158,49 +165,22 @@ impl Replay {
                 finish_truncation(partition, recovery)?;
             }
         }
+
         for (number, payload) in self.replacements.remove(&key).unwrap_or_default() {
             if number > partition.compaction.cleanings {
                 recovery.report.events.insert(RecoveryEvent::Replacement);
                 replay_replacement(partition, &payload, recovery)?;
             }
         }
+
         let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start);
         if log_start > partition.log_start {
             recovery.report.events.insert(RecoveryEvent::LogStart);
         }
-        let wall_ms = recovery.options.now.wall_ms;
-        partition.appended_ms = wall_ms;
-        for (base_offset, entry) in self.records.remove(&key).unwrap_or_default() {
-            if base_offset < partition.log_end {
-                continue;
-            }
-            if entry.header.kind == EntryKind::SparseRecords {
-                let segment = entry.header.segment_base_offset.min(base_offset);
-                if segment > partition.log_end {
-                    partition.roll_at(segment, wall_ms);
-                }
-            } else if base_offset > partition.log_end {
-                if log_start < base_offset {
-                    handle_gap(partition, base_offset, recovery)?;
-                }
-                partition.restart_at(base_offset, wall_ms);
-            }
-            if let Err(error) = replay_batch(partition, &entry, wall_ms) {
-                let (topic, index) = (&partition.topic, partition.index);
-                let message = format!("{topic}-{index} offset {base_offset}: invalid batch in the journal: {error}");
-                // A lost truncate entry leaves the batches that it discarded.
-                if !recovery.repair.is_replicated(Scope::Log(partition)) {
-                    return Err(start_error(message));
-                }
-                recovery.accept_replica_loss(Scope::Log(partition), message)?;
-                break;
-            }
-            recovery.report.replayed_bytes += entry.payload.len() as u64;
-            recovery.report.events.insert(match entry.header.kind {
-                EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
-                _ => RecoveryEvent::Records,
-            });
-        }
+
+        let records = self.records.remove(&key).unwrap_or_default();
+        replay_records(partition, records, log_start, recovery)?;
+
         partition.truncate_lost_batch();
         partition.durable_end = partition.log_end;
         partition.log_start = log_start.min(partition.log_end);
@@ -208,6 +188,55 @@ impl Replay {
         partition.epochs.drop_before(partition.log_start);
         Ok(())
     }
+}
+
+/// Appends the journaled batches that follow the partition's log end. A gap below `log_start` is not a loss.
+fn replay_records(
+    partition: &mut PartitionLog,
+    records: BTreeMap<Offset, ReplayEntry>,
+    log_start: Offset,
+    recovery: &mut Recovery<'_>,
+) -> Result<(), StartError> {
+    let wall_ms = recovery.options.now.wall_ms;
+    partition.appended_ms = wall_ms;
+
+    for (base_offset, entry) in records {
+        if base_offset < partition.log_end {
+            continue;
+        }
+
+        if entry.header.kind == EntryKind::SparseRecords {
+            // The leader's compaction explains a gap before this batch.
+            let segment = entry.header.segment_base_offset.min(base_offset);
+            if segment > partition.log_end {
+                partition.roll_at(segment, wall_ms);
+            }
+        } else if base_offset > partition.log_end {
+            if log_start < base_offset {
+                handle_gap(partition, base_offset, recovery)?;
+            }
+            partition.restart_at(base_offset, wall_ms);
+        }
+
+        if let Err(error) = replay_batch(partition, &entry, wall_ms) {
+            let topic = &partition.topic;
+            let index = partition.index;
+            let message = format!("{topic}-{index} offset {base_offset}: invalid batch in the journal: {error}");
+            // A lost truncate entry leaves the batches that it discarded.
+            if !recovery.repair.is_replicated(Scope::Log(partition)) {
+                return Err(start_error(message));
+            }
+            recovery.accept_replica_loss(Scope::Log(partition), message)?;
+            break;
+        }
+
+        recovery.report.replayed_bytes += entry.payload.len() as u64;
+        recovery.report.events.insert(match entry.header.kind {
+            EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
+            _ => RecoveryEvent::Records,
+        });
+    }
+    Ok(())
 }
 
 /// Makes the directory match the state from a truncate, reset, create or drop entry.
@@ -241,6 +270,7 @@ fn handle_gap(partition: &PartitionLog, base_offset: Offset, recovery: &mut Reco
     )
 }
 
+/// Validates a batch against its entry header and the log, and appends it in the segment that the entry names.
 fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
     let header = &entry.header;
     let (batch, rest) = RecordBatch::split_from(&entry.payload).map_err(InvalidBatch::Malformed)?;
@@ -250,18 +280,23 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
     {
         return Err(InvalidBatch::OffsetMismatch);
     }
+
     if header.leader_epoch < partition.epochs.latest().unwrap_or(LeaderEpoch(0)) {
         return Err(InvalidBatch::EpochRegression);
     }
+
     if header.segment_base_offset != partition.active().base_offset && partition.active().len > 0 {
         partition.roll(now_ms);
     }
+
     if batch.last_offset_delta() < 0 || !can_span(partition.active().base_offset, Offset(batch.next_offset())) {
         return Err(InvalidBatch::OffsetOutOfRange);
     }
+
     if header.kind == EntryKind::SparseRecords {
         partition.skip_to(header.base_offset);
     }
+
     let new = NewBatch::of(&batch);
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
     let placement =

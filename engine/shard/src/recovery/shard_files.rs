@@ -8,8 +8,10 @@ use core::cmp::Ordering;
 use corelog_base::config::BrokerConfig;
 use corelog_base::ids::Ids;
 use corelog_base::io::Disk;
+use corelog_base::io::Step;
 use corelog_base::types::{ShardId, ShardTopology};
 use corelog_metadata::MetadataImage;
+use corelog_metadata::ids::BrokerId;
 use corelog_storage::checkpoint::{self, Checkpoint};
 use corelog_storage::journal::{
     BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
@@ -18,6 +20,7 @@ use corelog_storage::journal::{
 use corelog_storage::superblock::Superblock;
 use corelog_wire::ids::TopicId;
 
+use super::advice;
 use super::layout::Layout;
 use super::recovery_point::RecoveryPoint;
 use super::repair::Scope;
@@ -62,6 +65,7 @@ pub(super) fn geometry(
         }
         JournalKind::Metadata => (contents.metadata_file_len, config.journal.metadata_files_max, usize::MAX),
     };
+
     Geometry {
         block,
         file_len,
@@ -73,6 +77,64 @@ pub(super) fn geometry(
         shard: u32::from(shard.0),
         directory: superblock.directory_tag(),
         dir: dir.to_string(),
+    }
+}
+
+impl Recovery<'_> {
+    /// Reads and validates all shards before any of them is modified. `ids` has the allocator of each shard, or is empty
+    /// if the files are closed before recovery ends.
+    ///
+    /// A shard without a usable checkpoint is replaced by an empty one if all of its partitions have other replicas. Its
+    /// partition directories are then unexplained, and get quarantined.
+    pub(super) fn read_shards(
+        &mut self,
+        files: Vec<ShardFiles>,
+        layout: Layout,
+        superblock: &Superblock,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        ids: &mut [Ids],
+    ) -> Result<Vec<RecoveredShard>, StartError> {
+        self.repair.set_image(image, BrokerId(config.node_id));
+
+        let mut read = Vec::new();
+        for files in files {
+            let topology = files.topology;
+            match files.read(self, layout, superblock, image)? {
+                Err(error) if !self.repair.is_replicated(Scope::Shard(topology)) => return Err(error),
+                result => read.push((topology, result)),
+            }
+        }
+
+        let mut shards = Vec::with_capacity(read.len());
+        for (topology, result) in read {
+            let error = match result {
+                Ok(shard) => {
+                    shards.push(shard);
+                    continue;
+                }
+                Err(error) => error,
+            };
+
+            let dir = layout.dir(topology.shard_id);
+            let cause = advice::cause(&error.message);
+            self.accept_replica_loss(Scope::Shard(topology), format!("{cause}; discarding {dir}"))?;
+
+            // Without the sync, files of the old shard could reappear beside the new checkpoint.
+            for step in [Step::RemoveDir { path: dir }, Step::SyncAll] {
+                self.disk.run(step).map_err(start_error)?;
+            }
+
+            let journal_end = (self.incarnation, 0);
+            let checkpoint = Checkpoint { metadata_offset: image.offset().0, journal_end, partitions: Vec::new() };
+            self.prepare_shard(topology, layout, &checkpoint, superblock, config).map_err(start_error)?;
+
+            let ids = ids.get_mut(usize::from(topology.shard_id.0)).unwrap_or(&mut self.ids);
+            let mut files = ShardFiles::open(self.disk, superblock, layout, topology, config, ids)?;
+            files.files.set_expected_count(0);
+            shards.push(files.read(self, layout, superblock, image)??);
+        }
+        Ok(shards)
     }
 }
 
@@ -103,6 +165,7 @@ impl ShardFiles {
         image: &MetadataImage,
     ) -> Result<Result<RecoveredShard, StartError>, StartError> {
         let read = RecoveryPoint::try_read(recovery, &checkpoint::KIND, &self.dir)?.and_then(|point| {
+            // A layout change flushed the old journals, so a new journal alone does not describe the partitions.
             if layout.generation > 0 {
                 point.require()?;
             }
@@ -116,11 +179,13 @@ impl ShardFiles {
                 return Ok(Err(error));
             }
         };
+
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint);
         let journal = self.files.scan(recovery.disk, recovery_point.first_ordinal, &mut |found| {
             replay.add_entry(found.header, found.payload, found.ordinal);
         })?;
+
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         let is_required = superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1);
         let found = if is_required { recovery_point.require() } else { Ok(()) };
@@ -128,16 +193,19 @@ impl ShardFiles {
             journal.close(recovery.disk);
             return Ok(Err(error));
         }
+
         recovery_point.check_age(self.topology, superblock.contents().clean_incarnation, recovery)?;
         if journal.is_torn {
             recovery.report.events.insert(RecoveryEvent::TornJournal);
         }
+
         // After an accepted loss, a later incarnation can have a lower metadata offset.
         let applied = match recovery_point.incarnation.cmp(&journal.end_incarnation) {
             Ordering::Less => journal.metadata_offset,
             Ordering::Equal => journal.metadata_offset.max(checkpoint_offset),
             Ordering::Greater => checkpoint_offset,
         };
+
         check_metadata_offset(&self.dir, applied, image, recovery)?;
         check_corruption(self.topology, &journal.corruption, &replay, &recovery_point, image, recovery)?;
         recovery.report.entries += replay.entries;
@@ -151,6 +219,7 @@ impl ShardFiles {
     }
 }
 
+/// Detects metadata loss: a shard cannot have applied an offset that the metadata log lacks.
 fn check_metadata_offset(
     dir: &str,
     applied: u64,
@@ -189,19 +258,20 @@ fn check_corruption(
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()
     };
-    for d in corruption {
-        if d.complete && d.lost.iter().all(is_redundant) {
-            recovery.report.warn(format!("journal is corrupt, but no data is lost: {d}"));
+    for corruption in corruption {
+        if corruption.complete && corruption.lost.iter().all(is_redundant) {
+            recovery.report.warn(format!("journal is corrupt, but no data is lost: {corruption}"));
             continue;
         }
-        // The real cause may be an unreadable newer checkpoint that had released these files.
-        let lost = d.lost.iter().filter(|entry| !is_redundant(entry));
+
+        let lost = corruption.lost.iter().filter(|entry| !is_redundant(entry));
         let lost: Vec<_> = lost.map(|entry| (TopicId(entry.topic_id), entry.partition)).collect();
-        let scope = if d.complete { Scope::Partitions(&lost) } else { Scope::Shard(topology) };
-        recovery.accept_replica_loss(
-            scope,
-            format!("{}journal is corrupt and acknowledged records are lost: {d}", recovery_point.error_prefix()),
-        )?;
+        let scope = if corruption.complete { Scope::Partitions(&lost) } else { Scope::Shard(topology) };
+
+        // The real cause may be an unreadable newer checkpoint that had released these files.
+        let prefix = recovery_point.error_prefix();
+        let message = format!("{prefix}journal is corrupt and acknowledged records are lost: {corruption}");
+        recovery.accept_replica_loss(scope, message)?;
     }
     Ok(())
 }

@@ -44,6 +44,56 @@ pub(crate) enum AuditEvent<'a> {
     Change { api: ApiKey, fields: &'a dyn Display },
 }
 
+impl AuditEvent<'_> {
+    /// Returns the event's index in [`KINDS`].
+    fn kind(self) -> usize {
+        match self {
+            Self::Login { .. } => 0,
+            Self::LoginFailed { .. } => 1,
+            Self::Denied { .. } => 2,
+            Self::Change { .. } => 3,
+        }
+    }
+
+    /// Returns the identity of a denial, or `None` for another event.
+    fn denial(self, session: &Session) -> Option<Denial> {
+        let Self::Denied { api, operation, resource } = self else { return None };
+        let (resource_type, name) = resource.parts();
+        Some(Denial {
+            client_and_name: key_hash(session, name),
+            api: api.key(),
+            operation: operation.code(),
+            resource_type: resource_type.code(),
+        })
+    }
+
+    /// Formats the fields that depend on the kind of event.
+    fn fields(self) -> String {
+        match self {
+            AuditEvent::Login { mechanism } => format!("mechanism={}", Quoted(mechanism)),
+            AuditEvent::LoginFailed { mechanism, user, reason } => {
+                let user = Quoted(user.unwrap_or_default());
+                format!("mechanism={} user={user} reason={}", Quoted(mechanism), Quoted(reason))
+            }
+            AuditEvent::Denied { api, operation, resource } => {
+                let (resource_type, name) = resource.parts();
+                format!("api={api} operation={operation} resource_type={resource_type} name={}", Quoted(name))
+            }
+            AuditEvent::Change { api, fields } => format!("api={api} {fields}"),
+        }
+    }
+}
+
+/// Identifies repetitions of a denial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Denial {
+    /// A hash of the client and the resource name.
+    client_and_name: u64,
+    api: i16,
+    operation: i8,
+    resource_type: i8,
+}
+
 /// Displays untrusted text as a quoted string of bounded length, without control characters.
 pub(crate) struct Quoted<'a>(pub(crate) &'a str);
 
@@ -69,7 +119,7 @@ struct State {
     /// Events in this window, by kind.
     counts: [u64; KINDS.len()],
     /// The denials that were written in this window.
-    denials: BTreeSet<(u64, i16, i8, i8)>,
+    denials: BTreeSet<Denial>,
 }
 
 impl AuditLog {
@@ -77,42 +127,27 @@ impl AuditLog {
     #[cold]
     pub(crate) fn record(&self, now: Instant, config: &BrokerConfig, session: &Session, event: AuditEvent<'_>) {
         let state = &mut *self.0.borrow_mut();
-        let (kind, denial) = match event {
-            AuditEvent::Login { .. } => (0, None),
-            AuditEvent::LoginFailed { .. } => (1, None),
-            AuditEvent::Denied { api, operation, resource } => {
-                let (resource_type, name) = resource.parts();
-                (2, Some((key_hash(session, name), api.key(), operation.code(), resource_type.code())))
-            }
-            AuditEvent::Change { .. } => (3, None),
-        };
+        let denial = event.denial(session);
         if denial.is_some_and(|denial| state.denials.contains(&denial)) {
             return;
         }
+
+        let kind = event.kind();
         let (name, budget) = KINDS[kind];
         state.window_end.get_or_insert(now + WINDOW);
         state.counts[kind] += 1;
         if state.counts[kind] > budget {
             return;
         }
+
         state.denials.extend(denial);
-        let fields = match event {
-            AuditEvent::Login { mechanism } => format!("mechanism={}", Quoted(mechanism)),
-            AuditEvent::LoginFailed { mechanism, user, reason } => {
-                let user = Quoted(user.unwrap_or_default());
-                format!("mechanism={} user={user} reason={}", Quoted(mechanism), Quoted(reason))
-            }
-            AuditEvent::Denied { api, operation, resource } => {
-                let (resource_type, name) = resource.parts();
-                format!("api={api} operation={operation} resource_type={resource_type} name={}", Quoted(name))
-            }
-            AuditEvent::Change { api, fields } => format!("api={api} {fields}"),
-        };
-        let (principal, host) = (session.principal.to_string(), Host(session.address.ip()));
+
+        let fields = event.fields();
+        let principal = session.principal.to_string();
+        let host = Host(session.address.ip());
         let listener = config.listeners.iter().nth(session.listener.0.into()).map_or("", |it| it.name.as_str());
-        state
-            .lines
-            .push(format!("event={name} principal={} host={host} listener={listener} {fields}", Quoted(&principal)));
+        let line = format!("event={name} principal={} host={host} listener={listener} {fields}", Quoted(&principal));
+        state.lines.push(line);
     }
 
     /// Writes the recorded lines and, at the end of a window, the numbers of suppressed events.
@@ -122,17 +157,17 @@ impl AuditLog {
         let Some(window_end) = state.window_end else { return };
         if window_end <= now {
             for ((name, budget), count) in KINDS.into_iter().zip(core::mem::take(&mut state.counts)) {
-                state
-                    .lines
-                    .extend((count > budget).then(|| format!("event=suppressed kind={name} count={}", count - budget)));
+                if count > budget {
+                    state.lines.push(format!("event=suppressed kind={name} count={}", count - budget));
+                }
             }
-            (state.window_end, state.denials) = (None, BTreeSet::new());
+            state.window_end = None;
+            state.denials = BTreeSet::new();
         }
-        actions.extend(
-            core::mem::take(&mut state.lines)
-                .into_iter()
-                .map(|message| Action::Log { level: LogLevel::Audit, message }),
-        );
+
+        for message in core::mem::take(&mut state.lines) {
+            actions.push(Action::Log { level: LogLevel::Audit, message });
+        }
     }
 
     /// Returns the end of the current window.
@@ -156,6 +191,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         Some(value) => format!("action=set_config {owner} key={} value={}", Quoted(key), Quoted(value)),
         None => format!("action=delete_config {owner} key={}", Quoted(key)),
     };
+
     // Broker configs include passwords.
     let hidden = |value: &Option<String>| value.as_ref().map(|_| "[hidden]");
     Some(match record {

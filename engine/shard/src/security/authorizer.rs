@@ -174,13 +174,18 @@ impl TopicAuthorizer for Authorizer {
 impl Authorizer {
     /// Returns `None` if no authorizer is configured.
     pub(crate) fn new(config: &AuthorizerConfig) -> Option<Self> {
-        let cache = || RefCell::new((0..1 << CACHE_SET_BITS).map(|_| Vec::new()).collect());
-        config.is_enabled.then(|| Self { config: config.clone(), cache: cache(), version: 0 })
+        if !config.is_enabled {
+            return None;
+        }
+        let sets = (0..1 << CACHE_SET_BITS).map(|_| Vec::new()).collect();
+        Some(Self { config: config.clone(), cache: RefCell::new(sets), version: 0 })
     }
 
     /// Forgets all decisions. Call this whenever the ACLs have changed.
     pub(crate) fn invalidate(&mut self) {
-        self.cache.get_mut().iter_mut().for_each(Vec::clear);
+        for set in self.cache.get_mut() {
+            set.clear();
+        }
         self.version += 1;
     }
 
@@ -201,6 +206,7 @@ impl Authorizer {
         self.cached(session, None, "", decide) == Operations::ALL
     }
 
+    /// Returns the cached decision, or else calls `decide` and caches its result.
     #[inline]
     fn cached(
         &self,
@@ -209,7 +215,9 @@ impl Authorizer {
         name: &str,
         decide: impl FnOnce() -> Operations,
     ) -> Operations {
-        let (hash, address, is_proxied) = (key_hash(session, name), session.address.ip(), session.is_proxied);
+        let hash = key_hash(session, name);
+        let address = session.address.ip();
+        let is_proxied = session.is_proxied;
         let set = &mut self.cache.borrow_mut()[(hash >> (u64::BITS - CACHE_SET_BITS)) as usize];
         let is_same = |it: &&Decision| {
             (it.hash, it.resource_type, it.address, it.is_proxied) == (hash, resource_type, address, is_proxied)
@@ -219,7 +227,9 @@ impl Authorizer {
         if let Some(decision) = set.iter().find(is_same) {
             return decision.allowed;
         }
+
         let allowed = decide();
+        // Clients choose the names, so long ones are not cached.
         if name.len() <= TOPIC_NAME_BYTES_MAX {
             let principal = session.principal.clone();
             set.truncate(CACHE_WAYS - 1);
@@ -228,27 +238,39 @@ impl Authorizer {
         allowed
     }
 
+    /// Evaluates the ACLs that match the resource and the subject.
     #[cold]
     fn decide(&self, acls: &Acls, subject: &Subject, resource: Resource<'_>) -> Operations {
         if self.config.super_users.contains(&subject.principal) {
             return Operations::ALL;
         }
-        let ((resource_type, name), mut allowed, mut denied) = (resource.parts(), 0, 0);
+
+        let (resource_type, name) = resource.parts();
+        let mut allowed = 0;
+        let mut denied = 0;
         let has_acls = acls.visit(resource_type, name, &[&subject.principal, WILDCARD_PRINCIPAL], |acl| {
-            if subject.matches_host(acl) {
-                *(if acl.permission == Permission::Allow { &mut allowed } else { &mut denied }) |=
-                    Operations::of_acl(acl).0;
+            if !subject.matches_host(acl) {
+                return;
+            }
+            let Operations(operations) = Operations::of_acl(acl);
+            if acl.permission == Permission::Allow {
+                allowed |= operations;
+            } else {
+                denied |= operations;
             }
         });
+
         if !has_acls && self.config.allows_without_acl { Operations::ALL } else { Operations(allowed & !denied) }
     }
 
+    /// Whether some permission to write topics is not overridden by a denial.
     #[cold]
     fn decide_any_topic(&self, acls: &Acls, subject: &Subject) -> bool {
         // Kafka probes this name to detect super users and `allow.everyone.if.no.acl.found`.
         if self.decide(acls, subject, Resource::Topic("hardcode")).contains(AclOperation::Write) {
             return true;
         }
+
         let relevant = acls.iter().filter(|acl| {
             acl.resource_type == ResourceType::Topic
                 && Operations::of_acl(acl).contains(AclOperation::Write)

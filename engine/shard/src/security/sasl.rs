@@ -41,8 +41,10 @@ impl Entropy {
 
     /// Returns the record that must accompany a new credential, unless the metadata already has a decoy key.
     pub(crate) fn decoy_key(&mut self, credentials: &Credentials) -> Option<MetadataRecord> {
-        let record = || MetadataRecord::Credential(CredentialRecord::DecoyKey(SecretBytes::new(self.bytes())));
-        credentials.decoy_key().is_none().then(record)
+        if credentials.decoy_key().is_some() {
+            return None;
+        }
+        Some(MetadataRecord::Credential(CredentialRecord::DecoyKey(SecretBytes::new(self.bytes()))))
     }
 }
 
@@ -51,8 +53,10 @@ pub(crate) fn initial_user(config: &SaslConfig, existing: &Credentials, entropy:
     if config.initial_user.is_empty() || existing.scram_users().len() > 0 {
         return Vec::new();
     }
+
     let credentials = ScramHash::ALL.map(|hash| {
-        let (salt, iterations) = (printable(entropy.bytes()).into_bytes(), *ITERATIONS.start());
+        let salt = printable(entropy.bytes()).into_bytes();
+        let iterations = *ITERATIONS.start();
         let salted = hash.salt_password(config.initial_password.expose(), &salt, iterations);
         ScramCredential::new(hash, salted.expose(), &salt, iterations)
     });

@@ -93,9 +93,11 @@ impl Authenticator {
 
     /// Registers a new connection. Returns whether it must authenticate.
     pub(super) fn handle_opened(&mut self, cx: &Context<'_>, id: ConnectionId, session: &Session) -> bool {
+        // The listener does not use SASL.
         if let Some(None) = self.listeners.get(usize::from(session.listener.0)) {
             return false;
         }
+
         let client = Client {
             session: session.clone(),
             phase: Phase::Handshake(0),
@@ -152,14 +154,18 @@ impl Authenticator {
         if self.pending_count <= cx.config.sasl.pending_max {
             return None;
         }
-        let oldest = |ids: &Vec<ConnectionId>| core::cmp::Reverse(self.clients[&ids[0]].deadline);
-        self.pending.values().max_by_key(|ids| (ids.len(), oldest(ids))).map(|ids| ids[0])
+
+        // Choose the oldest connection of the address that has the most.
+        let oldest_first = |ids: &Vec<ConnectionId>| core::cmp::Reverse(self.clients[&ids[0]].deadline);
+        let ids = self.pending.values().max_by_key(|ids| (ids.len(), oldest_first(ids)))?;
+        Some(ids[0])
     }
 
     /// Processes a request of a connection without a valid session, or a SaslHandshake that renews one.
     pub(super) fn handle_request(&mut self, env: &mut Env<'_>, request: &Request) -> Progress {
-        self.advance(env, request.id.connection, |turn, phase| {
-            turn.handle_request(phase, request).unwrap_or_else(|error| turn.fail(Failure::new(error.to_string()), None))
+        self.advance(env, request.id.connection, |transition, phase| match transition.handle_request(phase, request) {
+            Ok(next) => next,
+            Err(error) => transition.fail(Failure::new(error.to_string()), None),
         })
     }
 
@@ -170,10 +176,10 @@ impl Authenticator {
         id: ConnectionId,
         result: Result<Verified, String>,
     ) -> Progress {
-        self.advance(env, id, |turn, phase| match phase {
+        self.advance(env, id, |transition, phase| match phase {
             Phase::Verifying(exchange) => {
-                let step = exchange.handle_verified(&turn.realm(), result);
-                turn.apply(step)
+                let step = exchange.handle_verified(&transition.realm(), result);
+                transition.apply(step)
             }
             // The authentication has failed in the meantime.
             phase => (phase, Progress::Wait),
@@ -183,9 +189,9 @@ impl Authenticator {
     /// Ends the next authentication whose deadline has passed.
     pub(super) fn poll_timeout(&mut self, env: &mut Env<'_>) -> Option<(ConnectionId, Progress)> {
         let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= env.cx.now.monotonic)?;
-        let progress = self.advance(env, id, |turn, phase| match phase {
+        let progress = self.advance(env, id, |transition, phase| match phase {
             Phase::Failed(response, reason) => (Phase::Handshake(0), Progress::Close(response, reason)),
-            _ => turn.fail(Failure::new("timed out"), None),
+            _ => transition.fail(Failure::new("timed out"), None),
         });
         Some((id, progress))
     }
@@ -199,15 +205,20 @@ impl Authenticator {
         &mut self,
         env: &mut Env<'_>,
         id: ConnectionId,
-        transition: impl FnOnce(&mut Turn<'_, '_>, Phase) -> (Phase, Progress),
+        run: impl FnOnce(&mut Transition<'_, '_>, Phase) -> (Phase, Progress),
     ) -> Progress {
         let Some(client) = self.clients.get_mut(&id) else { return Progress::Wait };
         let listener = self.listeners[usize::from(client.session.listener.0)].as_ref().expect("a SASL listener");
+
+        // The transition may change the deadline, and it consumes the phase.
         self.deadlines.remove(&(client.deadline.unwrap_or_default(), id));
         let phase = core::mem::replace(&mut client.phase, Phase::Handshake(0));
-        let (phase, progress) = transition(&mut Turn { id, client, listener, env }, phase);
+        let (phase, progress) = run(&mut Transition { id, client, listener, env }, phase);
         client.phase = phase;
-        self.deadlines.extend(client.deadline.map(|at| (at, id)));
+        if let Some(deadline) = client.deadline {
+            self.deadlines.insert((deadline, id));
+        }
+
         match &progress {
             Progress::Authenticated(_, session, _) => self.remove_pending(id, session.address.ip()),
             Progress::Close(..) => self.remove(id),
@@ -220,23 +231,25 @@ impl Authenticator {
 /// The client id of the web console, whose sessions are [proxied](Session::is_proxied).
 const CONSOLE_CLIENT_ID: &str = "corelog-console";
 
+/// Returns the deadline of an authentication that starts now.
 fn timeout(cx: &Context<'_>) -> Instant {
     cx.now.monotonic.saturating_add(Micros::from_millis(cx.config.sasl.timeout_ms))
 }
 
 /// One transition of a connection.
-struct Turn<'a, 'e> {
+struct Transition<'a, 'e> {
     id: ConnectionId,
     client: &'a mut Client,
     listener: &'a SaslListener,
     env: &'a mut Env<'e>,
 }
 
-impl Turn<'_, '_> {
+impl Transition<'_, '_> {
     fn handle_request(&mut self, phase: Phase, request: &Request) -> Result<(Phase, Progress), RequestError> {
         if self.client.is_raw && !matches!(phase, Phase::Authenticated) {
             return Ok(self.handle_message(phase, &request.frame));
         }
+
         let request_cx = RequestContext::new(&self.env.cx, request, Attempt::default())?;
         let to = request_cx.to;
         Ok(match (phase, to.api) {
@@ -263,23 +276,27 @@ impl Turn<'_, '_> {
         })
     }
 
+    /// Selects the mechanism `name` and starts its exchange.
     fn handshake(&mut self, to: ReplyTo, name: &str) -> (Phase, Progress) {
         let names: Vec<_> = self.listener.mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
         let respond = |error_code| to.respond(&SaslHandshakeResponse { error_code, mechanisms: (&names).into() });
         let Some(selected) = self.listener.mechanisms.iter().find(|(mechanism, _)| mechanism.name() == name) else {
             let problem = match name {
                 "GSSAPI" => "GSSAPI (Kerberos) is not supported",
-                _ => Mechanism::from_name(name).map_or("unknown mechanism", |_| "the mechanism is not enabled"),
+                _ if Mechanism::from_name(name).is_some() => "the mechanism is not enabled",
+                _ => "unknown mechanism",
             };
             let failure = Failure::new(format!("{problem}; use {}", names.join(" or ")));
             let response = self.pieces(respond(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
             return self.fail(failure, Some(response));
         };
+
         if *self.client.mechanism.get_or_insert(*selected) != *selected {
             let failure = Failure::new("re-authentication with another mechanism");
             let response = self.pieces(respond(ErrorCode::ILLEGAL_SASL_STATE));
             return self.fail(failure, Some(response));
         }
+
         self.client.is_raw = to.version == 0;
         self.client.deadline.get_or_insert(timeout(&self.env.cx));
         (Phase::Exchange(Exchange::Start(selected.0)), Progress::Respond(self.pieces(respond(ErrorCode::NONE))))
@@ -310,6 +327,7 @@ impl Turn<'_, '_> {
         }
     }
 
+    /// Turns the result of a mechanism's step into the next phase and a response.
     fn apply(&mut self, step: Result<Step, Failure>) -> (Phase, Progress) {
         let failure = match step {
             Ok(Step::Challenge(message, next)) => {
@@ -329,12 +347,15 @@ impl Turn<'_, '_> {
             },
             Err(failure) => failure,
         };
+
         let response = self.failure_response(&failure);
         self.fail(failure, Some(response))
     }
 
+    /// Starts or renews the session. `message` is the mechanism's last one.
     fn log_in(&mut self, message: &[u8], login: Login) -> Result<Progress, Failure> {
-        let (principal, is_token) = (Principal::User(login.user.as_str().into()), login.is_token);
+        let principal = Principal::User(login.user.as_str().into());
+        let is_token = login.is_token;
         let session = Session { principal, is_token_authenticated: is_token, ..self.client.session.clone() };
         if self.client.has_logged_in && session != self.client.session {
             let message = Some("Cannot change principals during re-authentication");
@@ -344,13 +365,18 @@ impl Turn<'_, '_> {
                 ..Failure::new("re-authentication as another user")
             });
         }
+
         let (mechanism, lifetime_max) = self.client.mechanism.expect("a mechanism is selected");
+        // The session ends with the credential or at the listener's limit, whichever comes first.
         let lifetime = login.valid_ms.map(Micros::from_millis).into_iter().chain(lifetime_max).min();
         self.env.cx.audit(&session, AuditEvent::Login { mechanism: mechanism.name() });
         if !core::mem::replace(&mut self.client.has_logged_in, true) {
             self.env.cx.actions.push(Action::Authenticated(self.id));
         }
-        (self.client.session, self.client.deadline) = (session.clone(), None);
+
+        self.client.session = session.clone();
+        self.client.deadline = None;
+
         let until = lifetime.map_or(Instant::MAX, |lifetime| self.env.cx.now.monotonic.saturating_add(lifetime));
         let lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis().min(limits::SESSION_LIFETIME_MS_MAX));
         Ok(Progress::Authenticated(self.response(message, lifetime_ms as i64), session, until))
@@ -368,9 +394,9 @@ impl Turn<'_, '_> {
 
     /// Encodes the response to a failed exchange. Frames without a header cannot carry an error.
     fn failure_response(&mut self, failure: &Failure) -> Pieces {
-        let (Some(to), Some((mechanism, _))) = (self.client.reply_to.take(), self.client.mechanism) else {
-            return Pieces::new();
-        };
+        let Some(to) = self.client.reply_to.take() else { return Pieces::new() };
+        let Some((mechanism, _)) = self.client.mechanism else { return Pieces::new() };
+
         let stage = if self.client.has_logged_in { "re-authentication" } else { "authentication" };
         let general =
             format!("Authentication failed during {stage} due to invalid credentials with SASL mechanism {mechanism}");

@@ -117,7 +117,8 @@ impl Connection {
 
     /// Starts or renews a SASL session.
     pub(crate) fn log_in(&mut self, session: Session, until: Instant) {
-        (self.session, self.authenticated_until) = (session, until);
+        self.session = session;
+        self.authenticated_until = until;
     }
 
     /// Whether `frame` is for the authenticator instead of a handler.
@@ -201,7 +202,8 @@ impl Connection {
         if self.is_full() {
             return None;
         }
-        self.backlog.front().map(|(frame, _)| frame).filter(|frame| self.slots.is_empty() || self.can_pipeline(frame))
+        let (frame, _) = self.backlog.front()?;
+        if self.slots.is_empty() || self.can_pipeline(frame) { Some(frame) } else { None }
     }
 
     /// Whether `frame` may be dispatched while the current requests are in flight.
@@ -247,7 +249,7 @@ impl Connection {
 
     /// Returns the number of the oldest request in flight.
     pub(crate) fn oldest(&self) -> Option<u64> {
-        (!self.slots.is_empty()).then_some(self.first)
+        if self.slots.is_empty() { None } else { Some(self.first) }
     }
 
     /// Returns the numbers of the requests in flight.
@@ -268,9 +270,11 @@ impl Connection {
         if !matches!(self.slots.front(), Some((_, Slot::Ready { .. }))) {
             return None;
         }
+
         let Some((request, Slot::Ready { pieces, weight })) = self.slots.pop_front() else {
             unreachable!("checked above")
         };
+
         self.last_completed = request;
         self.first += 1;
         self.held_bytes -= weight;
@@ -287,12 +291,16 @@ impl Connection {
         if self.closing {
             return None;
         }
+
+        // The threshold for resuming is lower than that for pausing, so that input does not toggle with every request.
         let low_enough = if self.paused { self.can_resume() } else { !self.is_full() };
         let pause = self.has_backlog() || !low_enough || self.destination.is_some();
-        (pause != self.paused).then(|| {
-            self.paused = pause;
-            pause
-        })
+        if pause == self.paused {
+            return None;
+        }
+
+        self.paused = pause;
+        Some(pause)
     }
 
     /// Records a response passed to the reactor. Returns the bytes to charge to the read memory.
@@ -390,7 +398,9 @@ mod tests {
     #[test]
     fn responses_follow_request_order() {
         let mut connection = connection();
-        let (first, second, third) = (connection.begin(), connection.begin(), connection.begin());
+        let first = connection.begin();
+        let second = connection.begin();
+        let third = connection.begin();
         assert_eq!((first, second, third), (0, 1, 2));
         connection.complete(third, smallvec![piece(b"third")]);
         assert_eq!(connection.pop_response(), None);

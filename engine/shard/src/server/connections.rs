@@ -82,10 +82,12 @@ impl Connections {
 
     /// Returns the next connection that has exceeded `connections.max.idle.ms`.
     pub(super) fn poll_idle(&mut self, cx: &Context<'_>) -> Option<ConnectionId> {
-        let (now, timeout) = (cx.now.monotonic, idle_timeout(cx)?);
+        let timeout = idle_timeout(cx)?;
+        let now = cx.now.monotonic;
         loop {
             let id = pop_due(&mut self.idle_checks, now)?;
             let Some(connection) = self.get_open(id) else { continue };
+
             // A throttled socket is not read, so only this timeout notices that its client has disconnected.
             let is_idle = connection.is_idle() || connection.is_only_throttled();
             let last_active = if is_idle { connection.last_active() } else { now };
@@ -93,6 +95,7 @@ impl Connections {
             if deadline <= now {
                 return Some(id);
             }
+
             connection.idle_check = deadline;
             self.idle_checks.insert((deadline, id));
         }
@@ -103,8 +106,12 @@ impl Connections {
     }
 }
 
+/// Removes the earliest timer if it has expired.
 fn pop_due(timers: &mut Timers, now: Instant) -> Option<ConnectionId> {
-    timers.first().filter(|(at, _)| *at <= now)?;
+    let (deadline, _) = timers.first()?;
+    if *deadline > now {
+        return None;
+    }
     timers.pop_first().map(|(_, id)| id)
 }
 

@@ -41,6 +41,7 @@ impl Isolation {
         if now < self.check_at {
             return Vec::new();
         }
+
         self.check_at = now + Micros::from_millis(CHECK_INTERVAL_MS.into());
 
         // An admin request times out by itself, with an error that names the cause. No further request starts meanwhile.

@@ -57,14 +57,19 @@ impl MetadataWriteQueue {
 
     /// Returns the writes that waited for `id` if that is the barrier.
     pub(super) fn take_synced(&mut self, id: ProposalId) -> BTreeSet<RequestId> {
-        self.barrier.take_if(|(barrier, _)| *barrier == id).map(|(_, writes)| writes).unwrap_or_default()
+        match self.barrier.take_if(|(barrier, _)| *barrier == id) {
+            Some((_, writes)) => writes,
+            None => BTreeSet::new(),
+        }
     }
 
     /// Removes the oldest request of the next connection in round-robin order.
     pub(super) fn pop(&mut self) -> Option<RequestId> {
         let first = self.waiting.first()?;
-        let after = |connection| Bound::Excluded(RequestId { connection, number: u64::MAX });
-        let start = self.last_served.map_or(Bound::Unbounded, after);
+        let start = match self.last_served {
+            Some(connection) => Bound::Excluded(RequestId { connection, number: u64::MAX }),
+            None => Bound::Unbounded,
+        };
         let next = *self.waiting.range((start, Bound::Unbounded)).next().unwrap_or(first);
         self.waiting.remove(&next);
         self.last_served = Some(next.connection);

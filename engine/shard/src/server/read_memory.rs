@@ -7,7 +7,6 @@ use corelog_base::limits;
 use corelog_base::types::{ConnectionId, RequestId};
 
 use super::connection::Connection;
-use super::scheduler::Scheduler;
 use crate::context::Context;
 use crate::handlers::delayed::ReadBudget;
 
@@ -51,9 +50,10 @@ impl ReadMemory {
     /// Returns the bytes that count against the limits. The largest oversized response does not, because a single batch
     /// may exceed the limits, and its consumer must not block the others.
     fn counted_bytes(&self) -> usize {
-        match self.oversized.is_empty() {
-            true => self.used_bytes,
-            false => self.used_bytes - self.oversized.values().max().unwrap_or(&0),
+        if self.oversized.is_empty() {
+            self.used_bytes
+        } else {
+            self.used_bytes - self.oversized.values().max().unwrap_or(&0)
         }
     }
 
@@ -74,10 +74,16 @@ impl ReadMemory {
 
     /// Returns the budget for an operation of `connection`, which is `None` for a sub-request.
     ///
-    /// Released memory goes first to requests that the hard limit has blocked, or a stream of fetches would starve them.
-    pub(super) fn budget(&self, cx: &Context<'_>, connection: Option<&Connection>, queues: &Scheduler) -> ReadBudget {
+    /// Released memory goes first to the `blocked_requests` that wait for the hard limit, or a stream of fetches would
+    /// starve them.
+    pub(super) fn budget(
+        &self,
+        cx: &Context<'_>,
+        connection: Option<&Connection>,
+        blocked_requests: usize,
+    ) -> ReadBudget {
         ReadBudget {
-            used_bytes: if queues.blocked_on_memory() > 0 { usize::MAX } else { self.counted_bytes() },
+            used_bytes: if blocked_requests > 0 { usize::MAX } else { self.counted_bytes() },
             limit_bytes: limit_bytes(cx),
             is_sending: connection.is_some_and(Connection::is_sending),
             is_pipelining: connection.is_some_and(Connection::has_queued_fetch),

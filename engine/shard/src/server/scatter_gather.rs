@@ -27,6 +27,7 @@ impl ForwardedRequests {
         env.send_request(owner, ShardRequest::Handle(request.clone()));
     }
 
+    /// Stops counting a frame. A Produce request is released twice: when it is appended, and when it completes.
     pub(super) fn release(&mut self, owner: ShardId, id: RequestId) {
         self.bytes -= self.frames.remove(&(id, owner)).unwrap_or(0);
     }

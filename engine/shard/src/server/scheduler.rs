@@ -68,38 +68,42 @@ impl Scheduler {
     ) -> bool {
         let Some(frame) = connection.next_frame() else { return false };
         let api = ApiSpec::of_frame(frame);
+
         // Leave the head of the queue first, so that waiting for another resource does not block other producers.
         let was_first = self.blocked_producers.front() == Some(&Source::Connection(id));
         if was_first {
             self.blocked_producers.pop_front();
             connection.dequeue();
         }
+
         if connection.is_sending() && memory.is_over_soft_limit(cx) {
             // Retried when the connection drains.
             return false;
         }
+
         // Unknown APIs are rejected when the header is decoded.
         let Some(api) = api else { return true };
         if api.has_large_response && memory.is_over_hard_limit(cx) {
-            self.blocked_on_memory.extend(connection.enqueue().then_some(id));
+            enqueue(&mut self.blocked_on_memory, id, connection);
             return false;
         }
         if api.has_large_response && !self.has_budget() {
-            self.blocked_on_budget.extend(connection.enqueue().then_some(id));
+            enqueue(&mut self.blocked_on_budget, id, connection);
             return false;
         }
         if !api.appends_records {
             return true;
         }
         if forwarded.is_full(cx) {
-            self.blocked_on_forwarding.extend(connection.enqueue().then_some(id));
+            enqueue(&mut self.blocked_on_forwarding, id, connection);
             return false;
         }
         let is_admitted = (was_first || self.blocked_producers.is_empty()) && cx.logs.can_accept(0);
         if !is_admitted && connection.enqueue() {
-            match was_first {
-                true => self.blocked_producers.push_front(Source::Connection(id)),
-                false => self.blocked_producers.push_back(Source::Connection(id)),
+            if was_first {
+                self.blocked_producers.push_front(Source::Connection(id));
+            } else {
+                self.blocked_producers.push_back(Source::Connection(id));
             }
         }
         is_admitted
@@ -152,7 +156,8 @@ impl Scheduler {
         request: Request,
         produce: SuspendedProduce,
     ) {
-        let (id, source) = (request.id.connection, self.store(connection, request, produce));
+        let id = request.id.connection;
+        let source = self.store(connection, request, produce);
         self.verifying.entry(id).or_default().push(source);
     }
 
@@ -167,13 +172,18 @@ impl Scheduler {
         }
     }
 
+    /// Keeps a request until it can resume, and blocks its connection meanwhile.
     fn store(&mut self, connection: Option<&mut Connection>, request: Request, produce: SuspendedProduce) -> Source {
-        let source = connection.map_or(Source::SubRequest(request.id), |connection| {
-            connection.set_weight(request.id.number, request.frame.len());
-            connection.block(true);
-            assert!(connection.enqueue(), "connection is already queued");
-            Source::Connection(request.id.connection)
-        });
+        let source = match connection {
+            Some(connection) => {
+                connection.set_weight(request.id.number, request.frame.len());
+                connection.block(true);
+                assert!(connection.enqueue(), "connection is already queued");
+                Source::Connection(request.id.connection)
+            }
+            None => Source::SubRequest(request.id),
+        };
+
         self.suspended.insert(source, (request, Some(produce)));
         source
     }
@@ -204,8 +214,11 @@ impl Scheduler {
         if let Some(task) = self.poll_producer(cx, connections) {
             return Some(task);
         }
+
         let has_budget = self.has_budget();
-        let id = (self.blocked_on_memory.pop_front_if(|_| !memory.is_over_hard_limit(cx)))
+        let id = self
+            .blocked_on_memory
+            .pop_front_if(|_| !memory.is_over_hard_limit(cx))
             .or_else(|| self.blocked_on_forwarding.pop_front_if(|_| !forwarded.is_full(cx)))
             .or_else(|| self.blocked_on_budget.pop_front_if(|_| has_budget))
             .or_else(|| self.ready.pop_front())?;
@@ -223,6 +236,7 @@ impl Scheduler {
                 let next_bytes = produce.as_ref().map_or(0, |produce| produce.next_bytes);
                 return cx.logs.can_accept(next_bytes).then_some(Task::Resume(source));
             }
+
             if let Source::Connection(id) = source
                 && let Some(connection) = connections.get(id)
             {
@@ -274,5 +288,12 @@ impl Scheduler {
     pub(super) fn len(&self) -> usize {
         let blocked = self.blocked_on_memory() + self.blocked_on_forwarding.len() + self.blocked_on_budget.len();
         self.ready.len() + self.blocked_producers() + blocked
+    }
+}
+
+/// Adds a connection to `queue`, unless it is already in a queue.
+fn enqueue(queue: &mut VecDeque<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
+    if connection.enqueue() {
+        queue.push_back(id);
     }
 }

@@ -174,7 +174,10 @@ impl TestBroker {
         self.commit();
         for _ in 0..100 {
             // Shutdown also waits for timers.
-            let Some(at) = self.next_deadline().filter(|_| !self.has_stopped()) else { break };
+            if self.has_stopped() {
+                break;
+            }
+            let Some(at) = self.next_deadline() else { break };
             self.now.monotonic = self.now.monotonic.max(at);
             self.tick();
             self.commit();
@@ -302,7 +305,9 @@ impl TestBroker {
     }
 
     fn execute_for(&mut self, shard: ShardId, actions: Vec<Action>) {
-        let (mut responded, mut broken, mut moved) = (BTreeSet::new(), vec![], vec![]);
+        let mut responded = BTreeSet::new();
+        let mut broken = vec![];
+        let mut moved = vec![];
         for action in actions {
             match action {
                 Action::Reply { connection, pieces } => {

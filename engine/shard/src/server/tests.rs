@@ -85,7 +85,8 @@ fn responses_follow_request_order() {
 fn metadata_storm_does_not_delay_produce() {
     let mut host = TestBroker::new();
     host.create_topic("t", 500, &[]);
-    let (producer, members) = (host.open(1), (2..202).map(|number| host.open(number)).collect::<Vec<_>>());
+    let producer = host.open(1);
+    let members = (2..202).map(|number| host.open(number)).collect::<Vec<_>>();
     let frame = bytes::Bytes::from(host.frame(12, &MetadataRequest { topics: None, ..Default::default() }));
     let mut actions = Vec::new();
     for &connection in &members {
@@ -185,7 +186,9 @@ fn backlog_overflow_closes_the_connection() {
 fn only_produce_waits_for_log_capacity() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (first, second, reader) = (host.open(1), host.open(2), host.open(3));
+    let first = host.open(1);
+    let second = host.open(2);
+    let reader = host.open(3);
     host.logs().set_capacity(0);
     let one = produce(&mut host, first, "t", &["1"]);
     let two = produce(&mut host, second, "t", &["2"]);
@@ -217,7 +220,8 @@ fn only_produce_waits_for_log_capacity() {
 fn blocked_producers_are_not_overtaken() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (first, second) = (host.open(1), host.open(2));
+    let first = host.open(1);
+    let second = host.open(2);
     host.logs().set_capacity(0);
     let long = "x".repeat(1_000);
     produce(&mut host, first, "t", &[&long]);
@@ -237,7 +241,8 @@ fn blocked_producers_are_not_overtaken() {
 fn blocked_producer_can_disconnect() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (gone, left) = (host.open(1), host.open(2));
+    let gone = host.open(1);
+    let left = host.open(2);
     host.logs().set_capacity(0);
     produce(&mut host, gone, "t", &["1"]);
     produce(&mut host, left, "t", &["2"]);
@@ -369,7 +374,8 @@ fn cancelled_reads_are_charged_until_they_finish() {
 fn idle_connections_are_closed() {
     let mut host = TestBroker::with(|config| config.connections_idle_ms_max = Some(10_000));
     host.create_topic("t", 1, &[]);
-    let (idle, polling) = (host.open(1), host.open(2));
+    let idle = host.open(1);
+    let polling = host.open(2);
     fetch(&mut host, polling, "t", 0, 1, 15_000);
     host.advance_ms(9_999);
     assert!(host.closed.is_empty());
@@ -492,7 +498,8 @@ fn api_versions() {
         let supported = response.supported_features.iter().map(|it| (it.name, it.min_version, it.max_version));
         let finalized = response.finalized_features.iter();
         let finalized = finalized.map(|it| (it.name, it.min_version_level, it.max_version_level));
-        let (name, epoch) = ("metadata.version", response.finalized_features_epoch);
+        let name = "metadata.version";
+        let epoch = response.finalized_features_epoch;
         match version >= 3 {
             true => {
                 let all = [
@@ -557,7 +564,9 @@ fn api_versions_5_finds_misrouted_clients() {
 fn shutdown_completes_long_polls_and_in_flight_requests() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (writer, reader, idle) = (host.open(1), host.open(2), host.open(3));
+    let writer = host.open(1);
+    let reader = host.open(2);
+    let idle = host.open(3);
     produce(&mut host, writer, "t", &["a"]);
     fetch(&mut host, reader, "t", 0, 1_000_000, 60_000);
     host.event(Event::Stop);
@@ -630,7 +639,8 @@ fn request_larger_than_the_free_journal_is_served() {
 fn disconnect_cancels_suspended_produce() {
     let mut host = TestBroker::new();
     host.create_topic("t", 2, &[]);
-    let (id, other) = (host.open(1), host.open(2));
+    let id = host.open(1);
+    let other = host.open(2);
     let records = batch(&["x".repeat(1_000).as_str()]);
     let partitions = [0, 1].map(|index| PartitionProduceData { index, records: Some(&records) });
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];

@@ -79,6 +79,7 @@ impl Message for ScopeMetrics {
         if tag != METRICS_TAG {
             return skip_field(wire_type, tag, buf, context);
         }
+
         let mut metric = Metric::default();
         message::merge(wire_type, &mut metric, buf, context)?;
         self.count += 1;
@@ -124,9 +125,10 @@ pub(super) mod tests {
         let metric = |(name, value): &(&str, f64)| {
             let is_whole = value.fract() == 0.0;
             let mut point = Vec::from([if is_whole { 6 << 3 | 1 } else { 4 << 3 | 1 }]);
-            match is_whole {
-                true => point.extend((*value as i64).to_le_bytes()),
-                false => point.extend(value.to_le_bytes()),
+            if is_whole {
+                point.extend((*value as i64).to_le_bytes())
+            } else {
+                point.extend(value.to_le_bytes())
             }
             let data = field(if is_whole { 7 } else { 5 }, &field(1, &point));
             field(2, &[field(1, name.as_bytes()), data].concat())

@@ -90,7 +90,9 @@ impl TestCluster {
 
     pub(crate) fn start(&mut self, host: u16) -> Result<(), StartError> {
         self.last_id += 1;
-        let (now, seed, is_joining) = (self.time(), self.last_id, self.last_id > 1);
+        let now = self.time();
+        let seed = self.last_id;
+        let is_joining = self.last_id > 1;
         let state = self.host(host);
         let mut config = BrokerConfig::default();
         config.set("node.id", &format!("{host}")).unwrap();
@@ -114,7 +116,8 @@ impl TestCluster {
             is_joining,
             force_new_quorum: core::mem::take(&mut state.force_new_quorum),
         };
-        let (node, is_ready) = (BrokerId(config.node_id), state.is_standalone);
+        let node = BrokerId(config.node_id);
+        let is_ready = state.is_standalone;
         let (machines, _) = start_node(&mut state.disk, config, &options)?;
         self.fatal.remove(&host);
         self.processes.insert(host, Process { node, machines, stopped: BTreeSet::new(), is_ready });
@@ -182,7 +185,8 @@ impl TestCluster {
             client_id: None,
         };
         let frame = Bytes::from(encode_request(&header, request).unwrap().concat()).slice(4..);
-        let (connection, client_addr) = (self.new_connection(SHARD), SocketAddr::from((Ipv4Addr::LOCALHOST, 1)));
+        let connection = self.new_connection(SHARD);
+        let client_addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         self.events.push_back((
             (host, SHARD),
             Event::ConnectionOpened {
@@ -237,7 +241,8 @@ impl TestCluster {
                 held.push_back((to, event));
                 continue;
             }
-            let (now, mut actions) = (self.time(), Vec::new());
+            let now = self.time();
+            let mut actions = Vec::new();
             let Some(process) = self.processes.get_mut(&host).filter(|it| !it.stopped.contains(&index)) else {
                 continue;
             };
@@ -307,7 +312,8 @@ impl TestCluster {
         let error = match (identity(from.0), identity(to.0)) {
             _ if self.paused.contains(&to.0) => ConnectError::Unreachable,
             (Some(client), Some(server)) if address.node.is_none_or(|node| node == server.node) => {
-                let (near, far) = (self.new_connection(from.1), self.new_connection(to.1));
+                let near = self.new_connection(from.1);
+                let far = self.new_connection(to.1);
                 self.links.extend([(near, (from, far, to)), (far, (to, near, from))]);
                 self.events.push_back((to, Event::PeerConnected { connection: far, attempt: None, peer: client }));
                 return self.events.push_back((

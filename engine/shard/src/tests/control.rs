@@ -139,7 +139,8 @@ fn paused_or_stalled_broker_is_fenced_until_it_recovers() {
 
 #[test]
 fn heartbeats_fit_the_session_of_any_controller() {
-    let (interval, session) = ("broker.heartbeat.interval.ms", "broker.session.timeout.ms");
+    let interval = "broker.heartbeat.interval.ms";
+    let session = "broker.session.timeout.ms";
     let kafka_broker = Vec::from([(interval, "4000"), (session, "18000")]);
     let only_interval = Vec::from([(interval, "4000")]);
     for (controller, others) in [(only_interval.clone(), only_interval), (Vec::from([(session, "100")]), kafka_broker)]
@@ -337,7 +338,8 @@ fn unregistered_nodes_leave_the_quorum() {
 #[test]
 fn operator_removes_and_adds_voters() {
     let mut cluster = TestCluster::new(3);
-    let (directory, other) = (cluster.directory_id(1), cluster.directory_id(2));
+    let directory = cluster.directory_id(1);
+    let other = cluster.directory_id(2);
     assert_eq!(cluster.add_voter(2, 1, directory), ErrorCode::DUPLICATE_VOTER);
     assert_eq!(cluster.remove_voter(2, 1, other), ErrorCode::VOTER_NOT_FOUND);
     // Node 1 is the active controller.

@@ -74,7 +74,8 @@ fn not_coordinator_without_offsets_topic() {
 fn commit_is_invisible_until_durable() {
     for shards in [1, 3] {
         let mut host = host(shards);
-        let (id, other) = (open(&mut host, shards), host.open(2));
+        let id = open(&mut host, shards);
+        let other = host.open(2);
         for group in ["a", "b", "c", "d", ""] {
             let partitions = [partition(0, 10, Some("text")), partition(3, 7, None), partition(9, 1, None)];
             SimpleCommit { group, partitions: &partitions }.send(&mut host, id, 8, "t");
@@ -136,7 +137,8 @@ fn recompression_does_not_delay_commits() {
     host.create_topic("slow", 1, &[("compression.type", "gzip")]);
     let topic = host.image().topic_by_name(OFFSETS_TOPIC).unwrap().id();
     let log = host.partition(topic, 0);
-    let (producer, id) = (host.open(100), host.open(101));
+    let producer = host.open(100);
+    let id = host.open(101);
     let records = batch(&["x"; 40_000]);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "slow", partition_data: (&partitions).into(), ..Default::default() }];
@@ -266,7 +268,8 @@ fn offset_fetch_versions_agree() {
 fn require_stable_waits_for_pending_commits() {
     for shards in [1, 3] {
         let mut host = host(shards);
-        let (id, other) = (open(&mut host, shards), host.open(2));
+        let id = open(&mut host, shards);
+        let other = host.open(2);
         for version in [7, 9] {
             let offset = i64::from(version);
             SimpleCommit { group: "g", partitions: &[partition(0, offset, None)] }.send(&mut host, id, 8, "t");
@@ -600,7 +603,8 @@ fn full_offset_memory_does_not_block_existing_groups() {
     });
     Member::new(&mut host, 10).join_alone(&mut host, "used");
     let id = host.open(1);
-    let (name, text) = ("g".repeat(20_000), "x".repeat(4_000));
+    let name = "g".repeat(20_000);
+    let text = "x".repeat(4_000);
     let mut commit = |number: usize, text: Option<&str>| {
         let partitions: Vec<_> = (0..4).map(|index| partition(index, 1, text)).collect();
         let group = alloc::format!("{name}{number}");
@@ -688,7 +692,8 @@ fn response_size_is_bounded_for_repeated_entries() {
     host.advance_ms(1);
     let reply = host.reply(member.id);
     let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 0, &reply);
-    (member.member_id, member.generation) = (response.member_id.to_string(), response.generation_id);
+    member.member_id = response.member_id.to_string();
+    member.generation = response.generation_id;
     member.send_sync(&mut host, "members");
     host.commit();
     let names = vec!["members"; 10_000];

@@ -351,7 +351,8 @@ fn an_offset_commit_waits_for_the_previous_transaction() {
 fn pending_offsets_prevent_expiration() {
     let mut f = Fixture::new(1);
     let groups = &mut f.host.config().groups;
-    (groups.offsets_retention_ms, groups.offsets_check_interval_ms) = (1, 100);
+    groups.offsets_retention_ms = 1;
+    groups.offsets_check_interval_ms = 100;
     let producer = f.init("a").unwrap();
     f.commit_offset(5, producer, 1);
     let producer = f.commit("a", producer);
@@ -428,7 +429,9 @@ fn a_deposed_coordinator_verifies_nothing() {
     let producer = f.init("a").unwrap();
     assert_eq!([f.add("a", producer), f.commit_offset(5, producer, 1)], [ErrorCode::NONE; 2]);
     // A later coordinator has ended the transaction, which this one still considers open.
-    let (producer_id, producer_epoch, now) = (producer.id, producer.epoch, f.host.now);
+    let producer_id = producer.id;
+    let producer_epoch = producer.epoch;
+    let now = f.host.now;
     let marker = Marker { producer_id, producer_epoch, coordinator_epoch: 9, is_commit: false, transaction_version: 0 };
     let offsets = f.host.image().topic_by_name(OFFSETS_TOPIC).unwrap().id();
     for log in [f.topic, offsets].map(|topic| f.host.partition(topic, 0)) {
@@ -459,11 +462,13 @@ fn only_open_transactions_use_the_last_reserve() {
 #[test]
 fn the_reserve_grows_with_the_open_transactions() {
     let mut f = Fixture::new(1);
-    let (log, ids) = (f.host.partition(f.topic, 0), 0..1_000);
+    let log = f.host.partition(f.topic, 0);
+    let ids = 0..1_000;
     for id in ids.clone() {
         let mut builder = BatchBuilder::new().producer(id, 0, 0).transactional(true);
         builder.append(&NewRecord::default());
-        let (bytes, now) = (builder.build(), f.host.now);
+        let bytes = builder.build();
+        let now = f.host.now;
         let (batch, _) = corelog_wire::record_batch::RecordBatch::split_from(&bytes).unwrap();
         f.host.logs().append(now, log, &batch, &corelog_coordinator::runtime::validated(&batch)).unwrap();
     }
@@ -472,7 +477,8 @@ fn the_reserve_grows_with_the_open_transactions() {
     f.host.fill_disk();
     // Each marker gets its own commit and a closing commit, 8 MB in all. A journal file has 1 MiB.
     for producer_id in ids {
-        let (producer_epoch, now) = (ProducerEpoch(0), f.host.now);
+        let producer_epoch = ProducerEpoch(0);
+        let now = f.host.now;
         let marker =
             Marker { producer_id, producer_epoch, coordinator_epoch: 0, is_commit: true, transaction_version: 0 };
         assert_eq!(f.host.logs().append_marker(now, log, marker).err(), None, "marker {producer_id}");
@@ -534,10 +540,14 @@ fn a_marker_voids_a_verification_in_progress() {
     let producer = f.init("a").unwrap();
     f.add("a", producer);
     let topics = [WritableTxnMarkerTopic { name: "t", partition_indexes: (&[0]).into() }];
-    let (producer_id, producer_epoch, topics) = (producer.id, producer.epoch.0, (&topics).into());
+    let producer_id = producer.id;
+    let producer_epoch = producer.epoch.0;
+    let topics = (&topics).into();
     let markers = [WritableTxnMarker { producer_id, producer_epoch, topics, ..Default::default() }];
-    let (admin, abort) = (f.host.open(2), f.host.frame(1, &WriteTxnMarkersRequest { markers: (&markers).into() }));
-    let (frame, mut actions) = (f.produce_frame(11, producer).into(), Vec::new());
+    let admin = f.host.open(2);
+    let abort = f.host.frame(1, &WriteTxnMarkersRequest { markers: (&markers).into() });
+    let frame = f.produce_frame(11, producer).into();
+    let mut actions = Vec::new();
     f.host.queue(corelog_base::io::Event::Frame { connection: f.client, frame }, &mut actions);
     f.host.execute(actions);
     f.host.send_bytes(admin, abort);
@@ -552,7 +562,8 @@ fn offset_commit_version_6_has_its_own_errors() {
     f.member = ("member", 3);
     let codes = [5, 6].map(|version| f.commit_offset(version, producer, 1));
     assert_eq!(codes, [ErrorCode::ILLEGAL_GENERATION, ErrorCode::GROUP_ID_NOT_FOUND]);
-    (f.member, f.topic) = (("", -1), TopicId([77; 16]));
+    f.member = ("", -1);
+    f.topic = TopicId([77; 16]);
     assert_eq!(f.commit_offset(6, producer, 1), ErrorCode::UNKNOWN_TOPIC_ID);
 }
 
@@ -560,7 +571,8 @@ fn offset_commit_version_6_has_its_own_errors() {
 #[test]
 fn an_offset_commit_needs_no_member_in_a_group_that_has_members() {
     let mut f = Fixture::new(1);
-    let (producer, member) = (f.init("a").unwrap(), f.host.open(2));
+    let producer = f.init("a").unwrap();
+    let member = f.host.open(2);
     let protocols = [JoinGroupRequestProtocol { name: "range", ..Default::default() }];
     let request = JoinGroupRequest {
         group_id: "g",

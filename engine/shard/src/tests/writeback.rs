@@ -10,7 +10,8 @@ fn low_traffic_partitions_are_not_sealed_early() {
     });
     host.create_topic("slow", SLOW, &[]);
     host.create_topic("busy", 1, &[]);
-    let (small, large) = (batch(&[&"s".repeat(300)]), batch(&[&"b".repeat(100_000)]));
+    let small = batch(&[&"s".repeat(300)]);
+    let large = batch(&[&"b".repeat(100_000)]);
     // The journal wraps several times, and the slow partitions' tails exceed a quarter of a journal file.
     for _ in 0..400 {
         host.produce("slow", SLOW, &small);
@@ -43,7 +44,8 @@ fn back_pressure_does_not_seal_segments() {
         host.commit();
         producers.iter().for_each(|id| drop(host.reply(*id)));
     }
-    let (written, bytes) = (segments(&host, "t"), host.logs().iter().map(|p| p.size_bytes()).sum::<u64>());
+    let written = segments(&host, "t");
+    let bytes = host.logs().iter().map(|p| p.size_bytes()).sum::<u64>();
     assert_eq!(written, PARTITIONS as usize, "segments of {bytes} bytes");
 }
 

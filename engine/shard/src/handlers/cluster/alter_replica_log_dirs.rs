@@ -35,6 +35,7 @@ fn respond(
     let request: AlterReplicaLogDirsRequest<'_> = request_cx.decode()?;
     let topics = || request.dirs.iter().flat_map(|dir| dir.topics.iter().map(move |topic| (dir.path, topic)));
     request_cx.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
+
     let mut found: BTreeMap<&str, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
     for (path, topic) in topics() {
         let partitions = found.entry(topic.name).or_default();
@@ -42,6 +43,7 @@ fn respond(
             partitions.insert(index, check(path, topic.name, index).err().unwrap_or(ErrorCode::NONE));
         }
     }
+
     let rows: Vec<(&str, Vec<_>)> = found
         .into_iter()
         .map(|(name, partitions)| {
@@ -67,7 +69,10 @@ fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
 fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    assignment.replicas.contains(&BrokerId(cx.config.node_id)).then_some(()).ok_or(ErrorCode::REPLICA_NOT_AVAILABLE)
+    if !assignment.replicas.contains(&BrokerId(cx.config.node_id)) {
+        return Err(ErrorCode::REPLICA_NOT_AVAILABLE);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub(crate) fn handle(
             &version_ranges(image),
         ));
     }
+
     let request: ApiVersionsRequest<'_> = request_cx.decode()?;
     let client = services.clients.entry(request_cx.request.id.connection).or_default();
     client.set_software(request.client_software_name, request.client_software_version);
@@ -57,6 +58,7 @@ pub(crate) fn handle(
     if version >= 3 && !has_valid_software {
         return Ok(error_response(&request_cx.to, ErrorCode::INVALID_REQUEST, &[]));
     }
+
     match (request.cluster_id, request.node_id) {
         (None, NO_NODE) => {}
         // A mismatch means that the client's metadata is stale (KIP-1242).
@@ -68,11 +70,13 @@ pub(crate) fn handle(
         // Cluster ID and node ID must be set together.
         _ => return Ok(error_response(&request_cx.to, ErrorCode::INVALID_REQUEST, &[])),
     }
+
     let supported = FEATURES.map(|(name, levels)| SupportedFeatureKey {
         name,
         min_version: *levels.start(),
         max_version: *levels.end(),
     });
+
     // Before version 4, Java clients reject a minimum of 0.
     let supported: Vec<_> = supported.into_iter().filter(|feature| version >= 4 || feature.min_version > 0).collect();
     let finalized = FEATURES.map(|(name, levels)| FinalizedFeatureKey {
@@ -108,9 +112,8 @@ fn version_ranges(image: &MetadataImage) -> Vec<ApiVersion> {
 /// Letters, digits, `-` and `.`, with a letter or digit at both ends (KIP-511).
 fn is_software_name(text: &str) -> bool {
     let bytes = text.as_bytes();
-    let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
-    first.is_ascii_alphanumeric()
-        && last.is_ascii_alphanumeric()
+    bytes.first().is_some_and(u8::is_ascii_alphanumeric)
+        && bytes.last().is_some_and(u8::is_ascii_alphanumeric)
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
 }
 

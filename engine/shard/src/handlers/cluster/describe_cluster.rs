@@ -29,7 +29,9 @@ pub(crate) fn handle(
         let error_message = Some(&*message);
         return Ok(request_cx.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
     }
-    let (image, listener) = (cx.metadata.image(), request_cx.to.listener_name(cx.config));
+
+    let image = cx.metadata.image();
+    let listener = request_cx.to.listener_name(cx.config);
     let listed = image.brokers().values().filter(|broker| request.include_fenced_brokers || !broker.is_fenced);
     let brokers: Vec<_> = listed
         .filter_map(|broker| Some((broker, broker.endpoint(listener)?)))
@@ -46,9 +48,10 @@ pub(crate) fn handle(
         cluster_id: &identity.cluster_id,
         controller_id: controller_id(image, listener),
         brokers: (&brokers).into(),
-        cluster_authorized_operations: match request.include_cluster_authorized_operations {
-            true => cx.authorized_operations(request_cx.session(), Resource::Cluster),
-            false => AUTHORIZED_OPERATIONS_OMITTED,
+        cluster_authorized_operations: if request.include_cluster_authorized_operations {
+            cx.authorized_operations(request_cx.session(), Resource::Cluster)
+        } else {
+            AUTHORIZED_OPERATIONS_OMITTED
         },
         ..DescribeClusterResponse::default()
     }))

@@ -43,15 +43,18 @@ pub(crate) fn handle(
     let request: DescribeLogDirsRequest<'_> = request_cx.decode()?;
     let entries = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
     request_cx.check_entries(entries)?;
+
     let found = describe_local(cx, &request);
     if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
     }
+
     let pending_shards: Vec<ShardId> = cx.topology.others().collect();
     let pending = DelayedDescribeLogDirs { to: request_cx.to, found, pending_shards: pending_shards.clone() };
     if pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
+
     let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).shards(pending_shards).delay(pending))
 }
@@ -61,6 +64,7 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
     for topic in request.topics.into_iter().flatten() {
         requested.entry(topic.topic).or_default().extend(topic.partitions);
     }
+
     let is_requested = |topic: &str, index: i32| {
         request.topics.is_none() || requested.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
@@ -81,10 +85,12 @@ impl DelayedOperation for DelayedDescribeLogDirs {
         for partitions in self.found.values_mut() {
             partitions.sort_unstable_by_key(|partition| partition.partition_index);
         }
+
         let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
         for ((log_dir, name), partitions) in &self.found {
             topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
         }
+
         let describe = |(number, log_dir): (usize, _)| {
             let volume =
                 if topics.len() == 1 { cx.logs.volume() } else { cx.logs.log_dirs.volumes.get(number).copied() };

@@ -15,8 +15,8 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::proposals::{Proposals, single_outcome};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Name of the single-partition metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -26,13 +26,6 @@ const NO_QUORUM: &str = "this server does not host this topic-partition in a quo
 
 /// The name under which peer listeners are reported.
 const PEER_LISTENER: &str = "CONTROLLER";
-
-/// A request waiting for the active controller.
-#[derive(Debug)]
-pub(crate) struct DelayedDescribeQuorum {
-    to: ReplyTo,
-    rejection: Option<Rejection>,
-}
 
 deny_with!(DescribeQuorumResponse, error_message);
 
@@ -44,17 +37,17 @@ pub(crate) fn handle(
     let request: DescribeQuorumRequest<'_> = request_cx.decode()?;
     let entries = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
     request_cx.check_entries(entries)?;
+
     if !targets_metadata_partition(&request) {
         return Ok(error_response(request_cx, &request));
     }
+
     let to = request_cx.to;
-    let Some(log) = cx.metadata.log() else {
-        return Ok(match cx.metadata.request(Operation::DescribeQuorum) {
-            Ok(id) => Wait::new(0).proposals([id].into()).delay(DelayedDescribeQuorum { to, rejection: None }),
-            Err(error) => rejected(&to, &error.into()),
-        });
-    };
-    let (image, node) = (log.image(), cx.config.node_id);
+    let Some(log) = cx.metadata.log() else { return Ok(ask_controller(cx, to)) };
+
+    let image = log.image();
+    let node = cx.config.node_id;
+
     // Kafka reports the controller listener, which a standalone node does not bind.
     let listener = to.listener_name(cx.config);
     let endpoint = image.brokers().get(&BrokerId(node)).and_then(|broker| broker.endpoint(listener));
@@ -71,20 +64,16 @@ pub(crate) fn handle(
     Ok(respond(&to, &status, listener))
 }
 
-impl DelayedOperation for DelayedDescribeQuorum {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        match &self.rejection {
-            Some(rejection) => rejected(&self.to, rejection),
-            None => respond(&self.to, &cx.metadata.quorum_status, PEER_LISTENER),
-        }
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedDescribeQuorum {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
-        self.rejection = outcome.err();
-        Status::Complete
-    }
+/// Responds with the status that the active controller reports.
+fn ask_controller(cx: &mut Context<'_>, to: ReplyTo) -> HandlerResult {
+    let id = match cx.metadata.request(Operation::DescribeQuorum) {
+        Ok(id) => id,
+        Err(error) => return rejected(&to, &error.into()),
+    };
+    Proposals::single(id).respond_when_done(cx, 0, move |cx, failures| match single_outcome(failures) {
+        Ok(()) => respond(&to, &cx.metadata.quorum_status, PEER_LISTENER),
+        Err(rejection) => rejected(&to, &rejection),
+    })
 }
 
 /// Reported offsets are exclusive end offsets in the metadata log.
@@ -100,7 +89,9 @@ fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult
         last_fetch_timestamp: member.last_seen_ms,
         last_caught_up_timestamp: member.last_caught_up_ms,
     };
-    let [voters, observers] = [true, false].map(|is_voter| members(is_voter).map(state).collect::<Vec<_>>());
+
+    let voters: Vec<_> = members(true).map(state).collect();
+    let observers: Vec<_> = members(false).map(state).collect();
     let partitions = [PartitionResult {
         partition_index: 0,
         error_code: ErrorCode::NONE,
@@ -112,14 +103,19 @@ fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult
         observers: (&observers).into(),
     }];
     let topics = [TopicResult { topic_name: METADATA_TOPIC, partitions: (&partitions).into() }];
+
     let listeners: Vec<Vec<_>> = members(true)
         .map(|member| {
             member.endpoint.iter().map(|(host, port)| Listener { name: listener, host, port: *port }).collect()
         })
         .collect();
-    let nodes = members(true).zip(&listeners).filter(|_| has_nodes);
-    let nodes: Vec<_> =
-        nodes.map(|(member, listeners)| Node { node_id: member.node, listeners: listeners.into() }).collect();
+    let mut nodes = Vec::new();
+    if has_nodes {
+        for (member, listeners) in members(true).zip(&listeners) {
+            nodes.push(Node { node_id: member.node, listeners: listeners.into() });
+        }
+    }
+
     to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
@@ -129,16 +125,16 @@ fn respond(to: &ReplyTo, status: &QuorumStatus, listener: &str) -> HandlerResult
 }
 
 fn rejected(to: &ReplyTo, rejection: &Rejection) -> HandlerResult {
-    let (error_code, error_message) = (rejection.code, Some(rejection.message.as_str()));
+    let error_code = rejection.code;
+    let error_message = Some(rejection.message.as_str());
     to.respond(&DescribeQuorumResponse { error_code, error_message, ..Default::default() })
 }
 
 fn targets_metadata_partition(request: &DescribeQuorumRequest<'_>) -> bool {
-    let mut topics = request.topics.iter();
-    let only = topics.next().filter(|_| topics.next().is_none());
-    only.is_some_and(|topic| {
-        topic.topic_name == METADATA_TOPIC && topic.partitions.iter().map(|it| it.partition_index).eq([0])
-    })
+    request.topics.len() == 1
+        && request.topics.iter().all(|topic| {
+            topic.topic_name == METADATA_TOPIC && topic.partitions.iter().map(|it| it.partition_index).eq([0])
+        })
 }
 
 fn error_response(request_cx: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {

@@ -1,7 +1,6 @@
 //! AddRaftVoter, RemoveRaftVoter (KIP-853) and UnregisterController handlers. The active controller decides them.
 
 use alloc::format;
-use alloc::string::String;
 
 use corelog_control::metadata::Operation;
 use corelog_metadata::controller::Rejection;
@@ -12,19 +11,11 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::proposals::{Proposals, error_of, single_outcome};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Builds the response of one of the APIs from its error code and message.
 type Respond = fn(&ReplyTo, ErrorCode, Option<&str>) -> HandlerResult;
-
-/// A request waiting for the active controller.
-#[derive(Debug)]
-pub(crate) struct DelayedQuorumChange {
-    to: ReplyTo,
-    respond: Respond,
-    rejection: Option<Rejection>,
-}
 
 pub(crate) mod add_raft_voter {
     use super::*;
@@ -81,6 +72,7 @@ pub(crate) mod unregister_controller {
     }
 }
 
+/// Passes an operation to the active controller. `cluster_id` is the cluster that the client expects, if any.
 fn submit(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -89,40 +81,30 @@ fn submit(
     operation: Operation,
     respond: Respond,
 ) -> HandlerResult {
-    let (to, actual) = (request_cx.to, &services.identity.cluster_id);
-    let requested = if cluster_id.is_some_and(|expected| expected != actual) {
-        Err(Rejection { code: ErrorCode::INCONSISTENT_CLUSTER_ID, message: format!("the cluster id is {actual}") })
-    } else if cx.metadata.has_controller() {
-        if let Operation::AddVoter { node, .. }
-        | Operation::RemoveVoter { node, .. }
-        | Operation::UnregisterController { node } = operation
-        {
-            request_cx.audit_change(cx, format_args!("action=change_quorum node={node}"));
-        }
-        cx.metadata.request(operation).map_err(Rejection::from)
-    } else {
-        let message = String::from("the quorum of a standalone node cannot change; restart it with --peer-listen");
-        Err(Rejection { code: ErrorCode::INVALID_REQUEST, message })
+    let to = request_cx.to;
+    let actual = &services.identity.cluster_id;
+    if cluster_id.is_some_and(|expected| expected != actual) {
+        return respond(&to, ErrorCode::INCONSISTENT_CLUSTER_ID, Some(&format!("the cluster id is {actual}")));
+    }
+    if !cx.metadata.has_controller() {
+        let message = "the quorum of a standalone node cannot change; restart it with --peer-listen";
+        return respond(&to, ErrorCode::INVALID_REQUEST, Some(message));
+    }
+
+    if let Operation::AddVoter { node, .. }
+    | Operation::RemoveVoter { node, .. }
+    | Operation::UnregisterController { node } = operation
+    {
+        request_cx.audit_change(cx, format_args!("action=change_quorum node={node}"));
+    }
+
+    let respond = move |outcome: Result<(), Rejection>| {
+        let (error_code, error_message) = error_of(&outcome);
+        respond(&to, error_code, error_message)
     };
-    match requested {
-        Ok(id) => Wait::new(0).proposals([id].into()).delay(DelayedQuorumChange { to, respond, rejection: None }),
-        Err(rejection) => respond(&to, rejection.code, Some(&rejection.message)),
-    }
-}
-
-impl DelayedOperation for DelayedQuorumChange {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        match &self.rejection {
-            Some(rejection) => (self.respond)(&self.to, rejection.code, Some(&rejection.message)),
-            None => (self.respond)(&self.to, ErrorCode::NONE, None),
-        }
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedQuorumChange {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
-        self.rejection = outcome.err();
-        Status::Complete
+    match cx.metadata.request(operation) {
+        Ok(id) => Proposals::single(id).respond_when_done(cx, 0, move |_, failures| respond(single_outcome(failures))),
+        Err(error) => respond(Err(error.into())),
     }
 }
 

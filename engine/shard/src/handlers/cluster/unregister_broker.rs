@@ -11,21 +11,14 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::proposals::{Proposals, error_of, single_outcome};
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-
-/// A request waiting for its metadata proposal.
-#[derive(Debug)]
-pub(crate) struct DelayedUnregisterBroker {
-    to: ReplyTo,
-    rejection: Option<Rejection>,
-}
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 deny_with!(UnregisterBrokerResponse, error_message);
 
 pub(crate) fn handle(
-    services: &mut Services,
+    _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -33,7 +26,9 @@ pub(crate) fn handle(
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(None));
     }
-    let (image, id) = (cx.metadata.image(), BrokerId(request.broker_id));
+
+    let image = cx.metadata.image();
+    let id = BrokerId(request.broker_id);
     let proposal = if !image.brokers().contains_key(&id) {
         let message = format!("Broker ID {id} is not currently registered");
         Err(Rejection { code: ErrorCode::BROKER_ID_NOT_REGISTERED, message })
@@ -43,30 +38,19 @@ pub(crate) fn handle(
     } else {
         cx.metadata.propose(&[MetadataRecord::UnregisterBroker { broker_id: id }]).map_err(Rejection::from)
     };
+
     let to = request_cx.to;
     Ok(match proposal {
-        Ok(proposal) => {
-            Wait::new(0).proposals([proposal].into()).delay(DelayedUnregisterBroker { to, rejection: None })
+        Ok(id) => {
+            Proposals::single(id).respond_when_done(cx, 0, move |_, failures| respond(&to, &single_outcome(failures)))
         }
-        Err(rejection) => DelayedUnregisterBroker { to, rejection: Some(rejection) }.on_complete(services, cx),
+        Err(rejection) => respond(&to, &Err(rejection)),
     })
 }
 
-impl DelayedOperation for DelayedUnregisterBroker {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        self.to.respond(&UnregisterBrokerResponse {
-            error_code: self.rejection.as_ref().map_or(ErrorCode::NONE, |rejection| rejection.code),
-            error_message: self.rejection.as_ref().map(|rejection| rejection.message.as_str()),
-            ..Default::default()
-        })
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedUnregisterBroker {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
-        self.rejection = outcome.err();
-        Status::Complete
-    }
+fn respond(to: &ReplyTo, outcome: &Result<(), Rejection>) -> HandlerResult {
+    let (error_code, error_message) = error_of(outcome);
+    to.respond(&UnregisterBrokerResponse { error_code, error_message, ..Default::default() })
 }
 
 #[cfg(test)]

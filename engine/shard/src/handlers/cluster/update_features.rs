@@ -27,6 +27,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: UpdateFeaturesRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.feature_updates.len())?;
+
     let mut names = BTreeSet::new();
     let duplicate = request.feature_updates.iter().find(|update| !names.insert(update.feature));
     let rejected = match duplicate {
@@ -40,10 +41,15 @@ pub(crate) fn handle(
             rejections.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
         }
     };
+
     // Per-feature results (versions 0 and 1) are sent only on success.
-    let updates = request.feature_updates.iter().filter(|_| rejected.is_none());
-    let results: Vec<_> =
-        updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
+    let mut results = Vec::new();
+    if rejected.is_none() {
+        for update in request.feature_updates {
+            results.push(UpdatableFeatureResult { feature: update.feature, ..Default::default() });
+        }
+    }
+
     Ok(request_cx.to.respond(&UpdateFeaturesResponse {
         error_code: rejected.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
         error_message: rejected.as_ref().map(|(_, message)| message.as_str()),

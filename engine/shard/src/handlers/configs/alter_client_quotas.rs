@@ -17,18 +17,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::configs::describe_configs::invalid_request;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::configs::resources::invalid_request;
+use crate::handlers::proposals::{Proposals, error_of};
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-
-/// An AlterClientQuotas request waiting for its metadata proposals.
-#[derive(Debug)]
-pub(crate) struct DelayedAlterClientQuotas {
-    to: ReplyTo,
-    entries: Vec<EntityOutcome>,
-    waiting: BTreeMap<ProposalId, usize>,
-}
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// The result for one entity, with its components as given in the request.
 #[derive(Debug)]
@@ -38,7 +30,7 @@ struct EntityOutcome {
 }
 
 pub(crate) fn handle(
-    services: &mut Services,
+    _: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
@@ -46,32 +38,32 @@ pub(crate) fn handle(
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(None));
     }
-    let mut pending = DelayedAlterClientQuotas {
-        to: request_cx.to,
-        entries: Vec::with_capacity(request.entries.len()),
-        waiting: BTreeMap::new(),
-    };
+
     let mut occurrences: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
     for entry in request.entries {
         if let Ok(entity) = quota_entity(&parts(&entry)) {
             *occurrences.entry(entity).or_insert(0) += 1;
         }
     }
+
     let mut added = 0;
+    let mut proposals = Proposals::default();
+    let mut entries = Vec::with_capacity(request.entries.len());
     for (index, entry) in request.entries.iter().enumerate() {
         let outcome = alter(cx, &entry, &occurrences, &mut added, request.validate_only);
         if let Ok(Some(proposal)) = outcome {
-            let other = pending.waiting.insert(proposal, index);
-            assert!(other.is_none(), "each proposal belongs to one entity");
+            proposals.insert(proposal, index);
         }
-        pending.entries.push(EntityOutcome::new(&entry, outcome.map(|_| ())));
+        entries.push(EntityOutcome::new(&entry, outcome.map(|_| ())));
     }
-    if pending.waiting.is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-    let proposals = pending.waiting.keys().copied().collect();
-    let weight = request_cx.body.remaining() * 2;
-    Ok(Wait::new(weight).proposals(proposals).delay(pending))
+
+    let to = request_cx.to;
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |_, failures| {
+        for (index, rejection) in failures {
+            entries[index].outcome = Err(rejection);
+        }
+        respond(&to, &entries)
+    }))
 }
 
 pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
@@ -102,6 +94,7 @@ fn alter(
     if occurrences.get(&entity) != Some(&1) {
         return Err(invalid_request("Ignoring duplicate entity in request".to_string()));
     }
+
     let changes: Vec<_> = entry.ops.iter().map(|op| (op.key, (!op.remove).then_some(op.value))).collect();
     let image = cx.metadata.image();
     let none = BTreeMap::new();
@@ -110,6 +103,7 @@ fn alter(
     if validate_only || altered.records.is_empty() {
         return Ok(None);
     }
+
     let is_new = before.is_empty();
     let proposal = cx.metadata.propose(&altered.records)?;
     *added += usize::from(is_new);
@@ -128,36 +122,17 @@ impl EntityOutcome {
     }
 }
 
-impl DelayedOperation for DelayedAlterClientQuotas {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        respond(&self.to, &self.entries)
-    }
-}
-
 fn respond(to: &ReplyTo, outcomes: &[EntityOutcome]) -> HandlerResult {
     let entities: Vec<Vec<EntityResult<'_>>> = outcomes.iter().map(EntityOutcome::entity).collect();
-    let entries: Vec<_> = (outcomes.iter().zip(&entities))
+    let entries: Vec<_> = outcomes
+        .iter()
+        .zip(&entities)
         .map(|(altered, entity)| {
-            let rejected = altered.outcome.as_ref().err();
-            EntryResult {
-                error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
-                error_message: rejected.map(|rejection| rejection.message.as_str()),
-                entity: entity.into(),
-            }
+            let (error_code, error_message) = error_of(&altered.outcome);
+            EntryResult { error_code, error_message, entity: entity.into() }
         })
         .collect();
     to.respond(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
-}
-
-impl TryComplete<ProposalResult> for DelayedAlterClientQuotas {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
-        {
-            self.entries[index].outcome = Err(rejection);
-        }
-        Status::complete_if(self.waiting.is_empty())
-    }
 }
 
 #[cfg(test)]

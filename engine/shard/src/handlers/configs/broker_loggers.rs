@@ -8,7 +8,7 @@ use corelog_metadata::controller::{ConfigOperation, Rejection};
 use corelog_wire::api::describe_configs::DYNAMIC_BROKER_LOGGER_SOURCE;
 use corelog_wire::error_code::ErrorCode;
 
-use super::describe_configs::invalid_request;
+use super::resources::invalid_request;
 use crate::context::Context;
 use crate::handlers::RequestContext;
 use crate::security::audit::Quoted;
@@ -37,7 +37,12 @@ pub(super) fn alter(
         let message = "The audit log cannot be disabled at run time; corelog.audit needs at least INFO".into();
         return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
     }
-    changes.into_iter().filter(|_| !validate_only).for_each(|(logger, level)| loggers.set(logger, level));
+
+    if !validate_only {
+        for (logger, level) in changes {
+            loggers.set(logger, level);
+        }
+    }
     Ok(())
 }
 
@@ -49,6 +54,7 @@ pub(super) fn audit(cx: &Context<'_>, request_cx: &RequestContext<'_>, operation
     }
 }
 
+/// Returns the index of the logger and its new level, which is `None` for the default.
 fn check(name: &str, operation: &ConfigOperation<'_>) -> Result<(usize, Option<u8>), Rejection> {
     let invalid_config = |message| Rejection { code: ErrorCode::INVALID_CONFIG, message };
     let not_allowed = |kind| invalid_request(format!("{kind} operation is not allowed for the BROKER_LOGGER resource"));

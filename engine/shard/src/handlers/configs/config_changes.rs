@@ -3,6 +3,8 @@
 //! Each resource is updated atomically and independently of the others. The response is sent once the changes are
 //! durable and every shard has applied them.
 
+pub(crate) mod tls_check;
+
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -25,9 +27,9 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::configs::broker_loggers;
-use crate::handlers::configs::describe_configs::{authorize, check_broker_id, invalid_request, unknown_resource};
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services};
+use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request, unknown_resource};
+use crate::handlers::proposals::Proposals;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext};
 
 /// A config resource and its requested change.
 pub(super) struct Resource<'a> {
@@ -39,18 +41,15 @@ pub(super) struct Resource<'a> {
 impl<'a> Resource<'a> {
     /// Distinguishes resources. `1` and `01` name the same broker.
     fn identity(&self) -> (i8, Result<i32, &'a str>) {
-        (self.kind, self.name.parse::<i32>().ok().filter(|_| self.kind == BROKER_RESOURCE).ok_or(self.name))
+        match self.name.parse() {
+            Ok(id) if self.kind == BROKER_RESOURCE => (self.kind, Ok(id)),
+            _ => (self.kind, Err(self.name)),
+        }
     }
 }
 
-/// A config request waiting for its metadata proposals.
-#[derive(Debug)]
-pub(crate) struct DelayedConfigChanges {
-    to: ReplyTo,
-    encode: Encode,
-    pub(super) resources: Vec<ResourceOutcome>,
-    waiting: BTreeMap<ProposalId, usize>,
-}
+/// Encodes the response of AlterConfigs or IncrementalAlterConfigs.
+pub(super) type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;
 
 /// Dynamic broker configs including this request's changes. The key `None` holds the cluster-wide defaults.
 type BrokerOverrides = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
@@ -90,19 +89,17 @@ pub(super) fn alter(
     resources: Vec<Resource<'_>>,
     validate_only: bool,
 ) -> HandlerResult {
-    if let Some(delayed) = super::tls_check::start(cx, request_cx, encode, &resources) {
+    if let Some(delayed) = tls_check::start(cx, request_cx, encode, &resources) {
         return delayed;
     }
+
     let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
     for resource in &resources {
         *occurrences.entry(resource.identity()).or_insert(0) += 1;
     }
-    let mut pending = DelayedConfigChanges {
-        to: request_cx.to,
-        encode,
-        resources: Vec::with_capacity(resources.len()),
-        waiting: BTreeMap::new(),
-    };
+
+    let mut proposals = Proposals::default();
+    let mut outcomes = Vec::with_capacity(resources.len());
     let mut staged = StagedChanges::default();
     for (index, resource) in resources.iter().enumerate() {
         let outcome = match occurrences.get(&resource.identity()) {
@@ -110,20 +107,30 @@ pub(super) fn alter(
                 .and_then(|()| alter_resource(cx, request_cx, resource, validate_only, &mut staged)),
             _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
         };
+
         if let Ok(Some(proposal)) = outcome {
-            let other = pending.waiting.insert(proposal, index);
-            assert!(other.is_none(), "each proposal belongs to one resource");
+            proposals.insert(proposal, index);
         }
-        let (kind, name) = (resource.kind, resource.name.to_string());
-        pending.resources.push(ResourceOutcome { kind, name, outcome: outcome.map(|_| ()) });
+
+        outcomes.push(ResourceOutcome {
+            kind: resource.kind,
+            name: resource.name.to_string(),
+            outcome: outcome.map(|_| ()),
+        });
     }
-    if pending.waiting.is_empty() {
-        return pending.respond();
-    }
-    let proposals = pending.waiting.keys().copied().collect();
-    let weight = pending.resources.iter().map(|resource| resource.name.len() + size_of::<ResourceOutcome>()).sum();
-    let wait = Wait::new(weight).proposals(proposals);
-    wait.delay(pending)
+
+    let to = request_cx.to;
+    let weight = outcomes.iter().map(|resource| resource.name.len() + size_of::<ResourceOutcome>()).sum();
+    proposals.respond_when_done(cx, weight, move |_, failures| {
+        for (index, mut rejection) in failures {
+            if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
+                // The topic was deleted concurrently, and the client identified it by name.
+                rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            }
+            outcomes[index].outcome = Err(rejection);
+        }
+        encode(&to, &outcomes)
+    })
 }
 
 /// Returns the proposal to wait for, if any.
@@ -177,6 +184,7 @@ fn alter_topic(
     propose(cx, &altered.records, validate_only)
 }
 
+/// Alters the configs of one broker, or the cluster-wide defaults if `broker` is `None`.
 fn alter_brokers(
     cx: &mut Context<'_>,
     broker: Option<BrokerId>,
@@ -192,15 +200,19 @@ fn alter_brokers(
     let (before, other) = if broker.is_some() { (per_broker, cluster_wide) } else { (cluster_wide, per_broker) };
     let rules = BrokerRules { config: cx.config, other, is_per_broker: broker.is_some() };
     let altered = controller::alter_broker_configs(broker, &before, change, &rules)?;
-    altered.records.iter().try_for_each(|record| check_scope(cx, record))?;
+    for record in &altered.records {
+        check_scope(cx, record)?;
+    }
+
     let proposal = propose(cx, &altered.records, validate_only)?;
     broker_overrides.insert(broker, altered.configs);
     Ok(proposal)
 }
 
 /// Returns this broker's configuration after a change to its own configs, if that is valid.
-pub(super) fn preview(cx: &Context<'_>, change: &ConfigChange<'_>) -> Option<BrokerConfig> {
-    let (node, image) = (BrokerId(cx.config.node_id), cx.metadata.image());
+fn preview(cx: &Context<'_>, change: &ConfigChange<'_>) -> Option<BrokerConfig> {
+    let node = BrokerId(cx.config.node_id);
+    let image = cx.metadata.image();
     let rules = BrokerRules { config: cx.config, other: image.broker_configs().clone(), is_per_broker: true };
     let altered = controller::alter_broker_configs(Some(node), &image.configs_of_broker(node), change, &rules).ok()?;
     let mut config = cx.config.clone();
@@ -210,8 +222,10 @@ pub(super) fn preview(cx: &Context<'_>, change: &ConfigChange<'_>) -> Option<Bro
 
 /// Parses the name of a broker resource. Any broker can alter the configs of a registered one.
 fn registered_broker(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
-    let registered = name.parse().ok().map(BrokerId).filter(|id| cx.metadata.image().brokers().contains_key(id));
-    registered.map_or_else(|| check_broker_id(cx, name), Ok)
+    match name.parse().map(BrokerId) {
+        Ok(id) if cx.metadata.image().brokers().contains_key(&id) => Ok(id),
+        _ => check_broker_id(cx, name),
+    }
 }
 
 /// Checks the broker configs that are valid only per broker or only cluster-wide.
@@ -262,6 +276,7 @@ fn alter_group_or_subscription(
     let before = image.resource_configs().get(&resource).unwrap_or(&none);
     let is_subscription = |resource: &ConfigResource| matches!(resource, ConfigResource::ClientMetrics(_));
     let subscriptions = || image.resource_configs().keys().filter(|of| is_subscription(of)).count();
+
     // Check the limit first, because compiling the match patterns is expensive.
     if before.is_empty()
         && is_subscription(&resource)
@@ -270,6 +285,7 @@ fn alter_group_or_subscription(
         let message = format!("limit of {} client metrics subscriptions reached", limits::CLIENT_METRICS_MAX);
         return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
     }
+
     let rules = ResourceRules { config: cx.config, resource: &resource };
     let altered = controller::alter_resource_configs(image, staged.added, &resource, before, change, &rules)?;
     let is_new = before.is_empty() && !altered.configs.is_empty();
@@ -358,7 +374,7 @@ impl ConfigRules for BrokerRules<'_> {
     }
 }
 
-pub(super) fn changed_keys<'a>(change: &ConfigChange<'a>) -> Vec<&'a str> {
+fn changed_keys<'a>(change: &ConfigChange<'a>) -> Vec<&'a str> {
     match change {
         ConfigChange::Incremental(operations) => operations.iter().map(|(key, _)| *key).collect(),
         ConfigChange::Replacement(all) => all.iter().map(|(key, _)| *key).collect(),
@@ -372,39 +388,9 @@ fn invalid_config(message: String) -> Rejection {
 /// Fails with `INVALID_REQUEST` if `keys`, the keys with null values, is not empty.
 pub(super) fn reject_null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Rejection> {
     let keys: Vec<&str> = keys.collect();
-    match keys.is_empty() {
-        true => Ok(()),
-        false => Err(invalid_request(format!("Null value not supported for : {}", keys.join(", ")))),
+    if keys.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid_request(format!("Null value not supported for : {}", keys.join(", "))))
     }
 }
-
-impl DelayedConfigChanges {
-    /// Encodes the per-resource results.
-    pub(crate) fn respond(self) -> HandlerResult {
-        (self.encode)(&self.to, &self.resources)
-    }
-}
-
-impl DelayedOperation for DelayedConfigChanges {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        self.respond()
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedConfigChanges {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(mut rejection) = outcome
-        {
-            if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
-                // The topic was deleted concurrently, and the client identified it by name.
-                rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            }
-            self.resources[index].outcome = Err(rejection);
-        }
-        Status::complete_if(self.waiting.is_empty())
-    }
-}
-
-/// Encodes the response of AlterConfigs or IncrementalAlterConfigs.
-pub(super) type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;

@@ -11,7 +11,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::deny_with;
-use crate::handlers::configs::describe_configs::invalid_request;
+use crate::handlers::configs::resources::invalid_request;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 deny_with!(DescribeClientQuotasResponse, error_message);
@@ -23,6 +23,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeClientQuotasRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.components.len())?;
+
     let filter = match filter(&request) {
         Ok(filter) => filter,
         Err(rejection) => {
@@ -34,6 +35,7 @@ pub(crate) fn handle(
             }));
         }
     };
+
     let found = cx.metadata.image().quotas().iter().filter(|(entity, _)| filter.matches(entity));
     let rows: Vec<(Vec<EntityData<'_>>, Vec<ValueData<'_>>)> = found
         .map(|(entity, limits)| {

@@ -14,7 +14,6 @@ use corelog_base::config::{
 };
 use corelog_base::limits;
 use corelog_metadata::controller::Rejection;
-use corelog_metadata::ids::BrokerId;
 use corelog_metadata::{ConfigResource, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::{
@@ -29,9 +28,8 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Message;
 
 use crate::context::Context;
-use crate::handlers::access::denial;
+use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
-use crate::security::Resource;
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -41,59 +39,52 @@ pub(crate) fn handle(
     let request: DescribeConfigsRequest<'_> = request_cx.decode()?;
     let entries = |resource: DescribeConfigsResource<'_>| 1 + resource.configuration_keys.map_or(0, |keys| keys.len());
     request_cx.check_entries(request.resources.iter().map(entries).sum())?;
+
     // Encode each resource immediately to bound memory: a request may list every topic, and descriptions are much
     // larger than their encoding.
     let version = request_cx.to.version;
     let mut remaining_bytes = limits::DESCRIBED_BYTES_MAX;
     let mut responses = Vec::with_capacity(request.resources.len());
+
     // Topics without overrides have identical descriptions, so compute that one once.
     let mut cached_defaults: Option<Vec<ConfigDescription>> = None;
     for resource in request.resources {
         let uses_defaults = is_default_topic_query(cx, &resource);
-        let described = match cached_defaults.take_if(|_| uses_defaults) {
-            _ if remaining_bytes == 0 => Err(response_too_large()),
-            cached => {
-                authorize(cx, request_cx, AclOperation::DescribeConfigs, resource.resource_type, resource.resource_name)
-                    .and_then(|()| cached.map_or_else(|| describe(cx, &resource), Ok))
-            }
+        let cached = if uses_defaults { cached_defaults.take() } else { None };
+        let described = if remaining_bytes == 0 {
+            Err(response_too_large())
+        } else {
+            authorize(cx, request_cx, AclOperation::DescribeConfigs, resource.resource_type, resource.resource_name)
+                .and_then(|()| cached.map_or_else(|| describe(cx, &resource), Ok))
         };
+
         let mut response = encode_single(&request, &resource, &described, version);
         if let Ok(bytes) = &response {
-            remaining_bytes = remaining_bytes.checked_sub(bytes.len()).unwrap_or_else(|| {
+            if let Some(rest) = remaining_bytes.checked_sub(bytes.len()) {
+                remaining_bytes = rest;
+            } else {
+                remaining_bytes = 0;
                 response = encode_single(&request, &resource, &Err(response_too_large()), version);
-                0
-            });
+            }
         }
+
         match response {
             Ok(response) => responses.push(response),
             Err(error) => return Err(RequestError::Encode { api: request_cx.to.api, version, error }),
         }
+
         if uses_defaults {
             cached_defaults = described.ok();
         }
     }
+
+    // The decoded results only borrow from their encodings.
     let result = |response| {
         let response = DescribeConfigsResponse::decode(&mut Decoder::new(response), version).expect("encoded above");
         response.results.first().expect("one result per resource")
     };
     let results: Vec<DescribeConfigsResult<'_>> = responses.iter().map(|response| result(response)).collect();
     Ok(request_cx.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
-}
-
-/// Authorizes an operation on a config resource. All but topics and groups belong to the cluster.
-pub(super) fn authorize(
-    cx: &Context<'_>,
-    request_cx: &RequestContext<'_>,
-    operation: AclOperation,
-    resource_type: i8,
-    name: &str,
-) -> Result<(), Rejection> {
-    let resource = match resource_type {
-        TOPIC_RESOURCE => Resource::Topic(name),
-        GROUP_RESOURCE => Resource::Group(name),
-        _ => Resource::Cluster,
-    };
-    request_cx.authorize(cx, operation, resource).map_err(denial)
 }
 
 /// Returns whether `resource` requests all keys of a topic that has no overrides.
@@ -112,10 +103,8 @@ fn encode_single(
     version: i16,
 ) -> Result<Bytes, EncodeError> {
     let configs = described.as_deref().unwrap_or_default();
-    let synonyms: Vec<Vec<DescribeConfigsSynonym<'_>>> = match request.include_synonyms {
-        true => configs.iter().map(synonyms).collect(),
-        false => vec![Vec::new(); configs.len()],
-    };
+    let synonyms: Vec<Vec<DescribeConfigsSynonym<'_>>> =
+        if request.include_synonyms { configs.iter().map(synonyms).collect() } else { vec![Vec::new(); configs.len()] };
     let rows = configs.iter().zip(&synonyms);
     let rows: Vec<_> = rows.map(|(config, synonyms)| row(config, synonyms, request.include_documentation)).collect();
     let rejected = described.as_ref().err();
@@ -171,26 +160,8 @@ fn resource_overrides(cx: &Context<'_>, resource: &ConfigResource) -> BTreeMap<S
     cx.metadata.image().resource_configs().get(resource).cloned().unwrap_or_default()
 }
 
-pub(super) fn unknown_topic(name: &str) -> Rejection {
+fn unknown_topic(name: &str) -> Rejection {
     Rejection { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message: format!("The topic '{name}' does not exist.") }
-}
-
-pub(super) fn unknown_resource(resource_type: i8) -> Rejection {
-    invalid_request(format!("Unknown resource type {resource_type}"))
-}
-
-pub(super) fn invalid_request(message: String) -> Rejection {
-    Rejection { code: ErrorCode::INVALID_REQUEST, message }
-}
-
-/// Parses a broker resource name, which must be this broker's ID.
-pub(super) fn check_broker_id(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
-    let node = cx.config.node_id;
-    match name.parse::<i32>() {
-        Ok(id) if id == node => Ok(BrokerId(id)),
-        Ok(id) => Err(invalid_request(format!("Unexpected broker id, expected {node}, but received {id}"))),
-        Err(_) => Err(invalid_request(format!("Broker id must be an integer, but it is: {name}"))),
-    }
 }
 
 fn response_too_large() -> Rejection {

@@ -11,7 +11,7 @@ use corelog_wire::api::incremental_alter_configs::{
 
 use crate::context::Context;
 use crate::handlers::configs::config_changes::{self, Resource, ResourceOutcome};
-use crate::handlers::configs::describe_configs::invalid_request;
+use crate::handlers::configs::resources::invalid_request;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 

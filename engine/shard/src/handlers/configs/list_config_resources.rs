@@ -38,9 +38,11 @@ pub(crate) fn handle(
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
         return Ok(request_cx.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
+
     let image = cx.metadata.image();
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
     let mut found: Vec<ConfigResource<'_>> = Vec::new();
+
     // Duplicate types in the request are ignored.
     for kind in RESOURCE_TYPES.into_iter().filter(|kind| requested.contains(kind)) {
         let row = |name| ConfigResource { resource_name: name, resource_type: kind };

@@ -8,9 +8,10 @@ use corelog_coordinator::runtime::Waiter;
 use corelog_wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{PerGroup, authorize};
+use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::security::audit::Quoted;
 
@@ -18,7 +19,7 @@ use crate::security::audit::Quoted;
 #[derive(Debug)]
 pub(crate) struct DelayedDeleteGroups {
     to: ReplyTo,
-    groups: PerGroup<(String, ErrorCode)>,
+    groups: ShardResults<(String, ErrorCode)>,
     /// Entries whose tombstones are not durable.
     unwritten: BTreeSet<usize>,
 }
@@ -31,9 +32,10 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: DeleteGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.groups_names.len())?;
+
     let mut pending = DelayedDeleteGroups {
         to: request_cx.to,
-        groups: PerGroup::new(request_cx.is_subrequest, request.groups_names.len()),
+        groups: ShardResults::new(request_cx.is_subrequest, request.groups_names.len()),
         unwritten: BTreeSet::new(),
     };
     for group in request.groups_names {
@@ -53,10 +55,12 @@ pub(crate) fn handle(
             pending.unwritten.insert(entry);
         }
     }
+
     let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() && pending.unwritten.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
+
     let wait = Wait::new(request_cx.body.remaining() * 2)
         .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)))
         .shards(shards);
@@ -75,6 +79,7 @@ impl DelayedOperation for DelayedDeleteGroups {
             Ok(groups) => groups,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DeleteGroups(local)),
         };
+
         let results: Vec<_> = groups
             .iter()
             .map(|(group_id, error_code)| DeletableGroupResult {

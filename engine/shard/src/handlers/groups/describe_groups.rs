@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_base::limits;
 use corelog_base::types::Session;
+use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::state::classic::{GroupState, GroupSummary, MemberDescription};
 use corelog_wire::api::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
@@ -14,9 +15,10 @@ use corelog_wire::api::describe_groups::{
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{PerGroup, authorize};
+use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -29,7 +31,7 @@ pub(crate) struct DelayedDescribeGroups {
     to: ReplyTo,
     /// The client, if it asked for its authorized operations.
     session: Option<Session>,
-    groups: PerGroup<GroupDescription>,
+    groups: ShardResults<GroupDescription>,
 }
 
 #[derive(Debug)]
@@ -61,40 +63,54 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: DescribeGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.groups.len())?;
+
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     let mut pending = DelayedDescribeGroups {
         to: request_cx.to,
         session: request.include_authorized_operations.then(|| request_cx.session().clone()),
-        groups: PerGroup::new(request_cx.is_subrequest, request.groups.len()),
+        groups: ShardResults::new(request_cx.is_subrequest, request.groups.len()),
     };
     for group in request.groups {
         let found =
             authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
         pending.groups.push(found, |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
-            Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
-            Ok(index) => match coordinator.describe(index, group) {
-                Err(reason) => GroupDescription::unknown(group, reason, request_cx.to.version),
-                Ok(described) => match remaining.checked_sub(estimated_size(&described)) {
-                    Some(rest) => {
-                        remaining = rest;
-                        GroupDescription::new(group, &described)
-                    }
-                    None => {
-                        // Skip the remaining groups: sizing one costs almost as much as describing it.
-                        remaining = 0;
-                        GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR)
-                    }
-                },
-            },
+            Ok(index) => describe(coordinator, index, group, request_cx.to.version, &mut remaining),
         });
     }
+
     let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
+
     let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
     Ok(wait.delay(pending))
+}
+
+/// Describes a group and charges its estimated size to `remaining`.
+fn describe(
+    coordinator: &GroupCoordinator,
+    index: i32,
+    group: &str,
+    version: i16,
+    remaining: &mut usize,
+) -> GroupDescription {
+    if *remaining == 0 {
+        return GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR);
+    }
+    let described = match coordinator.describe(index, group) {
+        Ok(described) => described,
+        Err(reason) => return GroupDescription::unknown(group, reason, version),
+    };
+
+    let Some(rest) = remaining.checked_sub(estimated_size(&described)) else {
+        // Skip the remaining groups: sizing one costs almost as much as describing it.
+        *remaining = 0;
+        return GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR);
+    };
+    *remaining = rest;
+    GroupDescription::new(group, &described)
 }
 
 /// Estimates the response bytes for a group's members.
@@ -120,12 +136,11 @@ impl GroupDescription {
 
     fn unknown(group: &str, reason: &str, version: i16) -> Self {
         let dead = Self { state: GroupState::Dead.name(), ..Self::with_error(group, ErrorCode::NONE) };
-        match version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
-            true => {
-                let message = Some(format!("Group {group} {reason}."));
-                Self { error: ErrorCode::GROUP_ID_NOT_FOUND, message, ..dead }
-            }
-            false => dead,
+        if version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
+            let message = Some(format!("Group {group} {reason}."));
+            Self { error: ErrorCode::GROUP_ID_NOT_FOUND, message, ..dead }
+        } else {
+            dead
         }
     }
 
@@ -152,7 +167,10 @@ impl GroupDescription {
             protocol_type: &self.protocol_type,
             protocol_data: &self.protocol_name,
             members: members.into(),
-            authorized_operations: operations.filter(|_| self.error.is_none()).unwrap_or(AUTHORIZED_OPERATIONS_OMITTED),
+            authorized_operations: match operations {
+                Some(operations) if self.error.is_none() => operations,
+                _ => AUTHORIZED_OPERATIONS_OMITTED,
+            },
         }
     }
 }

@@ -18,9 +18,9 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::proposals::Proposals;
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// The first version with batched keys (KIP-699).
@@ -31,9 +31,9 @@ const FIRST_WITH_SHARE_KEYS: i16 = 6;
 /// Kafka's error message on success, up to version 3.
 const NO_ERROR_MESSAGE: &str = "NONE";
 
-/// A request waiting for the creation of its internal topic.
+/// A decoded request, which may have to wait for the creation of its internal topic.
 #[derive(Debug)]
-pub(crate) struct DelayedFindCoordinator {
+struct CoordinatorQuery {
     to: ReplyTo,
     key_type: i8,
     /// Each key with the result of its authorization.
@@ -47,6 +47,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: FindCoordinatorRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.coordinator_keys.len())?;
+
     let authorized = |key: &str| {
         let outcome = match request.key_type {
             GROUP_KEY => request_cx.authorize(cx, AclOperation::Describe, Resource::Group(key)),
@@ -58,34 +59,43 @@ pub(crate) fn handle(
         };
         (key.to_string(), outcome)
     };
-    let keys = match request_cx.to.version >= FIRST_WITH_KEYS {
-        true => request.coordinator_keys.iter().map(authorized).collect(),
-        false => [authorized(request.key)].into(),
+    let keys = if request_cx.to.version >= FIRST_WITH_KEYS {
+        request.coordinator_keys.iter().map(authorized).collect()
+    } else {
+        [authorized(request.key)].into()
     };
-    let pending = DelayedFindCoordinator { to: request_cx.to, key_type: request.key_type, keys };
+
+    let query = CoordinatorQuery { to: request_cx.to, key_type: request.key_type, keys };
+
+    // Only a valid key that the client may use causes the creation of the internal topic.
     let is_valid = |key| {
         request.key_type != SHARE_KEY || request_cx.to.version >= FIRST_WITH_SHARE_KEYS && share_key(key).is_some()
     };
-    let is_needed = pending.keys.iter().any(|(key, outcome)| outcome.is_ok() && is_valid(key));
-    let is_missing = |topic: &&str| is_needed && cx.metadata.image().topic_by_name(topic).is_none();
-    let Some(topic) = topic_of(pending.key_type).filter(is_missing) else {
-        return Ok(pending.on_complete(services, cx));
+    let is_needed = query.keys.iter().any(|(key, outcome)| outcome.is_ok() && is_valid(key));
+    let topic = match topic_of(query.key_type) {
+        Some(topic) if is_needed && cx.metadata.image().topic_by_name(topic).is_none() => topic,
+        _ => return Ok(query.respond(cx)),
     };
     if !cx.topology.is_metadata_shard() {
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
+
     let deadline = request_cx.auto_creation_deadline(cx);
     let proposal = match request_cx.attempt.permit {
         WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
         WritePermit::Granted => services.topic_creator.create_internal_topic(cx, topic).ok(),
         WritePermit::TimedOut => None,
     };
-    let Some(proposal) = proposal else { return Ok(pending.on_complete(services, cx)) };
-    Ok(Wait::new(request_cx.body.remaining() * 2).deadline(deadline).proposals([proposal].into()).delay(pending))
+
+    let Some(proposal) = proposal else { return Ok(query.respond(cx)) };
+
+    // If the creation fails or times out, the response says that the coordinator is not available.
+    let proposals = Proposals::single(proposal).with_timeout(deadline, "");
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |cx, _| query.respond(cx)))
 }
 
-impl DelayedOperation for DelayedFindCoordinator {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+impl CoordinatorQuery {
+    fn respond(&self, cx: &Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let listener = self.to.listener_name(cx.config);
         let find = |entry: usize| match &self.keys[entry] {
@@ -100,6 +110,7 @@ impl DelayedOperation for DelayedFindCoordinator {
                 .to
                 .respond(&FindCoordinatorResponse { coordinators: (&coordinators).into(), ..Default::default() });
         }
+
         let Coordinator { node_id, host, port, error_code, error_message, .. } = find(0);
         let error_message = if error_code.is_none() { Some(NO_ERROR_MESSAGE) } else { error_message };
         self.to.respond(&FindCoordinatorResponse {
@@ -110,18 +121,6 @@ impl DelayedOperation for DelayedFindCoordinator {
             port,
             ..FindCoordinatorResponse::default()
         })
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedFindCoordinator {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: ProposalResult) -> Status {
-        Status::Complete
-    }
-}
-
-impl TryComplete<Expired> for DelayedFindCoordinator {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
-        Status::Complete
     }
 }
 
@@ -173,10 +172,12 @@ fn coordinator<'a>(
         },
         _ => return failure(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
     };
+
     let id = match leader {
         Ok(leader) => leader,
         Err(message) => return failure(ErrorCode::COORDINATOR_NOT_AVAILABLE, message),
     };
+
     match image.brokers().get(&id).and_then(|broker| broker.endpoint(listener)) {
         Some(BrokerEndpoint { host, port, .. }) => Coordinator {
             key,
@@ -193,13 +194,18 @@ fn coordinator<'a>(
     }
 }
 
-/// Returns the canonical form of `groupId:topicId:partition`. As in Kafka, the group may contain colons, trailing colons are ignored
-/// and the partition may be any `i32`.
+/// Returns the canonical form of `groupId:topicId:partition`. As in Kafka, the group may contain colons, trailing
+/// colons are ignored and the partition may be any `i32`.
 fn share_key(key: &str) -> Option<String> {
     let mut parts = key.trim_end_matches(':').rsplitn(3, ':');
-    let (partition, topic_id, group) = (parts.next()?.parse::<i32>().ok()?, parts.next()?, parts.next()?);
+    let partition = parts.next()?.parse::<i32>().ok()?;
+    let topic_id = parts.next()?;
+    let group = parts.next()?;
     let topic_id: TopicId = topic_id.strip_suffix("==").unwrap_or(topic_id).parse().ok()?;
-    (!group.trim().is_empty()).then(|| alloc::format!("{group}:{topic_id}:{partition}"))
+    if group.trim().is_empty() {
+        return None;
+    }
+    Some(alloc::format!("{group}:{topic_id}:{partition}"))
 }
 
 #[cfg(test)]

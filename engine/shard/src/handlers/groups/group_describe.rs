@@ -22,12 +22,15 @@ use corelog_wire::api::consumer_group_describe::{
 };
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::api::share_group_describe::{self as share, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
+use corelog_wire::api::streams_group_describe::StreamsGroupDescribeRequest;
 use corelog_wire::api_key::ApiKey;
+use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
-use super::routing::{PerGroup, authorize};
+use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -35,7 +38,7 @@ use crate::security::Resource;
 #[derive(Debug)]
 pub(crate) struct DelayedGroupDescribe {
     to: ReplyTo,
-    groups: PerGroup<Described>,
+    groups: ShardResults<Described>,
     wants_topology_description: bool,
 }
 
@@ -64,22 +67,44 @@ struct Member {
     target: ByTopic,
 }
 
+/// The fields of a request to any of the three APIs.
+struct DescribeRequest<'a> {
+    group_ids: Array<'a, &'a str>,
+    with_operations: bool,
+    wants_topology_description: bool,
+}
+
+fn decode<'a>(request_cx: &RequestContext<'a>) -> Result<DescribeRequest<'a>, RequestError> {
+    let common =
+        |group_ids, with_operations| DescribeRequest { group_ids, with_operations, wants_topology_description: false };
+    Ok(match request_cx.to.api {
+        ApiKey::StreamsGroupDescribe => {
+            let request: StreamsGroupDescribeRequest<'a> = request_cx.decode()?;
+            DescribeRequest {
+                wants_topology_description: request.include_topology_description,
+                ..common(request.group_ids, request.include_authorized_operations)
+            }
+        }
+        ApiKey::ShareGroupDescribe => {
+            let request: ShareGroupDescribeRequest<'a> = request_cx.decode()?;
+            common(request.group_ids, request.include_authorized_operations)
+        }
+        _ => {
+            let request: ConsumerGroupDescribeRequest<'a> = request_cx.decode()?;
+            common(request.group_ids, request.include_authorized_operations)
+        }
+    })
+}
+
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    let (group_ids, with_operations, wants_topology_description) = match request_cx.to.api {
-        ApiKey::StreamsGroupDescribe => request_cx.decode().map(streams::fields),
-        ApiKey::ShareGroupDescribe => request_cx
-            .decode()
-            .map(|it: ShareGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations, false)),
-        _ => request_cx
-            .decode()
-            .map(|it: ConsumerGroupDescribeRequest<'_>| (it.group_ids, it.include_authorized_operations, false)),
-    }?;
+    let DescribeRequest { group_ids, with_operations, wants_topology_description } = decode(request_cx)?;
     request_cx.check_entries(group_ids.len())?;
-    let mut groups = PerGroup::new(request_cx.is_subrequest, group_ids.len());
+
+    let mut groups = ShardResults::new(request_cx.is_subrequest, group_ids.len());
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     for group in group_ids {
         let found = authorize(cx, request_cx, group).and_then(|()| match group {
@@ -95,10 +120,9 @@ pub(crate) fn handle(
             (group.into(), described.map(|it| Description { authorized_operations: operations, ..it }))
         });
     }
-    let (shards, pending) = (
-        groups.pending_shards().to_vec(),
-        DelayedGroupDescribe { to: request_cx.to, groups, wants_topology_description },
-    );
+
+    let shards = groups.pending_shards().to_vec();
+    let pending = DelayedGroupDescribe { to: request_cx.to, groups, wants_topology_description };
     if shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -120,6 +144,7 @@ fn describe(
     if request_cx.to.api == ApiKey::StreamsGroupDescribe {
         return streams::describe(cx, request_cx, coordinator.modern_group::<Streams>(index, group)?, remaining);
     }
+
     let description = if request_cx.to.api == ApiKey::ShareGroupDescribe {
         let details =
             |subscription: &Arc<_>| ConsumerDetails { subscription: Arc::clone(subscription), ..Default::default() };
@@ -128,10 +153,13 @@ fn describe(
         let group = coordinator.modern_group::<Consumer>(index, group)?;
         Description::new(group, group.protocol.preferred_assignor(cx.config).name(), ConsumerDetails::clone)
     };
-    *remaining = description.members.iter().try_fold(*remaining, |left, it| left.checked_sub(it.size())).unwrap_or(0);
+
+    let size = description.members.iter().map(Member::size).sum();
+    *remaining = remaining.saturating_sub(size);
     if *remaining == 0 {
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
     }
+
     let assigned =
         description.members.iter().flat_map(|it| it.assignment.0.iter().chain(&it.target.0)).map(|(id, _)| *id);
     for topic in sorted(assigned).into_iter().filter_map(|id| cx.metadata.image().topic_by_id(id)) {
@@ -165,7 +193,9 @@ impl Description {
                 target: ByTopic::new(&member.target),
             }
         });
-        let (state, epoch, assignment_epoch) = (group.state(), group.epoch, group.assignment_epoch);
+        let state = group.state();
+        let epoch = group.epoch;
+        let assignment_epoch = group.assignment_epoch;
         Self { state, epoch, assignment_epoch, assignor, members: members.collect(), ..Self::default() }
     }
 }
@@ -183,6 +213,14 @@ impl Member {
     }
 }
 
+/// The arrays that the response borrows for a member.
+struct MemberLists<'a> {
+    member: &'a Member,
+    subscribed: Vec<&'a str>,
+    assignment: Vec<TopicPartitions<'a>>,
+    target: Vec<TopicPartitions<'a>>,
+}
+
 /// Names the topics of an assignment, omitting deleted ones.
 fn with_names<'a>(image: &'a MetadataImage, assignment: &'a ByTopic) -> Vec<TopicPartitions<'a>> {
     let topics = assignment.0.iter().filter_map(|(id, indexes)| {
@@ -197,37 +235,40 @@ impl DelayedOperation for DelayedGroupDescribe {
             Ok(groups) => groups,
             Err(local) => return HandlerResult::SubResponse(SubResponse::GroupDescribe(local)),
         };
-        let (image, none) = (cx.metadata.image(), Description::default());
+
+        let image = cx.metadata.image();
+        let none = Description::default();
         if self.to.api == ApiKey::StreamsGroupDescribe {
             return streams::respond(self.to, image, &groups, self.wants_topology_description);
         }
+
         let all = groups.iter().flat_map(|(_, described)| described).flat_map(|it| &it.members);
-        let lists = all.map(|it| {
-            (
-                it,
-                it.profile.details.subscription.name_refs(),
-                with_names(image, &it.assignment),
-                with_names(image, &it.target),
-            )
+        let lists = all.map(|member| MemberLists {
+            member,
+            subscribed: member.profile.details.subscription.name_refs(),
+            assignment: with_names(image, &member.assignment),
+            target: with_names(image, &member.target),
         });
         let lists: Vec<_> = lists.collect();
+
         // The two responses differ only in their members.
         macro_rules! respond {
             ($api:ident, $response:ident, |$it:ident, $target:ident| { $($fields:tt)* }) => {{
-                let members = lists.iter().map(|($it, names, assignment, $target)| $api::Member {
+                let members = lists.iter().map(|MemberLists { member: $it, subscribed, assignment, target: $target }| $api::Member {
                     member_id: &$it.id,
                     rack_id: $it.profile.rack_id.as_deref(),
                     member_epoch: $it.epoch,
                     client_id: &$it.profile.client_id,
                     client_host: &$it.profile.client_host,
-                    subscribed_topic_names: names.into(),
+                    subscribed_topic_names: subscribed.into(),
                     assignment: Assignment { topic_partitions: assignment.into() },
                     $($fields)*
                 });
                 let members: Vec<_> = members.collect();
                 let mut rest = &members[..];
                 let rows = groups.iter().map(|(group_id, described)| {
-                    let (it, rejection) = (described.as_ref().unwrap_or(&none), described.as_ref().err());
+                    let it = described.as_ref().unwrap_or(&none);
+                    let rejection = described.as_ref().err();
                     $api::DescribedGroup {
                         error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
                         error_message: rejection.and_then(|it| it.message.as_deref()),

@@ -41,13 +41,13 @@ const FIRST_WITH_CLIENT_MEMBER_ID: i16 = 1;
 /// Estimated size of a member's record without its subscription.
 const MEMBER_RECORD_BYTES: usize = 256;
 
-type Outcome = Result<HeartbeatResult<TopicPartition>, Rejection>;
+type HeartbeatOutcome = Result<HeartbeatResult<TopicPartition>, Rejection>;
 
 /// A heartbeat whose group is being written.
 #[derive(Debug)]
 pub(crate) struct DelayedGroupHeartbeat {
     to: ReplyTo,
-    outcome: Outcome,
+    outcome: HeartbeatOutcome,
 }
 
 pub(crate) mod consumer {
@@ -62,12 +62,14 @@ pub(crate) mod consumer {
         // The number of partitions is bounded by the frame, and they need five times its size.
         let owned = request.topic_partitions.unwrap_or_default();
         request_cx.check_entries(owned.len() + owned.iter().map(|it| it.partitions.len()).sum::<usize>() / 2)?;
-        let (topics, regex) =
-            (subscribed_topics(request_cx, request.subscribed_topic_names)?, request.subscribed_topic_regex);
+
+        let topics = subscribed_topics(request_cx, request.subscribed_topic_names)?;
+        let regex = request.subscribed_topic_regex;
         let needs_id = request_cx.to.version < FIRST_WITH_CLIENT_MEMBER_ID
             && request.member_epoch == JOIN_EPOCH
             && request.member_id.is_empty();
-        let generated = needs_id.then(|| services.coordinator.generate_member_id().to_string());
+        let generated = if needs_id { Some(services.coordinator.generate_member_id().to_string()) } else { None };
+
         let client_host = client_host(request_cx);
         let rebalance_timeout_ms = Some(request.rebalance_timeout_ms).filter(|it| *it != -1);
         let heartbeat = Heartbeat {
@@ -83,10 +85,16 @@ pub(crate) mod consumer {
                 && (topics.is_some() || regex.is_some())
                 && request.topic_partitions.is_some(),
         };
+
         let assignor = request.server_assignor.and_then(ConsumerAssignor::parse);
         let fields = ConsumerHeartbeat { topics: topics.as_deref(), regex, assignor, session: request_cx.session() };
-        let call =
-            Call { request_cx, group: request.group_id, heartbeat: &heartbeat, topics: fields.topics, create: UPGRADE };
+        let call = HeartbeatCall {
+            request_cx,
+            group: request.group_id,
+            heartbeat: &heartbeat,
+            topics: fields.topics,
+            create: UPGRADE,
+        };
         let apply =
             |group: &mut Group<Consumer>, gx: &mut GroupContext<'_>| group.consumer_heartbeat(gx, &heartbeat, fields);
         Ok(call.run(&mut services.coordinator, cx, |cx| validate(cx, &request), apply))
@@ -98,6 +106,7 @@ pub(crate) mod consumer {
             let message = "group.coordinator.rebalance.protocols does not include consumer.";
             return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
+
         if request.member_epoch == JOIN_EPOCH {
             require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
             require(
@@ -107,12 +116,14 @@ pub(crate) mod consumer {
             let has_subscription = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
             require(has_subscription, "SubscribedTopicNames or SubscribedTopicRegex must be set when (re-)joining.")?;
         }
+
         let assignors = groups.consumer_assignors.iter().map(|it| it.name());
         if let Some(name) = request.server_assignor.filter(|name| assignors.clone().all(|it| it != *name)) {
             let supported = assignors.collect::<Vec<_>>().join(", ");
             let message = format!("ServerAssignor {name:.100} is not supported. Supported assignors: {supported}.");
             return Err(Rejection::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
         }
+
         let Some(regex) = request.subscribed_topic_regex.filter(|regex| !regex.is_empty()) else { return Ok(()) };
         Pattern::new(regex).map(drop).map_err(|error| {
             let message = format!("SubscribedTopicRegex `{regex:.100}` is not a valid regular expression: {error}");
@@ -130,8 +141,8 @@ pub(crate) mod share {
         request_cx: &RequestContext<'_>,
     ) -> Result<HandlerResult, RequestError> {
         let request: ShareGroupHeartbeatRequest<'_> = request_cx.decode()?;
-        let (topics, client_host) =
-            (subscribed_topics(request_cx, request.subscribed_topic_names)?, client_host(request_cx));
+        let topics = subscribed_topics(request_cx, request.subscribed_topic_names)?;
+        let client_host = client_host(request_cx);
         let topics = topics.as_deref();
         let heartbeat = Heartbeat {
             member_id: request.member_id,
@@ -149,7 +160,13 @@ pub(crate) mod share {
             require(request.member_id.len() <= MEMBER_ID_BYTES_MAX, "MemberId is too long.")
                 .and_then(|()| require(is_valid, "SubscribedTopicNames must be set in first request."))
         };
-        let call = Call { request_cx, group: request.group_id, heartbeat: &heartbeat, topics, create: |_, _, _| None };
+        let call = HeartbeatCall {
+            request_cx,
+            group: request.group_id,
+            heartbeat: &heartbeat,
+            topics,
+            create: |_, _, _| None,
+        };
         Ok(call.run(&mut services.coordinator, cx, validate, |group: &mut Group<Share>, gx| {
             group.heartbeat(gx, &heartbeat, |subscription| Subscription::update(subscription, topics, None))
         }))
@@ -173,8 +190,8 @@ fn subscribed_topics<'a>(
     Ok(names.map(sorted))
 }
 
-/// A decoded heartbeat of the protocol `P`.
-pub(super) struct Call<'a, P: GroupType> {
+/// A decoded heartbeat of the protocol `P`, with the steps that all such protocols share.
+pub(super) struct HeartbeatCall<'a, P: GroupType> {
     pub(super) request_cx: &'a RequestContext<'a>,
     pub(super) group: &'a str,
     pub(super) heartbeat: &'a Heartbeat<'a, P::Unit>,
@@ -183,7 +200,7 @@ pub(super) struct Call<'a, P: GroupType> {
     pub(super) create: Convert<P>,
 }
 
-impl<P: GroupType> Call<'_, P> {
+impl<P: GroupType> HeartbeatCall<'_, P> {
     /// Authorizes, routes, validates and applies the heartbeat. Fails with the shard to forward it to.
     pub(super) fn execute<R>(
         &self,
@@ -199,16 +216,21 @@ impl<P: GroupType> Call<'_, P> {
             Err(LocateError::OtherShard(shard)) => return Err(shard),
             Err(LocateError::Rejected(error)) => return Ok((Err(error.into()), WriteStatus::NotNeeded)),
         };
+
         let authorized =
             topics.iter().try_for_each(|it| request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(it)));
-        let bytes = match heartbeat.epoch == JOIN_EPOCH || self.topics.is_some() {
-            true => {
-                MEMBER_RECORD_BYTES + request_cx.request.frame.len() - 4 * heartbeat.owned.as_ref().map_or(0, Vec::len)
-            }
-            false => 0,
+
+        // Estimate the record that the heartbeat adds. Owned partitions are in the frame, but not in the record.
+        let bytes = if heartbeat.epoch == JOIN_EPOCH || self.topics.is_some() {
+            MEMBER_RECORD_BYTES + request_cx.request.frame.len() - 4 * heartbeat.owned.as_ref().map_or(0, Vec::len)
+        } else {
+            0
         };
-        let create = (heartbeat.epoch == JOIN_EPOCH).then_some(self.create);
-        let outcome = (authorized.map_err(Rejection::from))
+
+        // Only a joining member may create the group.
+        let create = if heartbeat.epoch == JOIN_EPOCH { Some(self.create) } else { None };
+        let outcome = authorized
+            .map_err(Rejection::from)
             .and_then(|()| heartbeat.validate(group))
             .and_then(|()| validate(cx))
             .and_then(|()| coordinator.check_heartbeat::<P>(&mut cx.for_coordinator(), index, group, heartbeat, bytes))
@@ -223,14 +245,14 @@ impl<P: GroupType> Call<'_, P> {
     }
 }
 
-impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
+impl<P: GroupType<Unit = TopicPartition>> HeartbeatCall<'_, P> {
     /// Calls [`Self::execute`] and responds.
     fn run(
         &self,
         coordinator: &mut GroupCoordinator,
         cx: &mut Context<'_>,
         validate: impl FnOnce(&Context<'_>) -> Result<(), Rejection>,
-        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> Outcome,
+        apply: impl FnOnce(&mut Group<P>, &mut GroupContext<'_>) -> HeartbeatOutcome,
     ) -> HandlerResult {
         let to = self.request_cx.to;
         let outcome = match self.execute(coordinator, cx, validate, apply) {
@@ -238,6 +260,7 @@ impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
             Ok((outcome, WriteStatus::NotNeeded)) => return respond(to, &outcome),
             Err(shard) => return HandlerResult::Forward(shard),
         };
+
         let units = outcome.as_ref().ok().and_then(|it| it.assignment.as_ref()).map_or(0, Vec::len);
         let wait = Wait::new(units * size_of::<TopicPartition>());
         let wait = wait.deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
@@ -245,8 +268,9 @@ impl<P: GroupType<Unit = TopicPartition>> Call<'_, P> {
     }
 }
 
-fn respond(to: ReplyTo, outcome: &Outcome) -> HandlerResult {
-    let (result, rejection) = (outcome.as_ref().ok(), outcome.as_ref().err());
+fn respond(to: ReplyTo, outcome: &HeartbeatOutcome) -> HandlerResult {
+    let result = outcome.as_ref().ok();
+    let rejection = outcome.as_ref().err();
     let by_topic = result.and_then(|it| it.assignment.as_ref()).map(ByTopic::new);
     let topics = by_topic.as_ref().map(ByTopic::to_wire);
     macro_rules! response {

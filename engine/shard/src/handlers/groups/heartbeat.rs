@@ -25,7 +25,9 @@ pub(crate) fn handle(
             }));
         }
     };
-    let (member, instance) = (request.member_id, request.group_instance_id);
+
+    let member = request.member_id;
+    let instance = request.group_instance_id;
     Ok(respond(coordinator.heartbeat(
         &mut cx.for_coordinator(),
         index,

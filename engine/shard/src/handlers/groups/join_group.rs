@@ -34,16 +34,19 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: JoinGroupRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.protocols.len())?;
+
     let pending = DelayedJoinGroup { to: request_cx.to, result: None };
     let error_response = |error| pending.error_response(error, request.member_id);
     let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, error_response)),
     };
+
     let bounds = cx.config.groups.session_timeout_ms_min..=cx.config.groups.session_timeout_ms_max;
     if !bounds.contains(&request.session_timeout_ms) {
         return Ok(error_response(ErrorCode::INVALID_SESSION_TIMEOUT));
     }
+
     let version = request_cx.to.version;
     let client_host = format!("/{}", request_cx.session().address.ip());
     let params = JoinParams {

@@ -22,23 +22,26 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: LeaveGroupRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.members.len())?;
+
     let respond =
         |error_code| request_cx.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
     let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, respond)),
     };
+
     let has_members = request_cx.to.version >= FIRST_WITH_MEMBERS;
-    let leaving: Vec<LeavingMember<'_>> = match has_members {
-        true => request
+    let leaving: Vec<LeavingMember<'_>> = if has_members {
+        request
             .members
             .iter()
             .map(|it| {
                 let reason = it.reason.filter(|reason| !reason.is_empty());
                 LeavingMember { member_id: it.member_id, instance_id: it.group_instance_id, reason }
             })
-            .collect(),
-        false => vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }],
+            .collect()
+    } else {
+        vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
     };
     match coordinator.leave(&mut cx.for_coordinator(), index, request.group_id, &leaving) {
         Err(error) => Ok(respond(error)),

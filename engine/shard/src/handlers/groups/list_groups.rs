@@ -29,6 +29,7 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: ListGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.states_filter.len() + request.types_filter.len())?;
+
     let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
         filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
@@ -45,10 +46,12 @@ pub(crate) fn handle(
     if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::ListGroups(found)));
     }
+
     let pending = DelayedListGroups { to: request_cx.to, pending_shards: cx.topology.others().collect(), found };
     if pending.pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
+
     let wait = Wait::new(request_cx.body.remaining() * 2).shards(pending.pending_shards.clone());
     Ok(wait.delay(pending))
 }
@@ -63,6 +66,7 @@ impl DelayedOperation for DelayedListGroups {
                     .respond(&ListGroupsResponse { error_code: *error_code, ..ListGroupsResponse::default() });
             }
         };
+
         let rows: Vec<_> = groups
             .iter()
             .map(|it| ListedGroup {

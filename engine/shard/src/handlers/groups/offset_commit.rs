@@ -73,9 +73,10 @@ pub(crate) fn handle(
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
-        unknown_group_error: match request_cx.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
-            true => ErrorCode::GROUP_ID_NOT_FOUND,
-            false => ErrorCode::ILLEGAL_GENERATION,
+        unknown_group_error: if request_cx.to.version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
+            ErrorCode::GROUP_ID_NOT_FOUND
+        } else {
+            ErrorCode::ILLEGAL_GENERATION
         },
         producer: None,
     };
@@ -119,9 +120,12 @@ where
     I: ExactSizeIterator<Item = (&'a str, TopicId, P)>,
     P: ExactSizeIterator<Item = OffsetCommitRequestPartition<'a>>,
 {
-    let (coordinator, by_id, topics) = (&mut services.coordinator, request.by_id, &request.topics);
+    let coordinator = &mut services.coordinator;
+    let by_id = request.by_id;
+    let topics = &request.topics;
     let count = topics().map(|(.., partitions)| partitions.len()).sum::<usize>();
     request_cx.check_entries(topics().len() + count)?;
+
     let mut pending = DelayedOffsetCommit {
         to: request_cx.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -129,62 +133,59 @@ where
         partitions: Vec::with_capacity(count),
     };
     let authorize_id = |id| request_cx.authorize(cx, AclOperation::Write, Resource::TransactionalId(id));
-    let access = (request.transactional_id.map_or(Ok(()), authorize_id))
+    let access = request
+        .transactional_id
+        .map_or(Ok(()), authorize_id)
         .and_then(|()| request_cx.authorize(cx, AclOperation::Read, Resource::Group(request.group)));
+
     let found: Vec<_> = topics().map(|(name, id, _)| find_topic(cx, by_id, name, id)).collect();
     let mut any_known = false;
     let mut offsets = Vec::with_capacity(count);
     for ((name, id, partitions), found) in topics().zip(&found) {
         let first = pending.partitions.len();
         let access = access.and_then(|()| match found {
+            // An unknown id has no name to authorize. A name is authorized whether or not it exists.
             None if by_id => Err(ErrorCode::UNKNOWN_TOPIC_ID),
-            _ => request_cx.authorize(
-                cx,
-                AclOperation::Read,
-                Resource::Topic(found.as_ref().map_or(name, |it| it.name())),
-            ),
+            None => request_cx.authorize(cx, AclOperation::Read, Resource::Topic(name)),
+            Some(topic) => request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name())),
         });
         for partition in partitions {
             let partition_index = partition.partition_index;
-            let metadata = partition.committed_metadata.unwrap_or_default();
-            let exists = |image: &&Arc<TopicImage>| image.partition(PartitionIndex(partition_index)).is_some();
+            let exists = |image: &TopicImage| image.partition(PartitionIndex(partition_index)).is_some();
             let error_code = match (access, found) {
                 (Err(error), _) => error,
-                (Ok(()), Some(image)) if exists(&image) => {
+                (Ok(()), Some(image)) if exists(image) => {
                     any_known = true;
-                    if is_too_long(metadata, cx.config.groups.offset_metadata_max) {
-                        ErrorCode::OFFSET_METADATA_TOO_LARGE
-                    } else {
-                        let committed = OffsetAndMetadata {
-                            offset: Offset(partition.committed_offset),
-                            leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
-                            metadata: metadata.into(),
-                            commit_ms: cx.now.wall_ms,
-                            expire_ms: expire_ms(cx.now.wall_ms, request.retention_ms),
-                            topic_id: image.id(),
-                        };
-                        offsets.push((image.name(), partition_index, committed));
-                        ErrorCode::NONE
+                    match to_committed(cx, image, &partition, request.retention_ms) {
+                        Ok(committed) => {
+                            offsets.push((image.name(), partition_index, committed));
+                            ErrorCode::NONE
+                        }
+                        Err(error) => error,
                     }
                 }
                 (Ok(()), None | Some(_)) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             };
             pending.partitions.push(OffsetCommitResponsePartition { partition_index, error_code });
         }
+
         let name = match found {
             Some(image) => TopicName::Known(Arc::clone(image)),
             None => TopicName::Unknown(name.to_string(), id),
         };
         pending.topics.push(Topic { name, partitions: first..pending.partitions.len() });
     }
+
     if !any_known {
         // As in Kafka, skip group validation if no partition exists.
         return Ok(pending.respond(Ok(())));
     }
+
     let index = match locate(coordinator, cx, request_cx, request.group) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
+
     let waiter = Waiter { request: request_cx.request.id, entry: 0 };
     match write(coordinator, cx, index, offsets, waiter) {
         Ok(WriteStatus::NotNeeded) => Ok(pending.respond(Ok(()))),
@@ -197,12 +198,31 @@ where
     }
 }
 
+/// Returns the value to store for a partition of `topic`.
+fn to_committed(
+    cx: &Context<'_>,
+    topic: &TopicImage,
+    partition: &OffsetCommitRequestPartition<'_>,
+    retention_ms: i64,
+) -> Result<OffsetAndMetadata, ErrorCode> {
+    let metadata = partition.committed_metadata.unwrap_or_default();
+    if is_too_long(metadata, cx.config.groups.offset_metadata_max) {
+        return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
+    }
+
+    Ok(OffsetAndMetadata {
+        offset: Offset(partition.committed_offset),
+        leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
+        metadata: metadata.into(),
+        commit_ms: cx.now.wall_ms,
+        expire_ms: expire_ms(cx.now.wall_ms, retention_ms),
+        topic_id: topic.id(),
+    })
+}
+
 fn find_topic(cx: &Context<'_>, by_id: bool, name: &str, id: TopicId) -> Option<Arc<TopicImage>> {
     let image = cx.metadata.image();
-    match by_id {
-        true => image.topic_by_id(id).cloned(),
-        false => image.topic_by_name(name).cloned(),
-    }
+    if by_id { image.topic_by_id(id).cloned() } else { image.topic_by_name(name).cloned() }
 }
 
 /// Whether `text` exceeds `max` UTF-16 code units, Kafka's measure of length.
@@ -223,13 +243,15 @@ impl DelayedOffsetCommit {
     /// Builds the response. A group-level error applies to every existing partition.
     pub(crate) fn respond(mut self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error) = result {
-            let is_unknown = error == ErrorCode::TRANSACTION_ABORTABLE && self.to.version < FIRST_WITH_ABORTABLE;
-            let error = if is_unknown { ErrorCode::INVALID_TXN_STATE } else { error };
-            let affected = self.partitions.iter_mut().filter(|partition| {
-                partition.error_code.is_none() || partition.error_code == ErrorCode::OFFSET_METADATA_TOO_LARGE
-            });
-            affected.for_each(|partition| partition.error_code = error);
+            let is_too_new = error == ErrorCode::TRANSACTION_ABORTABLE && self.to.version < FIRST_WITH_ABORTABLE;
+            let error = if is_too_new { ErrorCode::INVALID_TXN_STATE } else { error };
+            for partition in &mut self.partitions {
+                if partition.error_code.is_none() || partition.error_code == ErrorCode::OFFSET_METADATA_TOO_LARGE {
+                    partition.error_code = error;
+                }
+            }
         }
+
         let topics: Vec<_> = self
             .topics
             .iter()
@@ -248,7 +270,9 @@ impl DelayedOffsetCommit {
                 error_code: it.error_code,
             };
             let partitions: Vec<_> = self.partitions.iter().map(convert).collect();
-            let topics: Vec<_> = (topics.iter().zip(&self.topics))
+            let topics: Vec<_> = topics
+                .iter()
+                .zip(&self.topics)
                 .map(|(it, topic)| TxnOffsetCommitResponseTopic {
                     name: it.name,
                     topic_id: it.topic_id,

@@ -39,14 +39,17 @@ pub(crate) fn handle(
     let request: OffsetDeleteRequest<'_> = request_cx.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     request_cx.check_entries(request.topics.len() + count)?;
+
     let mut pending = DelayedOffsetDelete {
         to: request_cx.to,
         written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
     };
+
     // The existing partitions and their indexes in the response.
-    let (mut requested, mut entries) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut requested = Vec::with_capacity(count);
+    let mut entries = Vec::with_capacity(count);
     for topic in request.topics {
         let first = pending.partitions.len();
         let image = cx.metadata.image().topic_by_name(topic.name);
@@ -64,19 +67,23 @@ pub(crate) fn handle(
         }
         pending.topics.push((topic.name.to_string(), first..pending.partitions.len()));
     }
+
     let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(forward_or_reject(reason, |error| pending.respond(Err(error)))),
     };
+
     let waiter = Waiter { request: request_cx.request.id, entry: 0 };
     match coordinator.delete_offsets(&mut cx.for_coordinator(), index, request.group_id, &requested, waiter) {
         Ok((errors, written)) => {
             for (entry, error) in entries.into_iter().zip(errors) {
                 pending.partitions[entry].error_code = error;
             }
+
             if written == WriteStatus::NotNeeded {
                 return Ok(pending.respond(Ok(())));
             }
+
             request_cx.audit_change(cx, format_args!("action=delete_offsets group={}", Quoted(request.group_id)));
             let wait = Wait::new(request_cx.body.remaining() * 2)
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));

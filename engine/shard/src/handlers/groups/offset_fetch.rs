@@ -20,9 +20,10 @@ use corelog_wire::api::offset_fetch::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::routing::{PerGroup, authorize};
+use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{
     Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline,
 };
@@ -41,7 +42,7 @@ const NO_OFFSET: i64 = -1;
 pub(crate) struct DelayedOffsetFetch {
     to: ReplyTo,
     require_stable: bool,
-    groups: PerGroup<GroupOffsets>,
+    groups: ShardResults<GroupOffsets>,
 }
 
 /// A `require_stable` request, retried once in-flight commits are durable.
@@ -75,6 +76,13 @@ struct Partition {
     error: ErrorCode,
 }
 
+/// A group in a request, with the member that asks (KIP-848).
+struct RequestedGroup<'a> {
+    group: &'a str,
+    member_id: Option<&'a str>,
+    epoch: i32,
+}
+
 #[derive(Clone, Copy)]
 struct RequestedTopic<'a, P> {
     name: &'a str,
@@ -88,6 +96,7 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
+    // With `require_stable`, the first attempt only waits for the commits that are in flight.
     if !request_cx.attempt.has_waited
         && let Ok(request) = request_cx.decode::<OffsetFetchRequest<'_>>()
         && request.require_stable
@@ -101,6 +110,7 @@ pub(crate) fn handle(
                 authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
             remaining += usize::from(found.is_ok_and(|index| coordinator.wait_for_commits(index, waiter)));
         }
+
         if remaining > 0 {
             let unstable = DelayedStableOffsets { request: request_cx.request.clone(), remaining };
             let wait = Wait::new(request_cx.request.frame.len())
@@ -124,11 +134,12 @@ fn fetch_offsets(
         1 + group.topics.into_iter().flatten().map(|topic| 1 + topic.partition_indexes.len()).sum::<usize>()
     });
     request_cx.check_entries(single + batched.sum::<usize>())?;
+
     let mut remaining = limits::FETCHED_OFFSETS_BYTES_MAX;
     let mut pending = DelayedOffsetFetch {
         to: request_cx.to,
         require_stable: request.require_stable,
-        groups: PerGroup::new(request_cx.is_subrequest, request.groups.len().max(1)),
+        groups: ShardResults::new(request_cx.is_subrequest, request.groups.len().max(1)),
     };
     if version < FIRST_WITH_GROUPS {
         let topics = request.topics.map(|topics| {
@@ -138,25 +149,23 @@ fn fetch_offsets(
                 partitions: it.partition_indexes,
             })
         });
-        pending.look_up(&mut coordinator, cx, request_cx, (request.group_id, None, -1), topics, &mut remaining);
+        let requested = RequestedGroup { group: request.group_id, member_id: None, epoch: -1 };
+        pending.look_up(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
     }
+
     for group in request.groups {
         let topics = group.topics.map(|topics| {
             topics.iter().map(|it| RequestedTopic { name: it.name, id: it.topic_id, partitions: it.partition_indexes })
         });
-        pending.look_up(
-            &mut coordinator,
-            cx,
-            request_cx,
-            (group.group_id, group.member_id, group.member_epoch),
-            topics,
-            &mut remaining,
-        );
+        let requested = RequestedGroup { group: group.group_id, member_id: group.member_id, epoch: group.member_epoch };
+        pending.look_up(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
     }
+
     let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() {
         return Ok(pending.respond());
     }
+
     let wait = Wait::new(request_cx.body.remaining() * 2).shards(shards);
     Ok(wait.delay(pending))
 }
@@ -168,7 +177,7 @@ impl DelayedOffsetFetch {
         coordinator: &mut Option<&mut GroupCoordinator>,
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
-        (group, member_id, epoch): (&str, Option<&str>, i32),
+        RequestedGroup { group, member_id, epoch }: RequestedGroup<'_>,
         topics: Option<impl Iterator<Item = RequestedTopic<'a, P>>>,
         remaining: &mut usize,
     ) where
@@ -193,29 +202,35 @@ impl DelayedOffsetFetch {
             let location = location.and_then(|index| check(index).map(|()| index));
             let offsets = location.map(|index| coordinator.as_ref().and_then(|it| it.offsets(index, group)));
             let mut result = GroupOffsets { group: group.to_string(), error: ErrorCode::NONE, topics: Vec::new() };
-            match offsets {
-                Err(error) if !partition_errors_only => result.error = error,
-                Err(error) => result.topics = topics.into_iter().flatten().map(|it| it.with_error(error)).collect(),
-                Ok(offsets) => match topics {
-                    Some(topics) => {
-                        result.topics = topics
-                            .map(|requested| requested.look_up(cx, request_cx, by_id, offsets, remaining))
-                            .collect();
-                    }
-                    None => match remaining.checked_sub(offsets.map_or(0, Offsets::memory)) {
-                        Some(rest) => {
-                            *remaining = rest;
-                            result.topics = offsets.map(|offsets| all_offsets(cx, by_id, offsets)).unwrap_or_default();
-                            result.topics.retain(|it| {
-                                request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&it.name))
-                            });
-                        }
-                        None => result.error = ErrorCode::UNKNOWN_SERVER_ERROR,
-                    },
-                },
+
+            match (offsets, topics) {
+                (Err(error), topics) if partition_errors_only => {
+                    result.topics = topics.into_iter().flatten().map(|topic| topic.with_error(error)).collect();
+                }
+                (Err(error), _) => result.error = error,
+                (Ok(offsets), Some(topics)) => {
+                    result.topics =
+                        topics.map(|topic| topic.look_up(cx, request_cx, by_id, offsets, remaining)).collect();
+                }
+                (Ok(None), None) => {}
+                (Ok(Some(offsets)), None) if offsets.memory() > *remaining => {
+                    result.error = ErrorCode::UNKNOWN_SERVER_ERROR
+                }
+                (Ok(Some(offsets)), None) => {
+                    *remaining -= offsets.memory();
+                    result.topics = all_offsets(cx, by_id, offsets);
+                    result
+                        .topics
+                        .retain(|it| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&it.name)));
+                }
             }
-            if let (true, Ok(Some(offsets))) = (self.require_stable, offsets) {
-                result.topics.iter_mut().for_each(|topic| topic.hide_unstable(offsets));
+
+            if self.require_stable
+                && let Ok(Some(offsets)) = offsets
+            {
+                for topic in &mut result.topics {
+                    topic.hide_unstable(offsets);
+                }
             }
             result
         });
@@ -228,53 +243,48 @@ impl DelayedOffsetFetch {
             Err(local) => return HandlerResult::SubResponse(SubResponse::OffsetFetch(local)),
         };
         if self.to.version < FIRST_WITH_GROUPS {
-            let group = groups.first().expect("requests before v8 have one group");
-            let rows: Vec<Vec<_>> = group
-                .topics
-                .iter()
-                .map(|it| it.partitions.iter().map(Partition::to_single_group_response).collect())
-                .collect();
-            let named = group.topics.iter().zip(&rows);
-            let topics: Vec<_> = named
-                .map(|(topic, partitions)| OffsetFetchResponseTopic {
-                    name: &topic.name,
-                    partitions: partitions.into(),
-                })
-                .collect();
-            return self.to.respond(&OffsetFetchResponse {
-                topics: (&topics).into(),
-                error_code: group.error,
-                ..OffsetFetchResponse::default()
-            });
+            respond_single_group(&self.to, groups.first().expect("requests before v8 have one group"))
+        } else {
+            respond_batched(&self.to, &groups)
         }
-        let rows: Vec<Vec<Vec<_>>> = groups
-            .iter()
-            .map(|group| {
-                group
-                    .topics
-                    .iter()
-                    .map(|it| it.partitions.iter().map(Partition::to_batched_response).collect())
-                    .collect()
-            })
-            .collect();
-        let topics: Vec<Vec<_>> = groups
-            .iter()
-            .zip(&rows)
-            .map(|(group, rows)| {
-                group.topics.iter().zip(rows).map(|(topic, partitions)| topic.response(partitions)).collect()
-            })
-            .collect();
-        let groups: Vec<_> = groups
-            .iter()
-            .zip(&topics)
-            .map(|(group, topics)| OffsetFetchResponseGroup {
-                group_id: &group.group,
-                topics: topics.into(),
-                error_code: group.error,
-            })
-            .collect();
-        self.to.respond(&OffsetFetchResponse { groups: (&groups).into(), ..OffsetFetchResponse::default() })
     }
+}
+
+fn respond_single_group(to: &ReplyTo, group: &GroupOffsets) -> HandlerResult {
+    let rows: Vec<Vec<_>> =
+        group.topics.iter().map(|it| it.partitions.iter().map(Partition::to_single_group_response).collect()).collect();
+    let named = group.topics.iter().zip(&rows);
+    let topics: Vec<_> = named
+        .map(|(topic, partitions)| OffsetFetchResponseTopic { name: &topic.name, partitions: partitions.into() })
+        .collect();
+    to.respond(&OffsetFetchResponse { topics: (&topics).into(), error_code: group.error, ..Default::default() })
+}
+
+fn respond_batched(to: &ReplyTo, groups: &[GroupOffsets]) -> HandlerResult {
+    // Each level of the response borrows the arrays of the level below.
+    let mut rows: Vec<Vec<Vec<_>>> = Vec::with_capacity(groups.len());
+    for group in groups {
+        let topics = group.topics.iter();
+        rows.push(topics.map(|topic| topic.partitions.iter().map(Partition::to_batched_response).collect()).collect());
+    }
+
+    let topics: Vec<Vec<_>> = groups
+        .iter()
+        .zip(&rows)
+        .map(|(group, rows)| {
+            group.topics.iter().zip(rows).map(|(topic, partitions)| topic.response(partitions)).collect()
+        })
+        .collect();
+    let groups: Vec<_> = groups
+        .iter()
+        .zip(&topics)
+        .map(|(group, topics)| OffsetFetchResponseGroup {
+            group_id: &group.group,
+            topics: topics.into(),
+            error_code: group.error,
+        })
+        .collect();
+    to.respond(&OffsetFetchResponse { groups: (&groups).into(), ..OffsetFetchResponse::default() })
 }
 
 impl DelayedOperation for DelayedOffsetFetch {
@@ -326,17 +336,16 @@ impl<P: IntoIterator<Item = i32>> RequestedTopic<'_, P> {
         remaining: &mut usize,
     ) -> Topic {
         let image = cx.metadata.image();
-        let topic = match by_id {
-            true => image.topic_by_id(self.id),
-            false => image.topic_by_name(self.name),
-        };
+        let topic = if by_id { image.topic_by_id(self.id) } else { image.topic_by_name(self.name) };
         if by_id && topic.is_none() {
             return self.with_error(ErrorCode::UNKNOWN_TOPIC_ID);
         }
+
         let name = topic.map_or(self.name, |topic| topic.name());
         if let Err(error) = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(name)) {
             return self.with_error(error);
         }
+
         let id = topic.map_or(TopicId::ZERO, |topic| topic.id());
         let partition = |index| {
             let committed = offsets.and_then(|offsets| offsets.get(name, index)).filter(|it| it.matches_topic(id));
@@ -369,6 +378,7 @@ fn all_offsets(cx: &Context<'_>, by_id: bool, offsets: &Offsets) -> Vec<Topic> {
 }
 
 impl Topic {
+    /// Replaces the offsets that an open transaction may still change.
     fn hide_unstable(&mut self, offsets: &Offsets) {
         let visible = self.partitions.iter_mut().filter(|it| it.error != ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         for partition in visible.filter(|it| offsets.is_unstable(&self.name, self.id, it.index)) {

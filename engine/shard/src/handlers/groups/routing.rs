@@ -1,11 +1,8 @@
 //! Routing of group requests to the coordinating shard.
 //!
 //! A request for one group is forwarded to that group's shard. A request for several groups is scattered, and the
-//! origin shard merges the results in a [`PerGroup`].
+//! origin shard merges the results in [`ShardResults`](crate::handlers::subrequest::ShardResults).
 
-use alloc::vec::Vec;
-
-use corelog_base::types::ShardId;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::requests::LocateError;
 use corelog_wire::acl::ResourceType;
@@ -57,84 +54,5 @@ pub(crate) fn forward_or_reject(error: LocateError, reject: impl FnOnce(ErrorCod
     match error {
         LocateError::OtherShard(shard) => HandlerResult::Forward(shard),
         LocateError::Rejected(error) => reject(error),
-    }
-}
-
-/// Results per group or transactional id in request order, gathered from several shards.
-#[derive(Debug)]
-pub(crate) struct PerGroup<R> {
-    is_subrequest: bool,
-    results: Vec<R>,
-    /// The shard responsible for each result.
-    owners: Vec<Owner>,
-    pending_shards: Vec<ShardId>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Owner {
-    Local,
-    Remote(ShardId),
-}
-
-impl<R> PerGroup<R> {
-    pub(crate) fn new(is_subrequest: bool, groups: usize) -> Self {
-        Self {
-            is_subrequest,
-            results: Vec::with_capacity(groups),
-            owners: Vec::with_capacity(groups),
-            pending_shards: Vec::new(),
-        }
-    }
-
-    /// Appends a group. `result` receives its partition, or the error to report unless another shard supplies a result.
-    pub(crate) fn push(&mut self, found: Result<i32, LocateError>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
-        let (owner, result) = match found {
-            Ok(index) => (Owner::Local, result(Ok(index))),
-            Err(LocateError::OtherShard(shard)) => (Owner::Remote(shard), result(Err(ErrorCode::NOT_COORDINATOR))),
-            // A sub-request also returns these errors to the origin.
-            Err(LocateError::Rejected(error)) => (Owner::Local, result(Err(error))),
-        };
-        if let Owner::Remote(shard) = owner
-            && !self.is_subrequest
-            && !self.pending_shards.contains(&shard)
-        {
-            self.pending_shards.push(shard);
-        }
-        self.owners.push(owner);
-        self.results.push(result);
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.results.len()
-    }
-
-    /// Returns the shards that have not responded.
-    pub(crate) fn pending_shards(&self) -> &[ShardId] {
-        &self.pending_shards
-    }
-
-    pub(crate) fn result_mut(&mut self, entry: usize) -> &mut R {
-        &mut self.results[entry]
-    }
-
-    /// Merges the results of another shard. Returns whether all shards have responded.
-    pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
-        self.pending_shards.retain(|shard| *shard != from);
-        for (entry, result) in results {
-            // After a metadata change, a shard may report on a group that was not routed to it.
-            if self.owners.get(entry) == Some(&Owner::Remote(from)) {
-                self.results[entry] = result;
-            }
-        }
-        self.pending_shards.is_empty()
-    }
-
-    /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
-    pub(crate) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
-        if !self.is_subrequest {
-            return Ok(self.results);
-        }
-        let all = self.results.into_iter().enumerate().zip(self.owners);
-        Err(all.filter(|(_, owner)| *owner == Owner::Local).map(|(result, _)| result).collect())
     }
 }

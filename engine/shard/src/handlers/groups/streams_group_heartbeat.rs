@@ -22,12 +22,12 @@ use corelog_wire::api::streams_group_heartbeat::{
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
-use super::group_heartbeat::{Call, client_host, require};
+use super::group_heartbeat::{HeartbeatCall, client_host, require};
 use super::routing::locate;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::messages::StreamsTopics;
 use crate::handlers::topics::metadata::is_internal;
-use crate::handlers::topics::streams_topics::StreamsTopics;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
 /// The first version with the status [`MISSING_CLIENT_TAGS`].
@@ -63,6 +63,7 @@ pub(crate) fn handle(
         + request.client_tags.map_or(0, |tags| tags.len());
     let tasks: usize = owned.iter().flatten().map(|it| 1 + it.partitions.len()).sum();
     request_cx.check_entries(tasks + attributes + subtopologies.iter().map(entries).sum::<usize>())?;
+
     let client_host = client_host(request_cx);
     let heartbeat = Heartbeat {
         member_id: request.member_id,
@@ -79,13 +80,15 @@ pub(crate) fn handle(
     let topics = sorted(subtopologies.iter().flat_map(topics_of));
     let adds_state =
         request.topology.is_some() || attributes > 0 || request.process_id.is_some() || request.user_endpoint.is_some();
-    let call = Call {
+    let call = HeartbeatCall {
         request_cx,
         group: request.group_id,
         heartbeat: &heartbeat,
         topics: adds_state.then_some(&topics[..]),
         create: REPLACE_EMPTY,
     };
+
+    // Creating topics needs the services, which the update of the group borrows. So it only reports the need.
     let mut incomplete_topology = None;
     let mut creation_error = None;
     let apply = |group: &mut StreamsGroup, gx: &mut GroupContext<'_>| {
@@ -97,15 +100,16 @@ pub(crate) fn handle(
         }
         Ok(result)
     };
-    let (mut outcome, status) =
-        match call.execute(&mut services.coordinator, cx, |cx| validate(cx, &request, &topics), apply) {
-            Ok(executed) => executed,
-            Err(shard) => return Ok(HandlerResult::Forward(shard)),
-        };
+    let executed = call.execute(&mut services.coordinator, cx, |cx| validate(cx, &request, &topics), apply);
+    let (mut outcome, status) = match executed {
+        Ok(executed) => executed,
+        Err(shard) => return Ok(HandlerResult::Forward(shard)),
+    };
 
     if let Some(topology) = incomplete_topology {
         creation_error = create_topics(services, cx, request_cx, request.group_id, &topology);
     }
+
     if let Some(error) = creation_error
         && let Ok(result) = &mut outcome
         && let Some((_, detail)) = result.statuses.iter_mut().find(|(code, _)| *code == MISSING_INTERNAL_TOPICS)
@@ -117,6 +121,7 @@ pub(crate) fn handle(
     if status == WriteStatus::NotNeeded {
         return Ok(pending.on_complete(services, cx));
     }
+
     let wait = Wait::new(pending.outcome.as_ref().map_or(0, weight));
     Ok(wait.deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms))).delay(pending))
 }
@@ -140,12 +145,14 @@ fn validate(cx: &Context<'_>, request: &StreamsGroupHeartbeatRequest<'_>, topics
         let message = "group.coordinator.rebalance.protocols does not include streams.";
         return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, message));
     }
+
     let owned = [request.active_tasks, request.standby_tasks, request.warmup_tasks];
     if request.member_epoch == JOIN_EPOCH {
         require(request.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
         let is_empty = owned.iter().all(|tasks| tasks.is_some_and(|it| it.is_empty()));
         require(is_empty, "ActiveTasks, StandbyTasks and WarmupTasks must be empty when (re-)joining.")?;
     }
+
     let is_complete = owned.iter().all(|tasks| tasks.is_some() == owned[0].is_some());
     require(is_complete, "ActiveTasks, StandbyTasks and WarmupTasks must be set together.")?;
     let is_join = request.member_epoch == JOIN_EPOCH;
@@ -183,6 +190,7 @@ fn create_topics(
     if let Ok(index) = locate(&mut services.coordinator, cx, request_cx, group) {
         services.coordinator.set_topic_creation_error(index, group, error.clone());
     }
+
     if let Some(topics) = topics {
         topics.create(services, cx);
     }
@@ -202,14 +210,17 @@ impl DelayedOperation for DelayedStreamsHeartbeat {
                 });
             }
         };
+
         let known =
             result.statuses.iter().filter(|it| it.0 != MISSING_CLIENT_TAGS || self.to.version >= FIRST_WITH_TAG_STATUS);
         let statuses: Vec<_> =
             known.map(|(code, detail)| WireStatus { status_code: *code, status_detail: detail }).collect();
+
         let assignment = result.member.assignment.as_ref().map(ByRole::new);
         let lists = assignment.as_ref().map(ByRole::to_wire);
         let [active_tasks, standby_tasks, warmup_tasks] =
             [0, 1, 2].map(|role| lists.as_ref().map(|it| Array::from(&it[role])));
+
         let topics = result.endpoints.iter().flatten().map(|it| {
             let lists = it.partitions.each_ref().map(|topics| {
                 topics

@@ -27,6 +27,7 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: SyncGroupRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.assignments.len())?;
+
     let pending = DelayedSyncGroup { to: request_cx.to, result: None };
     let error_response =
         |error_code| pending.to.respond(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
@@ -34,6 +35,7 @@ pub(crate) fn handle(
     if request_cx.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
         return Ok(error_response(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
+
     let index = match locate_non_empty(coordinator, cx, request_cx, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
@@ -44,6 +46,7 @@ pub(crate) fn handle(
             }));
         }
     };
+
     let params = SyncParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,

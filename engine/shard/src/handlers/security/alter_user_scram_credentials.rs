@@ -18,16 +18,12 @@ use corelog_wire::sasl::scram::{ITERATIONS, ScramCredential, ScramHash};
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::proposals::{Proposals, error_of};
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// An AlterUserScramCredentials request waiting for its metadata proposal.
-#[derive(Debug)]
-pub(crate) struct DelayedAlterScram {
-    to: ReplyTo,
-    users: BTreeMap<String, Result<CredentialRecord, Rejection>>,
-}
+/// The change or error of each user in a request.
+type Changes = BTreeMap<String, Result<CredentialRecord, Rejection>>;
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -36,35 +32,44 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: AlterUserScramCredentialsRequest<'_> = request_cx.decode()?;
     let count = request.deletions.len() + request.upsertions.len();
+    if count > SCRAM_CHANGES_MAX {
+        return reject_all(request_cx, &rejection(ErrorCode::POLICY_VIOLATION, "Too many changes in one request"));
+    }
+
     match request_cx.attempt.permit {
-        _ if count > SCRAM_CHANGES_MAX => {
-            return reject_all(request_cx, &rejection(ErrorCode::POLICY_VIOLATION, "Too many changes in one request"));
-        }
         WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(None)),
         WritePermit::TimedOut => return reject_all(request_cx, &permit_timed_out()),
         WritePermit::Granted => {}
     }
+
     let credentials = cx.metadata.image().credentials();
     let mut room = SCRAM_CREDENTIALS_MAX.saturating_sub(credentials.scram_users().len());
     let deletions = request.deletions.iter().map(|it| (it.name, delete(credentials, &it)));
     let upsertions = request.upsertions.iter().map(|it| (it.name, upsert(credentials, &it, &mut room)));
-    let mut pending = DelayedAlterScram { to: request_cx.to, users: BTreeMap::new() };
+    let mut changes = Changes::new();
     for (user, change) in deletions.chain(upsertions) {
         let twice = "A user credential cannot be altered twice in the same request";
-        let entry = pending.users.entry(user.into());
+        let entry = changes.entry(user.into());
         entry.and_modify(|first| fail(first, &rejection(ErrorCode::DUPLICATE_RESOURCE, twice))).or_insert(change);
     }
-    let mut records: Vec<_> = pending.users.values().flatten().cloned().map(MetadataRecord::Credential).collect();
+
+    let mut records: Vec<_> = changes.values().flatten().cloned().map(MetadataRecord::Credential).collect();
+    let mut proposals = Proposals::default();
     if !records.is_empty() {
         records.extend(services.entropy.decoy_key(credentials));
         match cx.metadata.propose(&records) {
-            Ok(proposal) => {
-                return Ok(Wait::new(request_cx.body.remaining() * 2).proposals([proposal].into()).delay(pending));
-            }
-            Err(error) => pending.users.values_mut().for_each(|change| fail(change, &error.into())),
+            Ok(proposal) => proposals.insert(proposal, 0),
+            Err(error) => fail_all(&mut changes, &error.into()),
         }
     }
-    Ok(pending.on_complete(services, cx))
+
+    let to = request_cx.to;
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |_, failures| {
+        for (_, rejection) in failures {
+            fail_all(&mut changes, &rejection);
+        }
+        respond(&to, &changes)
+    }))
 }
 
 /// Responds to a client without `Alter` on the cluster.
@@ -76,8 +81,8 @@ fn reject_all(request_cx: &RequestContext<'_>, error: &Rejection) -> Result<Hand
     let request: AlterUserScramCredentialsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.deletions.len() + request.upsertions.len())?;
     let names = request.deletions.iter().map(|it| it.name).chain(request.upsertions.iter().map(|it| it.name));
-    let users = names.map(|name| (name.into(), Err(error.clone()))).collect();
-    Ok(DelayedAlterScram { to: request_cx.to, users }.respond())
+    let changes = names.map(|name| (name.into(), Err(error.clone()))).collect();
+    Ok(respond(&request_cx.to, &changes))
 }
 
 fn rejection(code: ErrorCode, message: &str) -> Rejection {
@@ -88,6 +93,12 @@ fn rejection(code: ErrorCode, message: &str) -> Rejection {
 fn fail(change: &mut Result<CredentialRecord, Rejection>, error: &Rejection) {
     if change.is_ok() {
         *change = Err(error.clone());
+    }
+}
+
+fn fail_all(changes: &mut Changes, error: &Rejection) {
+    for change in changes.values_mut() {
+        fail(change, error);
     }
 }
 
@@ -117,7 +128,8 @@ fn upsert(
     room: &mut usize,
 ) -> Result<CredentialRecord, Rejection> {
     let ScramCredentialUpsertion { name, mechanism, iterations, salt, salted_password } = *upsertion;
-    let (hash, iterations) = (check_key(name, mechanism)?, u32::try_from(iterations).unwrap_or(0));
+    let hash = check_key(name, mechanism)?;
+    let iterations = u32::try_from(iterations).unwrap_or(0);
     let is_new = credentials.scram(name, hash).is_none();
     let problems = [
         (iterations < *ITERATIONS.start(), "Too few iterations"),
@@ -129,34 +141,16 @@ fn upsert(
     if let Some((_, problem)) = problems.into_iter().find(|(is_present, _)| *is_present) {
         return Err(rejection(ErrorCode::UNACCEPTABLE_CREDENTIAL, problem));
     }
+
     *room -= usize::from(is_new);
     Ok(CredentialRecord::SetScram(name.into(), ScramCredential::new(hash, salted_password, salt, iterations)))
 }
 
-impl DelayedAlterScram {
-    fn respond(&self) -> HandlerResult {
-        let results: Vec<_> = (self.users.iter())
-            .map(|(user, change)| AlterUserScramCredentialsResult {
-                user,
-                error_code: change.as_ref().err().map_or(ErrorCode::NONE, |error| error.code),
-                error_message: change.as_ref().err().map(|error| error.message.as_str()),
-            })
-            .collect();
-        self.to.respond(&AlterUserScramCredentialsResponse { results: (&results).into(), ..Default::default() })
+fn respond(to: &ReplyTo, changes: &Changes) -> HandlerResult {
+    let mut results = Vec::with_capacity(changes.len());
+    for (user, change) in changes {
+        let (error_code, error_message) = error_of(change);
+        results.push(AlterUserScramCredentialsResult { user, error_code, error_message });
     }
-}
-
-impl DelayedOperation for DelayedAlterScram {
-    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        self.respond()
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedAlterScram {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
-        if let Err(error) = outcome {
-            self.users.values_mut().for_each(|change| fail(change, &error));
-        }
-        Status::Complete
-    }
+    to.respond(&AlterUserScramCredentialsResponse { results: (&results).into(), ..Default::default() })
 }

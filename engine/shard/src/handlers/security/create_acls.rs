@@ -7,10 +7,10 @@ use corelog_wire::acl::AclBinding;
 use corelog_wire::api::create_acls::{AclCreation, AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use super::acl_changes::{self, Outcome};
+use super::acl_changes::{self, AclOutcome};
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::topics::partition_changes::error_of;
+use crate::handlers::proposals::error_of;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
@@ -35,7 +35,7 @@ fn binding(it: AclCreation<'_>) -> Option<AclBinding> {
     AclBinding::from_codes(codes, [it.resource_name, it.principal, it.host])
 }
 
-fn respond(to: &ReplyTo, outcomes: &[Outcome]) -> HandlerResult {
+fn respond(to: &ReplyTo, outcomes: &[AclOutcome]) -> HandlerResult {
     let result = |(error_code, error_message)| AclCreationResult { error_code, error_message };
     let results: Vec<_> = outcomes.iter().map(error_of).map(result).collect();
     to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() })

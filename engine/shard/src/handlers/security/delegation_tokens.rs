@@ -25,9 +25,9 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::sasl::SecretBytes;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, ProposalResult, Status, TryComplete, Wait};
+use crate::handlers::proposals::{Proposals, single_outcome};
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// The only principal type.
@@ -39,13 +39,6 @@ const REMOVALS_MAX: usize = 100;
 
 /// A valid change: the resulting token, and the records to propose.
 type Change = (DelegationToken, Vec<CredentialRecord>);
-
-/// A request that changes a token, waiting for its metadata proposal.
-#[derive(Debug)]
-pub(crate) struct DelayedTokenChange {
-    to: ReplyTo,
-    result: Result<DelegationToken, ErrorCode>,
-}
 
 /// Handles CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken.
 pub(crate) fn handle(
@@ -60,25 +53,41 @@ pub(crate) fn handle(
         ApiKey::RenewDelegationToken => _ = request_cx.decode::<RenewDelegationTokenRequest<'_>>()?,
         _ => _ = request_cx.decode::<ExpireDelegationTokenRequest<'_>>()?,
     }
-    let change = match (requester(cx, request_cx), request_cx.attempt.permit, to.api) {
-        (Err(code), ..) => Err(code),
-        (_, WritePermit::Deferred, _) => return Ok(request_cx.queue_for_metadata(None)),
-        (_, WritePermit::TimedOut, _) => Err(ErrorCode::REQUEST_TIMED_OUT),
-        (Ok(user), _, ApiKey::CreateDelegationToken) => create(services, cx, request_cx, user, &request_cx.decode()?),
-        (Ok(user), _, ApiKey::RenewDelegationToken) => renew(cx, user, &request_cx.decode()?),
-        (Ok(user), ..) => expire(cx, user, &request_cx.decode()?),
+
+    let user = match requester(cx, request_cx) {
+        Ok(user) => user,
+        Err(code) => return Ok(respond(cx, to, Err(code))),
     };
-    let proposed = change.and_then(|(token, records)| {
-        let records: Vec<_> = records.into_iter().map(MetadataRecord::Credential).collect();
-        Ok((token, cx.metadata.propose(&records).map_err(|error| Rejection::from(error).code)?))
-    });
-    Ok(match proposed {
-        Ok((token, proposal)) => {
-            let wait = Wait::new(request_cx.body.remaining()).proposals(vec![proposal]);
-            wait.delay(DelayedTokenChange { to, result: Ok(token) })
+
+    match request_cx.attempt.permit {
+        WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(None)),
+        WritePermit::TimedOut => return Ok(respond(cx, to, Err(ErrorCode::REQUEST_TIMED_OUT))),
+        WritePermit::Granted => {}
+    }
+
+    let change = match to.api {
+        ApiKey::CreateDelegationToken => create(services, cx, request_cx, user, &request_cx.decode()?),
+        ApiKey::RenewDelegationToken => renew(cx, user, &request_cx.decode()?),
+        _ => expire(cx, user, &request_cx.decode()?),
+    };
+
+    let (token, records) = match change {
+        Ok(change) => change,
+        Err(code) => return Ok(respond(cx, to, Err(code))),
+    };
+
+    let records: Vec<_> = records.into_iter().map(MetadataRecord::Credential).collect();
+    let proposals = match cx.metadata.propose(&records) {
+        Ok(id) => Proposals::single(id),
+        Err(error) => return Ok(respond(cx, to, Err(Rejection::from(error).code))),
+    };
+
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining(), move |cx, failures| {
+        match single_outcome(failures) {
+            Ok(()) => respond(cx, to, Ok(token)),
+            Err(rejection) => respond(cx, to, Err(rejection.code)),
         }
-        Err(code) => DelayedTokenChange { to, result: Err(code) }.on_complete(services, cx),
-    })
+    }))
 }
 
 /// Returns the name of a user who may send token requests. A token cannot be used to obtain or prolong tokens.
@@ -101,25 +110,32 @@ fn create(
         Some(name) => (request.owner_principal_type.unwrap_or_default(), name),
         None => (USER, requester),
     };
+
     if (owner_type, owner) != (USER, requester) {
         let allowed =
             request_cx.authorize(cx, AclOperation::CreateTokens, Resource::User(&format!("{owner_type}:{owner}")));
         allowed.map_err(|_| ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED)?;
     }
+
     if owner_type != USER || request.renewers.iter().any(|renewer| renewer.principal_type != USER) {
         return Err(ErrorCode::INVALID_PRINCIPAL_TYPE);
     }
+
     let renewers = || request.renewers.iter().map(|renewer| renewer.principal_name);
     if request.renewers.len() > TOKEN_RENEWERS_MAX || renewers().chain([owner]).any(|it| it.len() > USER_NAME_BYTES_MAX)
     {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    let (config, now_ms, tokens) = (&cx.config.sasl, cx.now.wall_ms, cx.metadata.image().credentials().tokens());
+
+    let config = &cx.config.sasl;
+    let now_ms = cx.now.wall_ms;
+    let tokens = cx.metadata.image().credentials().tokens();
     let unlisted = tokens.values().filter(|token| !is_listed(cx, token)).take(REMOVALS_MAX);
     let mut records: Vec<_> = unlisted.map(|token| CredentialRecord::RemoveToken(token.id.clone())).collect();
     if records.is_empty() && tokens.len() >= DELEGATION_TOKENS_MAX {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
+
     let mut id: [u8; 16] = *services.entropy.bytes().first_chunk().expect("32 bytes");
     // Keep the base64 form from starting with a dash, which command-line tools take for an option.
     id[0] &= 0x7f;
@@ -181,41 +197,39 @@ fn listed<'a>(cx: &'a Context<'_>) -> impl Iterator<Item = &'a DelegationToken> 
     cx.metadata.image().credentials().tokens().values().filter(|token| is_listed(cx, token))
 }
 
-impl DelayedOperation for DelayedTokenChange {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        let Self { to, result } = self;
-        let error_code = result.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
-        let expiry_timestamp_ms = result.as_ref().map_or(NO_TIME, |token| token.expiry_ms);
-        match (to.api, result) {
-            (ApiKey::RenewDelegationToken, _) => {
-                to.respond(&RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, throttle_time_ms: 0 })
-            }
-            (ApiKey::ExpireDelegationToken, _) => {
-                to.respond(&ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, throttle_time_ms: 0 })
-            }
-            (_, Err(_)) => to.respond(&CreateDelegationTokenResponse {
+/// Encodes the response to a request that changes a token.
+fn respond(cx: &Context<'_>, to: ReplyTo, result: Result<DelegationToken, ErrorCode>) -> HandlerResult {
+    let error_code = result.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
+    let expiry_timestamp_ms = result.as_ref().map_or(NO_TIME, |token| token.expiry_ms);
+    match (to.api, result) {
+        (ApiKey::RenewDelegationToken, _) => {
+            to.respond(&RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, throttle_time_ms: 0 })
+        }
+        (ApiKey::ExpireDelegationToken, _) => {
+            to.respond(&ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, throttle_time_ms: 0 })
+        }
+        (_, Err(_)) => to.respond(&CreateDelegationTokenResponse {
+            error_code,
+            issue_timestamp_ms: NO_TIME,
+            expiry_timestamp_ms,
+            max_timestamp_ms: NO_TIME,
+            ..Default::default()
+        }),
+        (_, Ok(token)) => {
+            let (requester_type, requester) = requester_fields(to, &token);
+            to.respond(&CreateDelegationTokenResponse {
                 error_code,
-                issue_timestamp_ms: NO_TIME,
+                principal_type: USER,
+                principal_name: &token.owner,
+                token_requester_principal_type: requester_type,
+                token_requester_principal_name: requester,
+                issue_timestamp_ms: token.issued_ms,
                 expiry_timestamp_ms,
-                max_timestamp_ms: NO_TIME,
-                ..Default::default()
-            }),
-            (_, Ok(token)) => {
-                let (requester_type, requester) = requester_fields(to, &token);
-                to.respond(&CreateDelegationTokenResponse {
-                    error_code,
-                    principal_type: USER,
-                    principal_name: &token.owner,
-                    token_requester_principal_type: requester_type,
-                    token_requester_principal_name: requester,
-                    issue_timestamp_ms: token.issued_ms,
-                    expiry_timestamp_ms,
-                    max_timestamp_ms: token.max_ms,
-                    token_id: &token.id,
-                    hmac: cx.config.sasl.token_hmac(&token.id).unwrap_or_default().expose(),
-                    throttle_time_ms: 0,
-                })
-            }
+                max_timestamp_ms: token.max_ms,
+                token_id: &token.id,
+                hmac: cx.config.sasl.token_hmac(&token.id).unwrap_or_default().expose(),
+                throttle_time_ms: 0,
+            })
         }
     }
 }
@@ -223,15 +237,6 @@ impl DelayedOperation for DelayedTokenChange {
 /// Returns the requester's type and name, which exist from version 3.
 fn requester_fields(to: ReplyTo, token: &DelegationToken) -> (&str, &str) {
     if to.version >= 3 { (USER, &token.requester) } else { ("", "") }
-}
-
-impl TryComplete<ProposalResult> for DelayedTokenChange {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(_, outcome): ProposalResult) -> Status {
-        if let Err(rejection) = outcome {
-            self.result = Err(rejection.code);
-        }
-        Status::Complete
-    }
 }
 
 /// DescribeDelegationToken. A user sees the tokens that it manages or is authorized to describe.
@@ -243,15 +248,19 @@ pub(crate) mod describe {
         cx: &mut Context<'_>,
         request_cx: &RequestContext<'_>,
     ) -> Result<HandlerResult, RequestError> {
-        let (request, to) = (request_cx.decode::<DescribeDelegationTokenRequest<'_>>()?, request_cx.to);
+        let request = request_cx.decode::<DescribeDelegationTokenRequest<'_>>()?;
+        let to = request_cx.to;
         request_cx.check_entries(request.owners.map_or(0, |owners| owners.len()))?;
+
         let user = match requester(cx, request_cx) {
             Ok(user) => user,
             Err(error_code) => {
                 return Ok(to.respond(&DescribeDelegationTokenResponse { error_code, ..Default::default() }));
             }
         };
-        let owners: Option<alloc::collections::BTreeSet<&str>> = (request.owners)
+
+        let owners: Option<alloc::collections::BTreeSet<&str>> = request
+            .owners
             .map(|owners| owners.iter().filter(|it| it.principal_type == USER).map(|it| it.principal_name).collect());
         let is_requested = |token: &&DelegationToken| {
             let mut users = [&token.owner, &token.requester].into_iter().chain(&token.renewers);
@@ -266,7 +275,9 @@ pub(crate) mod describe {
                     Resource::User(&format!("{USER}:{}", token.owner)),
                 )
         };
-        let found: Vec<_> = (listed(cx).filter(is_requested).filter(is_visible))
+        let found: Vec<_> = listed(cx)
+            .filter(is_requested)
+            .filter(is_visible)
             .map(|token| {
                 let renewers = token.renewers.iter();
                 let renewers =
@@ -274,7 +285,8 @@ pub(crate) mod describe {
                 (token, cx.config.sasl.token_hmac(&token.id).unwrap_or_default(), renewers.collect::<Vec<_>>())
             })
             .collect();
-        let tokens: Vec<_> = (found.iter())
+        let tokens: Vec<_> = found
+            .iter()
             .map(|(token, hmac, renewers)| DescribedDelegationToken {
                 principal_type: USER,
                 principal_name: &token.owner,

@@ -10,10 +10,10 @@ use corelog_wire::api::delete_acls::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use super::acl_changes::{self, Outcome};
+use super::acl_changes::{self, AclOutcome};
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::topics::partition_changes::error_of;
+use crate::handlers::proposals::error_of;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
@@ -32,7 +32,9 @@ pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, Req
 }
 
 fn filter(it: DeleteAclsFilter<'_>) -> Option<AclFilter<'_>> {
-    let (name, principal, host) = (it.resource_name_filter, it.principal_filter, it.host_filter);
+    let name = it.resource_name_filter;
+    let principal = it.principal_filter;
+    let host = it.host_filter;
     let codes = [it.resource_type_filter, it.pattern_type_filter, it.operation, it.permission_type];
     AclFilter { name, principal, host, ..AclFilter::default() }.with_codes(codes)
 }
@@ -52,9 +54,12 @@ fn matching(acl: &Arc<AclBinding>) -> DeleteAclsMatchingAcl<'_> {
     }
 }
 
-fn respond(to: &ReplyTo, outcomes: &[Outcome]) -> HandlerResult {
+fn respond(to: &ReplyTo, outcomes: &[AclOutcome]) -> HandlerResult {
     let rows: Vec<Vec<_>> = outcomes.iter().map(|outcome| outcome.iter().flatten().map(matching).collect()).collect();
-    let results: Vec<_> = (outcomes.iter().map(error_of).zip(&rows))
+    let results: Vec<_> = outcomes
+        .iter()
+        .map(error_of)
+        .zip(&rows)
         .map(|((error_code, error_message), rows)| DeleteAclsFilterResult {
             error_code,
             error_message,

@@ -28,17 +28,25 @@ pub(crate) fn handle(
     if cx.authorizer.is_none() {
         return Ok(fail(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured on the broker"));
     }
-    let (name, principal, host) = (request.resource_name_filter, request.principal_filter, request.host_filter);
+
+    let name = request.resource_name_filter;
+    let principal = request.principal_filter;
+    let host = request.host_filter;
     let codes = [request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type];
-    let Some(filter) = (AclFilter { name, principal, host, ..AclFilter::default() }).with_codes(codes) else {
+    let filter = AclFilter { name, principal, host, ..AclFilter::default() };
+    let Some(filter) = filter.with_codes(codes) else {
         let rejection = controller::invalid_acl_code();
         return Ok(fail(rejection.code, &rejection.message));
     };
+
     let candidates = cx.metadata.image().acls().candidates(&filter).map(|acl| &**acl);
     let found: Vec<&AclBinding> = candidates.filter(|acl| filter.matches(acl)).collect();
     let rows: Vec<_> = found.iter().map(|acl| description(acl)).collect();
+
+    // The ACLs of one resource pattern are adjacent, and the response lists them together.
     let mut rest = &rows[..];
-    let resources: Vec<_> = (found.chunk_by(|a, b| a.has_same_pattern(b)))
+    let resources: Vec<_> = found
+        .chunk_by(|a, b| a.has_same_pattern(b))
         .map(|acls| DescribeAclsResource {
             resource_type: acls[0].resource_type.code(),
             resource_name: &acls[0].name,

@@ -52,23 +52,34 @@ pub(crate) mod alter {
     ) -> Result<HandlerResult, RequestError> {
         let request: AlterShareGroupOffsetsRequest<'_> = request_cx.decode()?;
         request_cx.check_entries(request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum())?;
+
         let index = match locate_non_empty(&mut services.coordinator, cx, request_cx, request.group_id) {
             Ok(index) => index,
             Err(error) => return Ok(forward_or_reject(error, |code| reject(&request_cx.to, &code.into()))),
         };
-        let (mut topics, mut offsets) = (Vec::new(), BTreeMap::new());
+
+        let mut topics = Vec::new();
+        let mut offsets = BTreeMap::new();
         for topic in request.topics {
             let id = find_topic(cx, request_cx, topic.topic_name);
-            let partitions = topic.partitions.iter().map(|it| {
-                let accepted = id.and_then(|id| {
-                    let partition = cx.metadata.image().partition(id, PartitionIndex(it.partition_index));
-                    partition.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-                    Ok(offsets.insert((id, it.partition_index), it.start_offset.max(-1)))
-                });
-                (it.partition_index, accepted.err().unwrap_or(ErrorCode::NONE))
-            });
-            topics.push(TopicResult { name: topic.topic_name.into(), id, partitions: partitions.collect() });
+            let mut partitions = Vec::new();
+            for partition in topic.partitions {
+                let index = partition.partition_index;
+                let error = match id {
+                    Err(error) => error,
+                    Ok(id) if cx.metadata.image().partition(id, PartitionIndex(index)).is_none() => {
+                        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+                    }
+                    Ok(id) => {
+                        offsets.insert((id, index), partition.start_offset.max(-1));
+                        ErrorCode::NONE
+                    }
+                };
+                partitions.push((index, error));
+            }
+            topics.push(TopicResult { name: topic.topic_name.into(), id, partitions });
         }
+
         let positions = offsets.into_iter().map(|((id, partition), offset)| (id, partition, offset)).collect();
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
         let begun = services.coordinator.reset_share_offsets(
@@ -78,7 +89,7 @@ pub(crate) mod alter {
             positions,
             waiter,
         );
-        Ok(wait(cx, request_cx, ("alter_share_offsets", request.group_id), topics, begun))
+        Ok(wait(cx, request_cx, "alter_share_offsets", request.group_id, topics, begun))
     }
 }
 
@@ -93,20 +104,24 @@ pub(crate) mod delete {
     ) -> Result<HandlerResult, RequestError> {
         let request: DeleteShareGroupOffsetsRequest<'_> = request_cx.decode()?;
         request_cx.check_entries(request.topics.len())?;
+
         let index = match locate_non_empty(&mut services.coordinator, cx, request_cx, request.group_id) {
             Ok(index) => index,
             Err(error) => return Ok(forward_or_reject(error, |code| reject(&request_cx.to, &code.into()))),
         };
+
         let state = services.coordinator.share_state(index, request.group_id);
-        let with_state = |id| {
-            state.filter(|it| it.topics.contains_key(&id)).map(|_| id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-        };
-        let topics: Vec<_> = (request.topics.iter())
-            .map(|topic| {
-                let id = find_topic(cx, request_cx, topic.topic_name).and_then(with_state);
-                TopicResult { name: topic.topic_name.into(), id, partitions: Vec::new() }
-            })
-            .collect();
+        let mut topics = Vec::new();
+        for topic in request.topics {
+            let id = match find_topic(cx, request_cx, topic.topic_name) {
+                Ok(id) if state.is_none_or(|state| !state.topics.contains_key(&id)) => {
+                    Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
+                }
+                found => found,
+            };
+            topics.push(TopicResult { name: topic.topic_name.into(), id, partitions: Vec::new() });
+        }
+
         let ids: BTreeSet<_> = topics.iter().filter_map(|topic| topic.id.ok()).collect();
         let waiter = Waiter { request: request_cx.request.id, entry: 0 };
         let begun = services.coordinator.delete_share_state(
@@ -116,7 +131,7 @@ pub(crate) mod delete {
             Some(&ids),
             waiter,
         );
-        Ok(wait(cx, request_cx, ("delete_share_offsets", request.group_id), topics, begun))
+        Ok(wait(cx, request_cx, "delete_share_offsets", request.group_id, topics, begun))
     }
 }
 
@@ -125,10 +140,12 @@ fn find_topic(cx: &Context<'_>, request_cx: &RequestContext<'_>, name: &str) -> 
     cx.metadata.image().topic_by_name(name).map(|topic| topic.id()).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
 }
 
+/// Records the change in the audit log and waits for its write, unless the coordinator has rejected it.
 fn wait(
     cx: &Context<'_>,
     request_cx: &RequestContext<'_>,
-    (action, group): (&str, &str),
+    action: &str,
+    group: &str,
     topics: Vec<TopicResult>,
     begun: Result<(), Rejection>,
 ) -> HandlerResult {
@@ -136,18 +153,17 @@ fn wait(
         return reject(&request_cx.to, &rejection);
     }
     request_cx.audit_change(cx, format_args!("action={action} group={}", Quoted(group)));
-    Wait::new(request_cx.body.remaining() * 4).delay(DelayedShareOffsetChange {
-        to: request_cx.to,
-        topics,
-        result: Ok(()),
-    })
+    let pending = DelayedShareOffsetChange { to: request_cx.to, topics, result: Ok(()) };
+    Wait::new(request_cx.body.remaining() * 4).delay(pending)
 }
 
 fn reject(to: &ReplyTo, rejection: &Rejection) -> HandlerResult {
-    let (error_code, error_message) = (rejection.code, rejection.message.as_deref());
-    match to.api == ApiKey::AlterShareGroupOffsets {
-        true => to.respond(&AlterShareGroupOffsetsResponse { error_code, error_message, ..Default::default() }),
-        false => to.respond(&DeleteShareGroupOffsetsResponse { error_code, error_message, ..Default::default() }),
+    let error_code = rejection.code;
+    let error_message = rejection.message.as_deref();
+    if to.api == ApiKey::AlterShareGroupOffsets {
+        to.respond(&AlterShareGroupOffsetsResponse { error_code, error_message, ..Default::default() })
+    } else {
+        to.respond(&DeleteShareGroupOffsetsResponse { error_code, error_message, ..Default::default() })
     }
 }
 
@@ -156,19 +172,26 @@ impl DelayedOperation for DelayedShareOffsetChange {
         if let Err(code) = self.result {
             return reject(&self.to, &code.into());
         }
-        if self.to.api == ApiKey::DeleteShareGroupOffsets {
-            let topics: Vec<_> = (self.topics.iter())
-                .map(|topic| DeleteShareGroupOffsetsResponseTopic {
-                    topic_name: &topic.name,
-                    topic_id: topic.id.unwrap_or_default(),
-                    error_code: topic.id.err().unwrap_or(ErrorCode::NONE),
-                    error_message: None,
-                })
-                .collect();
-            return self
-                .to
-                .respond(&DeleteShareGroupOffsetsResponse { responses: (&topics).into(), ..Default::default() });
-        }
+        if self.to.api == ApiKey::DeleteShareGroupOffsets { self.respond_to_delete() } else { self.respond_to_alter() }
+    }
+}
+
+impl DelayedShareOffsetChange {
+    fn respond_to_delete(&self) -> HandlerResult {
+        let topics: Vec<_> = self
+            .topics
+            .iter()
+            .map(|topic| DeleteShareGroupOffsetsResponseTopic {
+                topic_name: &topic.name,
+                topic_id: topic.id.unwrap_or_default(),
+                error_code: topic.id.err().unwrap_or(ErrorCode::NONE),
+                error_message: None,
+            })
+            .collect();
+        self.to.respond(&DeleteShareGroupOffsetsResponse { responses: (&topics).into(), ..Default::default() })
+    }
+
+    fn respond_to_alter(&self) -> HandlerResult {
         let partition = |&(partition_index, error_code): &_| AlterShareGroupOffsetsResponsePartition {
             partition_index,
             error_code,
@@ -176,7 +199,10 @@ impl DelayedOperation for DelayedShareOffsetChange {
         };
         let partitions: Vec<Vec<_>> =
             self.topics.iter().map(|topic| topic.partitions.iter().map(partition).collect()).collect();
-        let topics: Vec<_> = (self.topics.iter().zip(&partitions))
+        let topics: Vec<_> = self
+            .topics
+            .iter()
+            .zip(&partitions)
             .map(|(topic, partitions)| AlterShareGroupOffsetsResponseTopic {
                 topic_name: &topic.name,
                 topic_id: topic.id.unwrap_or_default(),

@@ -19,7 +19,8 @@ use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::handlers::delayed::{CallReturned, DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::groups::routing::{PerGroup, authorize};
+use crate::handlers::groups::routing::authorize;
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -27,7 +28,7 @@ use crate::security::Resource;
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeShareOffsets {
     to: ReplyTo,
-    groups: PerGroup<GroupOffsets>,
+    groups: ShardResults<GroupOffsets>,
     lookups: Vec<Lookup>,
     outstanding: usize,
 }
@@ -37,7 +38,15 @@ pub(crate) struct DelayedDescribeShareOffsets {
 pub(crate) struct GroupOffsets {
     group: String,
     error: ErrorCode,
-    topics: Vec<(String, TopicId, Vec<PartitionOffset>)>,
+    topics: Vec<TopicOffsets>,
+}
+
+#[derive(Debug)]
+struct TopicOffsets {
+    name: String,
+    /// Zero if there is nothing to look up.
+    id: TopicId,
+    partitions: Vec<PartitionOffset>,
 }
 
 type PartitionOffset = DescribeShareGroupOffsetsResponsePartition<'static>;
@@ -62,24 +71,28 @@ pub(crate) fn handle(
         1 + topics.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>() * StateKey::weight(group.group_id)
     });
     request_cx.check_entries(entries.sum())?;
-    let (mut groups, mut lookups) = (PerGroup::new(request_cx.is_subrequest, request.groups.len()), Vec::new());
+
+    let mut groups = ShardResults::new(request_cx.is_subrequest, request.groups.len());
+    let mut lookups = Vec::new();
     for requested in request.groups {
-        let (entry, group) = (groups.len(), requested.group_id);
+        let entry = groups.len();
+        let group = requested.group_id;
         let found = authorize(cx, request_cx, group)
             .and_then(|()| services.coordinator.locate(&mut cx.for_coordinator(), group));
         groups.push(found, |location| {
+            // Every call copies the group id, so long ids count as several entries.
             let has_room = lookups.len() * StateKey::weight(group) < limits::REQUEST_ENTRIES_MAX;
-            let selected = location.and_then(|index| match has_room {
-                _ if group.is_empty() => Err(ErrorCode::INVALID_GROUP_ID),
-                true => Ok(select(services, cx, request_cx, index, requested)),
-                false => Err(ErrorCode::INVALID_REQUEST),
-            });
-            let (error, topics) =
-                (selected.as_ref().err().copied().unwrap_or(ErrorCode::NONE), selected.unwrap_or_default());
-            for (topic, (_, topic_id, partitions)) in topics.iter().enumerate().filter(|(_, topic)| !topic.1.is_zero())
-            {
-                for (position, partition) in partitions.iter().enumerate() {
-                    let key = StateKey::new(group, *topic_id, partition.partition_index);
+            let failed = |error| GroupOffsets { group: group.into(), error, topics: Vec::new() };
+            let topics = match location {
+                Err(error) => return failed(error),
+                Ok(_) if group.is_empty() => return failed(ErrorCode::INVALID_GROUP_ID),
+                Ok(_) if !has_room => return failed(ErrorCode::INVALID_REQUEST),
+                Ok(index) => select(services, cx, request_cx, index, requested),
+            };
+
+            for (topic, offsets) in topics.iter().enumerate().filter(|(_, offsets)| !offsets.id.is_zero()) {
+                for (position, partition) in offsets.partitions.iter().enumerate() {
+                    let key = StateKey::new(group, offsets.id, partition.partition_index);
                     let Some((state_topic, index)) = key.coordinator(cx.metadata.image()) else { continue };
                     let owner = CallOwner::ShareRequest(request_cx.request.id, lookups.len());
                     let operation = StateOperation::Read { leader_epoch: UNSET };
@@ -87,10 +100,12 @@ pub(crate) fn handle(
                     lookups.push(Lookup { at: (entry, topic, position), state: None, owner });
                 }
             }
-            GroupOffsets { group: group.into(), error, topics }
+            GroupOffsets { group: group.into(), error: ErrorCode::NONE, topics }
         });
     }
-    let (shards, weight) = (groups.pending_shards().to_vec(), request_cx.body.remaining() * 2 + size_of_val(&*lookups));
+
+    let shards = groups.pending_shards().to_vec();
+    let weight = request_cx.body.remaining() * 2 + size_of_val(&*lookups);
     let pending = DelayedDescribeShareOffsets { to: request_cx.to, groups, outstanding: lookups.len(), lookups };
     Ok(match pending.status() {
         Status::Complete => pending.on_complete(services, cx),
@@ -98,15 +113,14 @@ pub(crate) fn handle(
     })
 }
 
-/// Lists the requested partitions, or else those that have state and that the client may describe. The topic id is zero
-/// if there is nothing to look up.
+/// Lists the requested partitions, or else those that have state and that the client may describe.
 fn select(
     services: &Services,
     cx: &Context<'_>,
     request_cx: &RequestContext<'_>,
     index: i32,
     requested: DescribeShareGroupOffsetsRequestGroup<'_>,
-) -> Vec<(String, TopicId, Vec<PartitionOffset>)> {
+) -> Vec<TopicOffsets> {
     let image = cx.metadata.image();
     let unset = |partition_index, error_code| PartitionOffset {
         partition_index,
@@ -114,26 +128,40 @@ fn select(
         error_code,
         ..Default::default()
     };
+
+    let mut selected = Vec::new();
     let Some(topics) = requested.topics else {
-        let topics = services.coordinator.share_state(index, requested.group_id).into_iter().flat_map(|it| &it.topics);
-        return topics
-            .filter(|(id, topic)| image.topic_by_id(**id).is_some() && !topic.initialized.is_empty())
-            .filter(|(_, topic)| request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&topic.name)))
-            .map(|(id, it)| {
-                ((*it.name).into(), *id, it.initialized.iter().map(|it| unset(*it, ErrorCode::NONE)).collect())
-            })
-            .collect();
+        let Some(state) = services.coordinator.share_state(index, requested.group_id) else { return selected };
+        for (id, topic) in &state.topics {
+            let has_state = image.topic_by_id(*id).is_some() && !topic.initialized.is_empty();
+            if has_state && request_cx.is_allowed(cx, AclOperation::Describe, Resource::Topic(&topic.name)) {
+                let partitions = topic.initialized.iter().map(|index| unset(*index, ErrorCode::NONE)).collect();
+                selected.push(TopicOffsets { name: (*topic.name).into(), id: *id, partitions });
+            }
+        }
+        return selected;
     };
-    let topics = topics.iter().map(|topic| {
-        let denial = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic.topic_name)).err();
-        let id = image.topic_by_name(topic.topic_name).filter(|_| denial.is_none()).map_or(TopicId::ZERO, |it| it.id());
-        (
-            topic.topic_name.into(),
-            id,
-            topic.partitions.iter().map(|it| unset(it, denial.unwrap_or(ErrorCode::NONE))).collect(),
-        )
-    });
-    topics.collect()
+
+    for topic in topics {
+        let name = topic.topic_name;
+        let (id, error) = match request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(name)) {
+            Ok(()) => (image.topic_by_name(name).map_or(TopicId::ZERO, |topic| topic.id()), ErrorCode::NONE),
+            Err(denial) => (TopicId::ZERO, denial),
+        };
+        let partitions = topic.partitions.iter().map(|index| unset(index, error)).collect();
+        selected.push(TopicOffsets { name: name.into(), id, partitions });
+    }
+    selected
+}
+
+impl TopicOffsets {
+    fn response(&self) -> DescribeShareGroupOffsetsResponseTopic<'_> {
+        DescribeShareGroupOffsetsResponseTopic {
+            topic_name: &self.name,
+            topic_id: self.id,
+            partitions: (&self.partitions).into(),
+        }
+    }
 }
 
 impl DelayedDescribeShareOffsets {
@@ -148,19 +176,12 @@ impl DelayedOperation for DelayedDescribeShareOffsets {
             Ok(groups) => groups,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeShareOffsets(local)),
         };
-        let topics: Vec<Vec<_>> = (groups.iter())
-            .map(|group| {
-                let topics = group.topics.iter();
-                topics
-                    .map(|(topic_name, id, all)| DescribeShareGroupOffsetsResponseTopic {
-                        topic_name,
-                        topic_id: *id,
-                        partitions: all.into(),
-                    })
-                    .collect()
-            })
-            .collect();
-        let groups: Vec<_> = (groups.iter().zip(&topics))
+
+        let topics: Vec<Vec<_>> =
+            groups.iter().map(|group| group.topics.iter().map(TopicOffsets::response).collect()).collect();
+        let groups: Vec<_> = groups
+            .iter()
+            .zip(&topics)
             .map(|(it, topics)| DescribeShareGroupOffsetsResponseGroup {
                 group_id: &it.group,
                 topics: topics.into(),
@@ -175,11 +196,12 @@ impl DelayedOperation for DelayedDescribeShareOffsets {
 impl TryComplete<CallReturned> for DelayedDescribeShareOffsets {
     fn try_complete(&mut self, env: &mut Env<'_>, CallReturned(entry, code, output): CallReturned) -> Status {
         let Lookup { at: (group, topic, position), state, owner } = &mut self.lookups[entry];
-        let (_, topic_id, partitions) = &mut self.groups.result_mut(*group).topics[*topic];
+        let TopicOffsets { id: topic_id, partitions, .. } = &mut self.groups.result_mut(*group).topics[*topic];
         let result = &mut partitions[*position];
         match (output, state.take()) {
             (Some(CallOutput::ShareState(stored)), _) if stored.start_offset >= 0 => {
-                (result.start_offset, result.leader_epoch) = (stored.start_offset, stored.leader_epoch.max(0));
+                result.start_offset = stored.start_offset;
+                result.leader_epoch = stored.leader_epoch.max(0);
                 *state = Some(stored);
                 env.cx.calls.send(*owner, *topic_id, result.partition_index, Call::LogBounds);
                 return Status::Pending;
@@ -194,6 +216,7 @@ impl TryComplete<CallReturned> for DelayedDescribeShareOffsets {
             // Clients retry only errors of the group.
             (None, None) => self.groups.result_mut(*group).error = ErrorCode::COORDINATOR_NOT_AVAILABLE,
         }
+
         self.outstanding -= 1;
         self.status()
     }

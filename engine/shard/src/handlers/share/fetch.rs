@@ -44,6 +44,8 @@ pub(crate) const MEMBER_ID_BYTES_MAX: usize = 36;
 const OWNER_TIMEOUT: Micros = Micros::from_secs(12);
 /// Ranges of equal acknowledgements per request, to bound memory amplification.
 const ACKNOWLEDGEMENTS_MAX: usize = 1 << 20;
+/// 2^32 divided by the golden ratio, for Fibonacci hashing.
+const EPOCH_HASH_FACTOR: u32 = 0x9e37_79b9;
 
 /// A ShareFetch or ShareAcknowledge request in progress.
 #[derive(Debug)]
@@ -57,13 +59,15 @@ pub(crate) struct DelayedShareFetch {
     entries: Vec<Entry>,
     owners: Vec<Owner>,
     budget: Budget,
-    /// The owner whose response to [`Request::Acquire`] is outstanding.
+    /// The owner whose response to [`Request::Acquire`] is outstanding. Such a request is called a *visit*.
     visiting: Option<usize>,
     /// Confirmations still to come.
     unconfirmed: usize,
     /// The long poll is over.
     is_due: bool,
+    /// The current deadline is the last: the owners have had [`OWNER_TIMEOUT`] to respond.
     has_expired: bool,
+    /// Bytes of the acquired records.
     record_bytes: usize,
 }
 
@@ -86,6 +90,7 @@ struct Entry {
 #[derive(Debug)]
 struct Owner {
     shard: ShardId,
+    /// The partitions, each with its index in the request's entries.
     partitions: Arc<[(usize, TopicPartition)]>,
     /// The shard may have records.
     needs_visit: bool,
@@ -93,13 +98,28 @@ struct Owner {
     is_watching: bool,
 }
 
-/// The fields that both APIs have.
-struct Common<'a> {
+/// A ShareFetch request, or a ShareAcknowledge request as one that fetches nothing.
+struct ShareRequest<'a> {
     group: Option<&'a str>,
     member: Option<&'a str>,
     epoch: i32,
     is_renew: bool,
     partitions: Vec<(TopicPartition, Array<'a, AcknowledgementBatch<'a>>)>,
+    /// The partitions to remove from the session.
+    forgotten: Vec<TopicPartition>,
+    budget: Budget,
+    max_wait_ms: i32,
+}
+
+/// The acknowledgements of each partition in a request, or the reason why they are invalid.
+type Acknowledgements = BTreeMap<TopicPartition, Result<Vec<Acknowledgement>, ErrorCode>>;
+
+/// A partition to acquire records from.
+struct Target {
+    shard: ShardId,
+    /// The index in the request's entries.
+    entry: usize,
+    partition: TopicPartition,
 }
 
 pub(crate) fn handle(
@@ -110,39 +130,51 @@ pub(crate) fn handle(
     let request: ShareFetchRequest<'_> = request_cx.decode()?;
     let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len());
     request_cx.check_entries(request.topics.iter().map(|topic| 1 + topic.partitions.len()).chain(forgotten).sum())?;
+
     let partitions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |it| ((topic.topic_id, it.partition_index), it.acknowledgement_batches))
     });
-    let (epoch, is_renew) = (request.share_session_epoch, request.is_renew_ack);
-    let common = Common {
-        group: request.group_id,
-        member: request.member_id,
-        epoch,
-        is_renew,
-        partitions: partitions.collect(),
-    };
+    let partitions: Vec<_> = partitions.collect();
+
+    // A renewal must not fetch (KIP-1222), and a new session has nothing to acknowledge.
     let has_limits = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4];
-    let has_acknowledgements = common.partitions.iter().any(|(_, batches)| !batches.is_empty());
-    if is_renew && has_limits
-        || epoch == OPEN_EPOCH && has_acknowledgements
+    let has_acknowledgements = partitions.iter().any(|(_, batches)| !batches.is_empty());
+    if (request.is_renew_ack && has_limits)
+        || (request.share_session_epoch == OPEN_EPOCH && has_acknowledgements)
         || !(0..=RECORD_LIMIT).contains(&request.share_acquire_mode)
     {
         return Ok(reject(&request_cx.to, ErrorCode::INVALID_REQUEST));
     }
-    let forgotten: Vec<_> = (request.forgotten_topics_data.iter())
+
+    let forgotten: Vec<_> = request
+        .forgotten_topics_data
+        .iter()
         .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic.topic_id, partition)))
         .collect();
+    let request = ShareRequest {
+        group: request.group_id,
+        member: request.member_id,
+        epoch: request.share_session_epoch,
+        is_renew: request.is_renew_ack,
+        partitions,
+        forgotten,
+        budget: budget_of(cx, request_cx, &request),
+        max_wait_ms: request.max_wait_ms,
+    };
+    Ok(begin(services, cx, request_cx, &request).unwrap_or_else(|error| reject(&request_cx.to, error)))
+}
+
+/// Returns the request's limits, reduced to those of the broker and of the client's quota.
+fn budget_of(cx: &mut Context<'_>, request_cx: &RequestContext<'_>, request: &ShareFetchRequest<'_>) -> Budget {
     let quota_bytes_max = cx.quotas.fetch_bytes_max(request_cx.to.client).unwrap_or(usize::MAX);
     let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
-    let budget = Budget {
+    Budget {
         records: if request.max_bytes == 0 { 0 } else { request.max_records.into() },
         bytes,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(bytes as u64),
         is_strict: request.share_acquire_mode == RECORD_LIMIT,
         is_untouched: true,
-    };
-    let started = begin(services, cx, request_cx, &common, &forgotten, budget, request.max_wait_ms);
-    Ok(started.unwrap_or_else(|error| reject(&request_cx.to, error)))
+    }
 }
 
 /// The ShareAcknowledge handler.
@@ -156,30 +188,34 @@ pub(crate) mod acknowledge {
     ) -> Result<HandlerResult, RequestError> {
         let request: ShareAcknowledgeRequest<'_> = request_cx.decode()?;
         request_cx.check_entries(request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum())?;
+
+        if request.share_session_epoch == OPEN_EPOCH {
+            // Only ShareFetch can open a session.
+            return Ok(reject(&request_cx.to, ErrorCode::INVALID_SHARE_SESSION_EPOCH));
+        }
+
         let partitions = request.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(move |it| ((topic.topic_id, it.partition_index), it.acknowledgement_batches))
         });
-        let (epoch, is_renew) = (request.share_session_epoch, request.is_renew_ack);
-        let common = Common {
+        let request = ShareRequest {
             group: request.group_id,
             member: request.member_id,
-            epoch,
-            is_renew,
+            epoch: request.share_session_epoch,
+            is_renew: request.is_renew_ack,
             partitions: partitions.collect(),
+            forgotten: Vec::new(),
+            budget: Budget { records: 0, bytes: 0, min_bytes: 0, is_strict: true, is_untouched: true },
+            max_wait_ms: 0,
         };
-        let budget = Budget { records: 0, bytes: 0, min_bytes: 0, is_strict: true, is_untouched: true };
-        let started = match epoch {
-            OPEN_EPOCH => Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
-            _ => begin(services, cx, request_cx, &common, &[], budget, 0),
-        };
-        Ok(started.unwrap_or_else(|error| reject(&request_cx.to, error)))
+        Ok(begin(services, cx, request_cx, &request).unwrap_or_else(|error| reject(&request_cx.to, error)))
     }
 }
 
 fn reject(to: &ReplyTo, error_code: ErrorCode) -> HandlerResult {
-    match to.api == ApiKey::ShareFetch {
-        true => to.respond(&ShareFetchResponse { error_code, ..Default::default() }),
-        false => to.respond(&ShareAcknowledgeResponse { error_code, ..Default::default() }),
+    if to.api == ApiKey::ShareFetch {
+        to.respond(&ShareFetchResponse { error_code, ..Default::default() })
+    } else {
+        to.respond(&ShareAcknowledgeResponse { error_code, ..Default::default() })
     }
 }
 
@@ -188,26 +224,108 @@ fn begin(
     services: &mut Services,
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
-    request: &Common<'_>,
-    forgotten: &[TopicPartition],
-    budget: Budget,
-    max_wait_ms: i32,
+    request: &ShareRequest<'_>,
 ) -> Result<HandlerResult, ErrorCode> {
-    let (id, to, epoch) = (request_cx.request.id, request_cx.to, request.epoch);
+    let (holder, fetched) = update_session(services, cx, request_cx, request)?;
+    let mut acknowledged = parse_acknowledgements(request);
+
+    let mut partitions: Vec<_> = fetched.iter().chain(acknowledged.keys()).copied().collect();
+    partitions.sort_unstable();
+    partitions.dedup();
+
+    let mut fetch = DelayedShareFetch {
+        id: request_cx.request.id,
+        to: request_cx.to,
+        holder,
+        reader: cx.authorizer.map(|authorizer| (request_cx.session().clone(), authorizer.version())),
+        entries: Vec::with_capacity(partitions.len()),
+        owners: Vec::new(),
+        budget: request.budget,
+        visiting: None,
+        unconfirmed: 0,
+        is_due: false,
+        has_expired: false,
+        record_bytes: 0,
+    };
+
+    let mut targets = Vec::new();
+    for (index, partition) in partitions.into_iter().enumerate() {
+        let owner = locate(cx, request_cx, partition);
+        fetch.entries.push(Entry::new(partition));
+        if let Some(acknowledgements) = acknowledged.remove(&partition) {
+            fetch.acknowledge(services, cx, index, owner, acknowledgements);
+        }
+
+        if fetched.binary_search(&partition).is_ok() {
+            fetch.entries[index].is_fetched = true;
+            match owner {
+                Ok(shard) => targets.push(Target { shard, entry: index, partition }),
+                Err(error) => fetch.entries[index].error = error,
+            }
+        }
+    }
+
+    fetch.owners = plan_visits(targets, request.epoch);
+
+    // The member may hold records on any shard. They are released after the acknowledgements above have been applied.
+    if request.epoch == CLOSE_EPOCH {
+        for owner in ShardTopology::all(cx.topology.shard_count) {
+            services.send_share_request(cx, owner.shard_id, fetch.id, Request::Close(Arc::clone(&fetch.holder)));
+        }
+    }
+
+    // A client must learn of a new leader without waiting for the long poll.
+    let has_moved = fetch.entries.iter().any(|entry| entry.error == ErrorCode::NOT_LEADER_OR_FOLLOWER);
+    let until = if request.max_wait_ms <= 0 || fetch.owners.is_empty() || has_moved {
+        fetch.is_due = true;
+        fetch.has_expired = true;
+        fetch.budget.min_bytes = 0;
+        cx.now.monotonic + OWNER_TIMEOUT
+    } else {
+        deadline(cx.now.monotonic, request.max_wait_ms.into())
+    };
+    Ok(Wait::new(size_of_val(&*fetch.entries)).deadline(Some(until)).delay(fetch))
+}
+
+/// Authorizes the member and applies the request to its share session. Returns the member and the sorted partitions to
+/// fetch from.
+fn update_session(
+    services: &mut Services,
+    cx: &Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &ShareRequest<'_>,
+) -> Result<(Arc<ShareMember>, Vec<TopicPartition>), ErrorCode> {
     let group = request.group.filter(|group| !group.is_empty()).ok_or(ErrorCode::INVALID_REQUEST)?;
     request_cx.authorize(cx, AclOperation::Read, Resource::Group(group))?;
     let member = request.member.filter(|member| (1..=MEMBER_ID_BYTES_MAX).contains(&member.len()));
     let member = member.ok_or(ErrorCode::INVALID_REQUEST)?;
-    let added: Vec<_> = request.partitions.iter().filter(|_| to.api == ApiKey::ShareFetch).map(|it| it.0).collect();
-    let (connection, principal) = (id.connection, &request_cx.session().principal);
-    let session = SessionRequest { group, member, connection, principal, epoch, added: &added, forgotten };
-    let sessions_max = cx.config.groups.share_sessions_max.div_ceil(cx.topology.shard_count as usize);
-    let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max)?;
-    if budget.records <= 0 {
-        fetched.clear();
+
+    let mut added = Vec::new();
+    if request_cx.to.api == ApiKey::ShareFetch {
+        added.extend(request.partitions.iter().map(|(partition, _)| *partition));
     }
 
-    let mut acknowledged: BTreeMap<_, Result<Vec<Acknowledgement>, ErrorCode>> = BTreeMap::new();
+    let session = SessionRequest {
+        group,
+        member,
+        connection: request_cx.request.id.connection,
+        principal: &request_cx.session().principal,
+        epoch: request.epoch,
+        added: &added,
+        forgotten: &request.forgotten,
+    };
+    let sessions_max = cx.config.groups.share_sessions_max.div_ceil(cx.topology.shard_count as usize);
+    let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max)?;
+
+    if request.budget.records <= 0 {
+        fetched.clear();
+    }
+    Ok((holder, fetched))
+}
+
+/// Collects the acknowledgements by partition. A partition may appear several times, and its first error prevails.
+fn parse_acknowledgements(request: &ShareRequest<'_>) -> Acknowledgements {
+    let mut acknowledged = Acknowledgements::new();
     let mut remaining = ACKNOWLEDGEMENTS_MAX;
     for (partition, batches) in &request.partitions {
         let slot = acknowledged.entry(*partition).or_insert(Ok(Vec::new()));
@@ -217,76 +335,26 @@ fn begin(
             *slot = Err(error);
         }
     }
-    let mut all: Vec<_> = fetched.iter().chain(acknowledged.keys()).copied().collect();
-    all.sort_unstable();
-    all.dedup();
+    acknowledged
+}
 
-    let (mut entries, mut targets, mut unconfirmed) = (Vec::with_capacity(all.len()), Vec::new(), 0);
-    for (index, partition) in all.into_iter().enumerate() {
-        let (owner, acknowledgements) = (locate(cx, request_cx, partition), acknowledged.remove(&partition));
-        let is_listed = acknowledgements.is_some();
-        let has_acknowledgements = acknowledgements.as_ref().is_some_and(|it| !it.as_ref().is_ok_and(Vec::is_empty));
-        let acknowledge_error = match (owner, acknowledgements.unwrap_or(Ok(Vec::new()))) {
-            (_, Ok(acknowledgements)) if acknowledgements.is_empty() => ErrorCode::NONE,
-            (Err(error), _) | (_, Err(error)) => error,
-            (Ok(owner), Ok(acknowledgements)) => {
-                let request = Request::Acknowledge(Arc::clone(&holder), index, partition, acknowledgements);
-                services.send_share_request(cx, owner, id, request);
-                unconfirmed += 1;
-                ErrorCode::REQUEST_TIMED_OUT
-            }
-        };
-        let is_fetched = fetched.binary_search(&partition).is_ok();
-        targets.extend(owner.ok().filter(|_| is_fetched).map(|owner| (owner, (index, partition))));
-        let error = owner.err().filter(|_| is_fetched).unwrap_or(ErrorCode::NONE);
-        let (acquisition, confirmation) = (Acquisition::default(), ErrorCode::REQUEST_TIMED_OUT);
-        entries.push(Entry {
-            partition,
-            is_listed,
-            is_fetched,
-            has_acknowledgements,
-            error,
-            acknowledge_error,
-            acquisition,
-            confirmation,
-        });
-    }
-    if epoch == CLOSE_EPOCH {
-        for owner in ShardTopology::all(cx.topology.shard_count) {
-            services.send_share_request(cx, owner.shard_id, id, Request::Close(Arc::clone(&holder)));
-        }
-    }
-
+/// Groups the targets by shard, in the order in which the shards are visited.
+fn plan_visits(mut targets: Vec<Target>, epoch: i32) -> Vec<Owner> {
     // Each request starts at another partition, so that none is starved. The hash avoids resonance with clients that
     // use a fixed number of epochs per fetch.
-    let first = (u64::from(epoch.unsigned_abs().wrapping_mul(0x9e37_79b9)) * targets.len() as u64) >> 32;
+    let hash = epoch.unsigned_abs().wrapping_mul(EPOCH_HASH_FACTOR);
+    let first = (u64::from(hash) * targets.len() as u64) >> 32;
     targets.rotate_left(first as usize);
+
     let mut owners: Vec<Owner> = Vec::new();
-    for &(shard, _) in &targets {
+    for &Target { shard, .. } in &targets {
         if owners.iter().all(|owner| owner.shard != shard) {
-            let partitions = targets.iter().filter(|target| target.0 == shard).map(|target| target.1).collect();
+            let owned = targets.iter().filter(|target| target.shard == shard);
+            let partitions = owned.map(|target| (target.entry, target.partition)).collect();
             owners.push(Owner { shard, partitions, needs_visit: true, is_watching: false });
         }
     }
-    let has_moved = entries.iter().any(|entry| entry.error == ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    let is_due = max_wait_ms <= 0 || owners.is_empty() || has_moved;
-    let until = if is_due { cx.now.monotonic + OWNER_TIMEOUT } else { deadline(cx.now.monotonic, max_wait_ms.into()) };
-    let wait = Wait::new(size_of_val(&*entries)).deadline(Some(until));
-    let budget = Budget { min_bytes: if is_due { 0 } else { budget.min_bytes }, ..budget };
-    Ok(wait.delay(DelayedShareFetch {
-        id,
-        to,
-        holder,
-        reader: cx.authorizer.map(|authorizer| (request_cx.session().clone(), authorizer.version())),
-        entries,
-        owners,
-        budget,
-        visiting: None,
-        unconfirmed,
-        is_due,
-        has_expired: is_due,
-        record_bytes: 0,
-    }))
+    owners
 }
 
 /// Returns the shard that leads a partition.
@@ -320,8 +388,18 @@ fn parse(
             let repeats_last = parsed.last().is_some_and(|it| first + 1 == it.end);
             return Err(if repeats_last { ErrorCode::INVALID_RECORD_STATE } else { INVALID });
         }
-        let count = last_offset.checked_add(1).filter(|end| *end > first_offset).ok_or(INVALID)? - first_offset;
-        let step = if types.len() == 1 { count } else { (types.len() as i64 == count).then_some(1).ok_or(INVALID)? };
+
+        // A batch has one type for all of its offsets, or one for each.
+        let end = last_offset.checked_add(1).filter(|end| *end > first_offset).ok_or(INVALID)?;
+        let count = end - first_offset;
+        let step = if types.len() == 1 {
+            count
+        } else if types.len() as i64 == count {
+            1
+        } else {
+            return Err(INVALID);
+        };
+
         for code in types {
             let outcome = match code {
                 GAP => Outcome::Gap,
@@ -331,6 +409,7 @@ fn parse(
                 RENEW if may_renew => Outcome::Renew,
                 _ => return Err(INVALID),
             };
+
             match parsed.last_mut().filter(|last| last.end == first && last.outcome == outcome) {
                 Some(last) => last.end = first + step,
                 None => {
@@ -344,9 +423,74 @@ fn parse(
     Ok(())
 }
 
+impl Entry {
+    fn new(partition: TopicPartition) -> Self {
+        Self {
+            partition,
+            is_listed: false,
+            is_fetched: false,
+            has_acknowledgements: false,
+            error: ErrorCode::NONE,
+            acknowledge_error: ErrorCode::NONE,
+            acquisition: Acquisition::default(),
+            confirmation: ErrorCode::REQUEST_TIMED_OUT,
+        }
+    }
+
+    /// Removes the acquired records from the response and reports `error`.
+    fn withhold_records(&mut self, error: ErrorCode) {
+        self.acquisition = Acquisition::default();
+        self.error = error;
+    }
+
+    /// Returns the partition's leader if the client asked the wrong broker (KIP-951).
+    fn current_leader(&self, cx: &Context<'_>) -> LeaderIdAndEpoch {
+        let has_moved = [self.error, self.acknowledge_error].contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let (topic_id, index) = self.partition;
+        let (leader_id, leader_epoch) = match cx.metadata.image().partition(topic_id, PartitionIndex(index)) {
+            Some(assignment) if has_moved => leader_hint(assignment),
+            _ => (-1, -1),
+        };
+        LeaderIdAndEpoch { leader_id, leader_epoch }
+    }
+}
+
 impl DelayedShareFetch {
+    /// Sends the acknowledgements of the entry `index` to the partition's owner, or records why that is impossible.
+    fn acknowledge(
+        &mut self,
+        services: &mut Services,
+        cx: &mut Context<'_>,
+        index: usize,
+        owner: Result<ShardId, ErrorCode>,
+        acknowledgements: Result<Vec<Acknowledgement>, ErrorCode>,
+    ) {
+        let entry = &mut self.entries[index];
+        entry.is_listed = true;
+        if acknowledgements.as_ref().is_ok_and(Vec::is_empty) {
+            return;
+        }
+
+        entry.has_acknowledgements = true;
+        match (owner, acknowledgements) {
+            (Err(error), _) | (_, Err(error)) => entry.acknowledge_error = error,
+            (Ok(owner), Ok(acknowledgements)) => {
+                let request = Request::Acknowledge(Arc::clone(&self.holder), index, entry.partition, acknowledgements);
+                services.send_share_request(cx, owner, self.id, request);
+
+                // The owner's confirmation replaces this error.
+                entry.acknowledge_error = ErrorCode::REQUEST_TIMED_OUT;
+                self.unconfirmed += 1;
+            }
+        }
+    }
+
+    /// Returns the next owner to visit, unless the budget is used up.
     fn next_owner(&self) -> Option<usize> {
-        self.owners.iter().position(|owner| owner.needs_visit).filter(|_| self.budget.records > 0)
+        if self.budget.records <= 0 {
+            return None;
+        }
+        self.owners.iter().position(|owner| owner.needs_visit)
     }
 
     fn is_acquiring(&self) -> bool {
@@ -356,7 +500,9 @@ impl DelayedShareFetch {
     /// Ends the long poll. Partitions that have less than `min_bytes` get a last visit.
     fn set_due(&mut self) {
         if core::mem::take(&mut self.budget.min_bytes) > 1 {
-            self.owners.iter_mut().for_each(|owner| owner.needs_visit = true);
+            for owner in &mut self.owners {
+                owner.needs_visit = true;
+            }
         }
         self.is_due = true;
     }
@@ -364,8 +510,11 @@ impl DelayedShareFetch {
     /// Stops acquiring if the client has lost a permission. Records that it may no longer read are withheld, and become
     /// available again when their locks expire.
     fn enforce_revocations(&mut self, cx: &Context<'_>) {
-        let version = cx.authorizer.map(Authorizer::version);
-        let Some((session, _)) = self.reader.as_ref().filter(|(_, known)| Some(*known) != version) else { return };
+        let Some((session, known_version)) = &self.reader else { return };
+        if cx.authorizer.map(Authorizer::version) == Some(*known_version) {
+            return;
+        }
+
         let authorize = |resource| cx.authorize(session, ApiKey::ShareFetch, AclOperation::Read, resource);
         let is_group_denied = !self.owners.is_empty() && authorize(Resource::Group(&self.holder.group)).is_err();
         for &(index, (topic_id, _)) in self.owners.iter().flat_map(|owner| owner.partitions.iter()) {
@@ -374,12 +523,14 @@ impl DelayedShareFetch {
             // A denial of the group is not a partition's error. The next request reports it.
             if is_group_denied || denial.is_some() {
                 let entry = &mut self.entries[index];
-                (entry.acquisition, entry.error) = (Acquisition::default(), denial.unwrap_or(entry.error));
-                (self.budget.records, self.is_due) = (0, true);
+                entry.withhold_records(denial.unwrap_or(entry.error));
+                self.budget.records = 0;
+                self.is_due = true;
             }
         }
     }
 
+    /// Ends the request's registrations as waiting for records.
     fn unwatch(&mut self, services: &mut Services, cx: &mut Context<'_>) {
         for owner in &mut self.owners {
             if core::mem::take(&mut owner.is_watching) {
@@ -405,12 +556,58 @@ impl DelayedShareFetch {
         }
     }
 
-    /// Returns the leaders of the partitions that this broker does not lead (KIP-951).
-    fn leader_of(cx: &Context<'_>, entry: &Entry) -> LeaderIdAndEpoch {
-        let has_moved = [entry.error, entry.acknowledge_error].contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        let assignment = cx.metadata.image().partition(entry.partition.0, PartitionIndex(entry.partition.1));
-        let (leader_id, leader_epoch) = assignment.filter(|_| has_moved).map_or((-1, -1), leader_hint);
-        LeaderIdAndEpoch { leader_id, leader_epoch }
+    /// Applies an owner's response to the visit in flight. `budget` is what the owner has left of it.
+    fn handle_acquired(&mut self, results: Vec<(usize, Result<Acquisition, ErrorCode>)>, budget: Budget) {
+        let owner = &mut self.owners[self.visiting.take().expect("a visit is in flight")];
+        owner.is_watching = budget.is_untouched;
+
+        // `min_bytes` applies only until the first records are acquired.
+        let min_bytes = if budget.is_untouched { self.budget.min_bytes } else { 0 };
+        self.budget = Budget { min_bytes, ..budget };
+
+        // A partition is visited once after its first result, so that its ranges are ascending.
+        if !results.is_empty() {
+            owner.needs_visit = false;
+            self.is_due = true;
+        }
+
+        for (index, result) in results {
+            match result {
+                Ok(acquisition) => {
+                    self.record_bytes += acquisition.records.iter().map(|slice| slice.len()).sum::<usize>();
+                    self.unconfirmed += usize::from(acquisition.needs_confirmation);
+                    self.entries[index].acquisition = acquisition;
+                }
+                Err(error) => self.entries[index].error = error,
+            }
+        }
+    }
+
+    /// `leaders` is parallel to the entries.
+    fn respond_to_acknowledge(
+        &self,
+        leaders: Vec<LeaderIdAndEpoch>,
+        node_endpoints: Array<'_, NodeEndpoint<'_>>,
+        acquisition_lock_timeout_ms: i32,
+    ) -> HandlerResult {
+        let entries = self.entries.iter().zip(leaders);
+        let partitions: Vec<_> = entries
+            .map(|(entry, current_leader)| ack_api::PartitionData {
+                partition_index: entry.partition.1,
+                error_code: entry.acknowledge_error,
+                error_message: None,
+                current_leader,
+            })
+            .collect();
+        let ids = self.entries.iter().map(|entry| entry.partition.0);
+        let topics =
+            by_topic(ids, &partitions, |topic_id, partitions| ShareAcknowledgeTopicResponse { topic_id, partitions });
+        self.to.respond(&ShareAcknowledgeResponse {
+            acquisition_lock_timeout_ms,
+            responses: (&topics).into(),
+            node_endpoints,
+            ..Default::default()
+        })
     }
 }
 
@@ -418,48 +615,34 @@ impl DelayedOperation for DelayedShareFetch {
     fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.unwatch(services, cx);
         self.enforce_revocations(cx);
-        for entry in
-            self.entries.iter_mut().filter(|it| it.acquisition.needs_confirmation && !it.confirmation.is_none())
-        {
-            // Clients would treat a timeout as fatal.
-            (entry.acquisition, entry.error) = (Acquisition::default(), ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        for entry in &mut self.entries {
+            if entry.acquisition.needs_confirmation && !entry.confirmation.is_none() {
+                // Clients would treat a timeout as fatal.
+                entry.withhold_records(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
         }
+
         self.record_metrics(services, cx);
         self.entries.retain(|it| it.is_listed || !it.error.is_none() || !it.acquisition.ranges.is_empty());
         let acquisition_lock_timeout_ms = share::lock_duration_ms(&cx.for_coordinator(), &self.holder.group);
-        let leaders: Vec<_> = self.entries.iter().map(|entry| Self::leader_of(cx, entry)).collect();
+        let leaders: Vec<_> = self.entries.iter().map(|entry| entry.current_leader(cx)).collect();
         let referenced: BTreeSet<_> = leaders.iter().map(|it| it.leader_id).filter(|id| *id >= 0).collect();
         let image = cx.metadata.image();
-        let endpoints: Vec<_> = (image.endpoints(self.to.listener_name(cx.config)))
+        let endpoints: Vec<_> = image
+            .endpoints(self.to.listener_name(cx.config))
             .filter(|(id, _)| referenced.contains(&id.0))
             .map(|(id, at)| {
                 let rack = image.brokers()[&id].rack.as_deref();
                 NodeEndpoint { node_id: id.0, host: &at.host, port: at.port.into(), rack }
             })
             .collect();
-        let (node_endpoints, entries) = ((&endpoints).into(), self.entries.iter().zip(leaders));
-        let ids = self.entries.iter().map(|entry| entry.partition.0);
+        let node_endpoints = (&endpoints).into();
         if self.to.api == ApiKey::ShareAcknowledge {
-            let partitions: Vec<_> = entries
-                .map(|(entry, current_leader)| ack_api::PartitionData {
-                    partition_index: entry.partition.1,
-                    error_code: entry.acknowledge_error,
-                    error_message: None,
-                    current_leader,
-                })
-                .collect();
-            let topics = by_topic(ids, &partitions, |topic_id, partitions| ShareAcknowledgeTopicResponse {
-                topic_id,
-                partitions,
-            });
-            let responses = (&topics).into();
-            return self.to.respond(&ShareAcknowledgeResponse {
-                acquisition_lock_timeout_ms,
-                responses,
-                node_endpoints,
-                ..Default::default()
-            });
+            return self.respond_to_acknowledge(leaders, node_endpoints, acquisition_lock_timeout_ms);
         }
+
+        let ids = self.entries.iter().map(|entry| entry.partition.0);
+        let entries = self.entries.iter().zip(leaders);
         let partitions: Vec<_> = entries
             .map(|(entry, current_leader)| PartitionData {
                 partition_index: entry.partition.1,
@@ -477,6 +660,7 @@ impl DelayedOperation for DelayedShareFetch {
         let responses = (&topics).into();
         let response =
             ShareFetchResponse { acquisition_lock_timeout_ms, responses, node_endpoints, ..Default::default() };
+
         // Unlike a Fetch, a throttled response keeps its records, because they are locked.
         cx.quotas.record(self.to.client, Kind::Fetch, self.record_bytes as f64, cx.now.monotonic);
         let throttle_ms = cx.quotas.throttle_ms(self.to.client, Kind::Fetch, cx.now.monotonic);
@@ -490,23 +674,30 @@ impl DelayedOperation for DelayedShareFetch {
 
     fn poll_read(&mut self, env: &mut Env<'_>, memory: ReadBudget) -> ReadStatus {
         self.enforce_revocations(&env.cx);
-        if let Some(index) = self.next_owner().filter(|_| self.visiting.is_none()) {
+        if self.visiting.is_none()
+            && let Some(index) = self.next_owner()
+        {
             match memory.grant(self.record_bytes) {
                 None if self.budget.is_untouched => return ReadStatus::NeedsMemory,
+                // Respond with the records that are already locked.
                 None => self.budget.records = 0,
                 Some(bytes) => {
                     self.budget.bytes = self.budget.bytes.min(bytes);
                     let owner = &mut self.owners[index];
-                    (owner.needs_visit, owner.is_watching, self.visiting) = (false, true, Some(index));
+                    owner.needs_visit = false;
+                    owner.is_watching = true;
+                    self.visiting = Some(index);
                     let request =
                         Request::Acquire(Arc::clone(&self.holder), Arc::clone(&owner.partitions), self.budget);
                     env.services.send_share_request(&mut env.cx, owner.shard, self.id, request);
                 }
             }
         }
+
         if self.is_acquiring() {
             return ReadStatus::Idle;
         }
+
         // Other requests must be woken in its place while it waits for confirmations.
         self.unwatch(env.services, &mut env.cx);
         self.budget.records = 0;
@@ -532,28 +723,14 @@ pub(super) fn by_topic<'a, P, T>(
 impl TryComplete<ShareReplied> for DelayedShareFetch {
     fn try_complete(&mut self, _: &mut Env<'_>, ShareReplied(from, reply): ShareReplied) -> Status {
         match reply {
-            Reply::Acquired(results, budget) => {
-                let owner = &mut self.owners[self.visiting.take().expect("a visit is in flight")];
-                owner.is_watching = budget.is_untouched;
-                self.budget =
-                    Budget { min_bytes: if budget.is_untouched { self.budget.min_bytes } else { 0 }, ..budget };
-                // A partition is visited once after its first result, so that its ranges are ascending.
-                owner.needs_visit &= results.is_empty();
-                self.is_due |= !results.is_empty();
-                for (index, result) in results {
-                    match result {
-                        Ok(acquisition) => {
-                            self.record_bytes += acquisition.records.iter().map(|slice| slice.len()).sum::<usize>();
-                            self.unconfirmed += usize::from(acquisition.needs_confirmation);
-                            self.entries[index].acquisition = acquisition;
-                        }
-                        Err(error) => self.entries[index].error = error,
-                    }
-                }
-            }
+            Reply::Acquired(results, budget) => self.handle_acquired(results, budget),
             // An outstanding visit replaces the wait that this ends.
             Reply::Wake if self.is_due || self.visiting.is_some_and(|index| self.owners[index].shard == from) => {}
-            Reply::Wake => self.owners.iter_mut().for_each(|owner| owner.needs_visit |= owner.shard == from),
+            Reply::Wake => {
+                for owner in &mut self.owners {
+                    owner.needs_visit |= owner.shard == from;
+                }
+            }
             Reply::Confirmed(index, write, code) => {
                 self.unconfirmed -= 1;
                 match write {
@@ -567,6 +744,7 @@ impl TryComplete<ShareReplied> for DelayedShareFetch {
 }
 
 impl TryComplete<Expired> for DelayedShareFetch {
+    /// The first deadline ends the long poll. The second gives up on the owners that have not responded.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
         if core::mem::replace(&mut self.has_expired, true) {
             return Status::Complete;
@@ -581,7 +759,9 @@ impl TryComplete<Expired> for DelayedShareFetch {
 impl TryComplete<Interrupted> for DelayedShareFetch {
     /// Shutdown: acquires nothing more.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Interrupted) -> Status {
-        self.owners.iter_mut().for_each(|owner| owner.needs_visit = false);
+        for owner in &mut self.owners {
+            owner.needs_visit = false;
+        }
         self.is_due = true;
         Status::Poll(None)
     }

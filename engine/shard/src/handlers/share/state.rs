@@ -69,7 +69,9 @@ state_handlers! {
         Some(StateOperation::Read { leader_epoch: it.leader_epoch.max(UNSET) })
     };
     write: api::write_share_group_state::WriteShareGroupStateRequest<'_> => |it| {
-        let (state_epoch, leader_epoch, start_offset) = (it.state_epoch, it.leader_epoch, it.start_offset);
+        let state_epoch = it.state_epoch;
+        let leader_epoch = it.leader_epoch;
+        let start_offset = it.start_offset;
         let batches = it.state_batches.iter().map(StateBatch::from_wire).collect::<Option<_>>();
         batches.map(|batches| StateOperation::Write(ShareState { state_epoch, leader_epoch, start_offset, batches }))
     };
@@ -79,6 +81,7 @@ state_handlers! {
     };
 }
 
+/// Sends each valid operation to the share coordinator and waits for the results.
 fn begin(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
@@ -88,15 +91,27 @@ fn begin(
     let access = request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster);
     let mut pending =
         DelayedShareState { to: request_cx.to, partitions: Vec::new(), results: Vec::new(), outstanding: 0 };
+
     // As in Kafka, a request without a group gets an empty response.
-    for (entry, ((topic_id, partition), operation)) in operations.into_iter().enumerate().filter(|_| !group.is_empty())
-    {
+    if group.is_empty() {
+        return pending.respond();
+    }
+
+    for (entry, ((topic_id, partition), operation)) in operations.into_iter().enumerate() {
         let sent = access.and_then(|()| {
-            let operation = operation.filter(|_| partition >= 0).ok_or(ErrorCode::INVALID_REQUEST)?;
-            let (key, image) = (StateKey::new(group, topic_id, partition), cx.metadata.image());
+            let operation = match operation {
+                Some(operation) if partition >= 0 => operation,
+                _ => return Err(ErrorCode::INVALID_REQUEST),
+            };
+
+            let key = StateKey::new(group, topic_id, partition);
+            let image = cx.metadata.image();
             let (state_topic, index) = key.coordinator(image).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
             let leader = image.partition(state_topic, PartitionIndex(index)).and_then(|it| it.leader);
-            leader.filter(|leader| leader.0 == cx.config.node_id).ok_or(ErrorCode::NOT_COORDINATOR)?;
+            if leader.is_none_or(|leader| leader.0 != cx.config.node_id) {
+                return Err(ErrorCode::NOT_COORDINATOR);
+            }
+
             let owner = CallOwner::ShareRequest(request_cx.request.id, entry);
             Ok(cx.calls.send(owner, state_topic, index, Call::ShareState { key, operation }))
         });
@@ -104,6 +119,7 @@ fn begin(
         pending.partitions.push((topic_id, partition));
         pending.results.push((sent.err().unwrap_or(ErrorCode::NONE), None));
     }
+
     match pending.outstanding {
         0 => pending.respond(),
         _ => Wait::new(request_cx.body.remaining() * 4).delay(pending),
@@ -113,9 +129,13 @@ fn begin(
 impl DelayedShareState {
     fn respond(&self) -> HandlerResult {
         let unset = ShareState { state_epoch: 0, leader_epoch: 0, start_offset: -1, batches: Vec::new() };
-        let rows = (self.partitions.iter().zip(&self.results))
+        let rows = self
+            .partitions
+            .iter()
+            .zip(&self.results)
             .map(|((_, partition), (code, state))| (*partition, *code, state.as_ref().unwrap_or(&unset)));
-        let (ids, error_message) = (self.partitions.iter().map(|(id, _): &(TopicId, _)| *id), None);
+        let ids = self.partitions.iter().map(|(id, _): &(TopicId, _)| *id);
+        let error_message = None;
         let plain: Vec<_> = rows
             .clone()
             .map(|(partition, error_code, _)| PartitionResult { partition, error_code, error_message })
@@ -135,7 +155,8 @@ impl DelayedShareState {
             ApiKey::ReadShareGroupState => {
                 let batches: Vec<Vec<_>> =
                     rows.clone().map(|row| row.2.batches.iter().map(|it| it.to_wire()).collect()).collect();
-                let partitions: Vec<_> = (rows.zip(&batches))
+                let partitions: Vec<_> = rows
+                    .zip(&batches)
                     .map(|((partition, error_code, state), batches)| api::read_share_group_state::PartitionResult {
                         partition,
                         error_code,
@@ -183,6 +204,7 @@ impl TryComplete<CallReturned> for DelayedShareState {
             (ErrorCode::REQUEST_TIMED_OUT, _) => (ErrorCode::COORDINATOR_NOT_AVAILABLE, None),
             _ => (code, None),
         };
+
         self.outstanding -= 1;
         Status::complete_if(self.outstanding == 0)
     }

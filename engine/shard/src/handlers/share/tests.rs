@@ -78,7 +78,9 @@ impl Fixture {
     }
 
     fn configure(&mut self, key: &str, value: &str) {
-        let (resource, key, value) = (ConfigResource::Group(GROUP.into()), key.into(), Some(value.into()));
+        let resource = ConfigResource::Group(GROUP.into());
+        let key = key.into();
+        let value = Some(value.into());
         self.host.propose(&[MetadataRecord::ResourceConfig { resource, key, value }]);
         self.host.commit();
     }
@@ -114,7 +116,8 @@ impl Fixture {
     }
 
     fn member(&mut self, id: &'static str) -> Member {
-        let (group_id, member_id) = (Some(GROUP), Some(id));
+        let group_id = Some(GROUP);
+        let member_id = Some(id);
         let request = ShareFetchRequest {
             group_id,
             member_id,

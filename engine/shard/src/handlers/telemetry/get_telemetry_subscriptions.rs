@@ -1,13 +1,14 @@
 //! GetTelemetrySubscriptions handler (KIP-714). See [`crate::telemetry`].
 
-use crate::context::Context;
-use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::vec::Vec;
 
 use corelog_wire::api::get_telemetry_subscriptions::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
 };
 use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Accepted compression type IDs: zstd, lz4, gzip, snappy, none.
 const CODECS: [i8; 5] = [4, 3, 1, 2, 0];
@@ -20,17 +21,16 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: GetTelemetrySubscriptionsRequest = request_cx.decode()?;
     let client = services.clients.entry(request_cx.request.id.connection).or_default();
-    let subscription = match services.telemetry.subscribe(
-        request.client_instance_id,
-        &client.source(request_cx),
-        cx.now.monotonic.as_millis(),
-    ) {
+    let source = client.source(request_cx);
+    let subscribed = services.telemetry.subscribe(request.client_instance_id, &source, cx.now.monotonic.as_millis());
+    let subscription = match subscribed {
         Ok(subscription) => subscription,
         Err(error_code) => {
             let rejected = GetTelemetrySubscriptionsResponse { error_code, ..Default::default() };
             return Ok(request_cx.to.respond(&rejected));
         }
     };
+
     let metrics: Vec<&str> = subscription.metrics.iter().map(|metric| metric.as_str()).collect();
     let response = GetTelemetrySubscriptionsResponse {
         error_code: ErrorCode::NONE,
@@ -43,7 +43,11 @@ pub(crate) fn handle(
         requested_metrics: (&metrics).into(),
         ..Default::default()
     };
-    if let Some(previous) = client.instance.replace(subscription.id).filter(|previous| *previous != subscription.id) {
+
+    // A connection has one instance, so a client cannot accumulate them.
+    if let Some(previous) = client.instance.replace(subscription.id)
+        && previous != subscription.id
+    {
         services.telemetry.remove(previous);
     }
     Ok(request_cx.to.respond(&response))

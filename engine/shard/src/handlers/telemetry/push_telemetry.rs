@@ -23,13 +23,15 @@ pub(crate) fn handle(
     };
     let now_ms = cx.now.monotonic.as_millis();
     let client = services.clients.entry(request_cx.request.id.connection).or_default();
-    let error_code =
-        match services.telemetry.push(&push, &client.source(request_cx), cx.config.telemetry_bytes_max, now_ms) {
-            Ok(log_line) => {
-                cx.actions.extend(log_line.map(|message| Action::Log { level: LogLevel::Info, message }));
-                ErrorCode::NONE
-            }
-            Err(error_code) => error_code,
-        };
+    let pushed = services.telemetry.push(&push, &client.source(request_cx), cx.config.telemetry_bytes_max, now_ms);
+
+    let error_code = match pushed {
+        Ok(Some(message)) => {
+            cx.actions.push(Action::Log { level: LogLevel::Info, message });
+            ErrorCode::NONE
+        }
+        Ok(None) => ErrorCode::NONE,
+        Err(error_code) => error_code,
+    };
     Ok(request_cx.to.respond(&PushTelemetryResponse { error_code, ..Default::default() }))
 }

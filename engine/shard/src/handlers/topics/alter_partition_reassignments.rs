@@ -3,15 +3,16 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use corelog_metadata::{MetadataImage, controller};
+use corelog_metadata::controller;
 use corelog_wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 
-use super::partition_changes::{self, Outcomes, error_of};
+use super::partition_changes::{self, Outcomes};
 use crate::context::Context;
 use crate::handlers::access::deny_with;
+use crate::handlers::proposals::error_of;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -26,30 +27,31 @@ pub(crate) fn handle(
     let partitions = || request.topics.iter().flat_map(|topic| topic.partitions.iter());
     let replicas = |partition: ReassignablePartition<'_>| 1 + partition.replicas.map_or(0, |replicas| replicas.len());
     request_cx.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>())?;
+
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
-    let (image, allow_factor_change) = (cx.metadata.image(), request.allow_replication_factor_change);
-    let validated = request.topics.iter().map(|topic| {
-        let validate = |ReassignablePartition { partition_index: index, replicas }| {
+
+    let image = cx.metadata.image();
+    let allow_factor_change = request.allow_replication_factor_change;
+    let mut validated = Outcomes::new();
+    for topic in request.topics {
+        let mut rows = Vec::new();
+        for ReassignablePartition { partition_index: index, replicas } in topic.partitions {
+            // A null list cancels the reassignment.
             let target: Option<Vec<i32>> = replicas.map(|replicas| replicas.iter().collect());
-            (index, controller::reassign(image, topic.name, index, target.as_deref(), allow_factor_change))
-        };
-        (topic.name.to_string(), topic.partitions.iter().map(validate).collect())
-    });
-    let validated = validated.collect();
-    Ok(partition_changes::propose(
-        cx,
-        request_cx,
-        deadline,
-        validated,
-        |records| records,
-        (respond, allow_factor_change),
-    ))
+            rows.push((index, controller::reassign(image, topic.name, index, target.as_deref(), allow_factor_change)));
+        }
+        validated.push((topic.name.to_string(), rows));
+    }
+
+    let to = request_cx.to;
+    let respond = move |_: &Context<'_>, outcomes| respond(&to, allow_factor_change, &outcomes);
+    Ok(partition_changes::propose(cx, request_cx, deadline, validated, |records| records, respond))
 }
 
-fn respond(to: &ReplyTo, _: &MetadataImage, allow_factor_change: bool, outcomes: Outcomes) -> HandlerResult {
+fn respond(to: &ReplyTo, allow_factor_change: bool, outcomes: &Outcomes) -> HandlerResult {
     let rows = outcomes.iter().map(|(_, partitions)| {
         let rows = partitions.iter().map(|(partition_index, outcome)| {
             let (error_code, error_message) = error_of(outcome);
@@ -58,7 +60,9 @@ fn respond(to: &ReplyTo, _: &MetadataImage, allow_factor_change: bool, outcomes:
         rows.collect()
     });
     let rows: Vec<Vec<_>> = rows.collect();
-    let responses: Vec<_> = (outcomes.iter().zip(&rows))
+    let responses: Vec<_> = outcomes
+        .iter()
+        .zip(&rows)
         .map(|((name, _), rows)| ReassignableTopicResponse { name, partitions: rows.into() })
         .collect();
     to.respond(&AlterPartitionReassignmentsResponse {

@@ -8,9 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::config::{BrokerConfig, Synonym, TOPIC_KEYS};
-use corelog_base::ids::random_topic_id;
-use corelog_metadata::controller::{self, CreatedTopic, InvalidConfig, NewAssignment, NewTopic, Rejection};
-use corelog_metadata::quorum::ProposalId;
+use corelog_metadata::controller::{CreatedTopic, NewAssignment, NewTopic, Rejection};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
@@ -22,26 +20,22 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::denial;
-use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
-use crate::handlers::topics::metadata;
+use crate::handlers::proposals::Proposals;
+use crate::handlers::topics::creator;
+use crate::handlers::topics::mutation_quota::MutationQuota;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
+/// First version whose response has the topic's configs (KIP-525).
+const FIRST_WITH_CONFIGS: i16 = 5;
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 6;
 
 /// Broker config sources, highest precedence first.
 const BROKER_SOURCES: [i8; 3] = [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE];
 
-/// A CreateTopics request waiting for its metadata proposals.
-#[derive(Debug)]
-pub(crate) struct DelayedCreateTopics {
-    to: ReplyTo,
-    topics: Vec<Topic>,
-    waiting: BTreeMap<ProposalId, usize>,
-    throttle_ms: u32,
-}
+const TIMEOUT_MESSAGE: &str = "request timed out; the topic may still be created";
 
 #[derive(Debug)]
 struct Topic {
@@ -64,77 +58,58 @@ pub(crate) fn handle(
         1 + topic.configs.len() + replicas
     };
     request_cx.check_entries(request.topics.iter().map(entries).sum())?;
+
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
+
     let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
     let (topics, denied): (Vec<NewTopic<'_>>, Vec<_>) = request.topics.iter().map(new_topic).partition(|topic| {
         may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
     });
-    let config = cx.config;
-    let results = controller::create_topics(
-        cx.metadata.image(),
-        &topics,
-        &metadata::topic_defaults(config),
-        &mut || random_topic_id(&mut services.topic_creator.rng_state),
-        &|configs| check_configs(config, configs),
-        request.validate_only,
-    );
+    let results = creator::validate(cx, &topics, &mut services.topic_creator.rng_state, request.validate_only);
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();
-    let mut pending = DelayedCreateTopics {
-        to: request_cx.to,
-        topics: Vec::with_capacity(results.len()),
-        waiting: BTreeMap::new(),
-        throttle_ms: 0,
-    };
-    for mut result in results {
-        if request_cx.attempt.permit == WritePermit::TimedOut {
-            result.outcome = Err(permit_timed_out());
-        }
-        let partitions = result.outcome.as_ref().map_or(0, |created| created.num_partitions);
-        if partitions > 0 && !request.validate_only {
-            let strict = request_cx.to.version >= FIRST_WITH_THROTTLING;
-            let charge =
-                cx.quotas.charge_mutations(request_cx.to.client, partitions as usize, strict, cx.now.monotonic);
-            pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
-            if charge.rejected {
-                result.outcome = Err(quota_exceeded());
-            }
-        }
-        if let Ok(created) = &mut result.outcome
-            && !request.validate_only
-        {
-            match cx.metadata.propose(&core::mem::take(&mut created.records)) {
-                Ok(proposal) => {
-                    pending.waiting.insert(proposal, pending.topics.len());
+
+    let mut quota = MutationQuota::new(&request_cx.to, FIRST_WITH_THROTTLING);
+    let mut proposals = Proposals::default().with_timeout(Some(deadline), TIMEOUT_MESSAGE);
+    let mut topics = Vec::with_capacity(results.len());
+    for result in results {
+        let validated = match request_cx.attempt.permit {
+            WritePermit::TimedOut => Err(permit_timed_out()),
+            WritePermit::Granted | WritePermit::Deferred => result.outcome,
+        };
+
+        let outcome = validated.and_then(|mut created| {
+            if !request.validate_only {
+                if created.num_partitions > 0 {
+                    quota.charge(cx, created.num_partitions as usize)?;
                 }
-                Err(error) => result.outcome = Err(error.into()),
+                let records = core::mem::take(&mut created.records);
+                proposals.insert(cx.metadata.propose(&records)?, topics.len());
             }
-        }
+            Ok(created)
+        });
+
         let configs = by_name.get(result.name.as_str()).map(|topic| requested_configs(topic)).unwrap_or_default();
         let is_described = request_cx.is_allowed(cx, AclOperation::DescribeConfigs, Resource::Topic(&result.name));
-        pending.topics.push(Topic { name: result.name, outcome: result.outcome, configs, is_described });
+        topics.push(Topic { name: result.name, outcome, configs, is_described });
     }
-    pending.topics.extend(denied.iter().map(|topic| Topic {
+
+    topics.extend(denied.iter().map(|topic| Topic {
         name: topic.name.to_string(),
         outcome: Err(denial(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
         configs: BTreeMap::new(),
         is_described: false,
     }));
-    if pending.waiting.is_empty() {
-        return Ok(pending.on_complete(services, cx));
-    }
-    let wait = Wait::new(request_cx.body.remaining() * 2)
-        .deadline(Some(deadline))
-        .proposals(pending.waiting.keys().copied().collect());
-    Ok(wait.delay(pending))
-}
 
-/// The error for a client over its controller mutation quota (KIP-599).
-pub(super) fn quota_exceeded() -> Rejection {
-    let message = "The throttling quota has been exceeded.".to_string();
-    Rejection { code: ErrorCode::THROTTLING_QUOTA_EXCEEDED, message }
+    let to = request_cx.to;
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |cx, failures| {
+        for (index, rejection) in failures {
+            topics[index].outcome = Err(rejection);
+        }
+        respond(&to, cx.config, &topics, &quota)
+    }))
 }
 
 fn new_topic(topic: CreatableTopic<'_>) -> NewTopic<'_> {
@@ -156,57 +131,19 @@ fn requested_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
     topic.configs.iter().filter_map(set).collect()
 }
 
-/// Validates topic overrides, including cross-key constraints.
-pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
-    let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    config
-        .topic_defaults
-        .with_overrides(&overrides)
-        .map(|_| ())
-        .map_err(|error| error.client_message(&overrides).into())
-}
-
-impl DelayedOperation for DelayedCreateTopics {
-    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        let with_configs = self.to.version >= 5;
-        let rows: Vec<Vec<EffectiveConfig<'_>>> = self
-            .topics
-            .iter()
-            .map(|topic| match topic.outcome.is_ok() && with_configs {
-                true => effective_configs(cx.config, &topic.configs),
-                false => Vec::new(),
-            })
-            .collect();
-        let configs: Vec<Vec<CreatableTopicConfigs<'_>>> =
-            rows.iter().map(|rows| rows.iter().map(EffectiveConfig::response).collect()).collect();
-        let topics: Vec<_> =
-            self.topics.iter().zip(&configs).map(|(topic, configs)| topic.response(self.to.version, configs)).collect();
-        let throttle_time_ms = i32::try_from(self.throttle_ms).unwrap_or(i32::MAX);
-        let response = CreateTopicsResponse { topics: (&topics).into(), throttle_time_ms };
-        self.to.respond_throttled(&response, self.throttle_ms)
+fn respond(to: &ReplyTo, config: &BrokerConfig, topics: &[Topic], quota: &MutationQuota) -> HandlerResult {
+    let mut rows = Vec::with_capacity(topics.len());
+    for topic in topics {
+        let has_configs = topic.outcome.is_ok() && to.version >= FIRST_WITH_CONFIGS;
+        rows.push(if has_configs { effective_configs(config, &topic.configs) } else { Vec::new() });
     }
-}
 
-impl TryComplete<ProposalResult> for DelayedCreateTopics {
-    fn try_complete(&mut self, _: &mut Env<'_>, ProposalResult(proposal, outcome): ProposalResult) -> Status {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
-        {
-            self.topics[index].outcome = Err(rejection);
-        }
-        Status::complete_if(self.waiting.is_empty())
-    }
-}
-
-impl TryComplete<Expired> for DelayedCreateTopics {
-    /// Times out the pending topics. Their proposals may still be applied.
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
-        for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "request timed out; the topic may still be created".to_string();
-            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
-        }
-        Status::Complete
-    }
+    let configs: Vec<Vec<CreatableTopicConfigs<'_>>> =
+        rows.iter().map(|rows| rows.iter().map(EffectiveConfig::response).collect()).collect();
+    let topics: Vec<_> =
+        topics.iter().zip(&configs).map(|(topic, configs)| topic.response(to.version, configs)).collect();
+    let response = CreateTopicsResponse { topics: (&topics).into(), throttle_time_ms: quota.throttle_time_ms() };
+    to.respond_throttled(&response, quota.throttle_ms)
 }
 
 impl Topic {
@@ -260,20 +197,18 @@ impl EffectiveConfig<'_> {
 
 /// Resolves every topic config: topic override first, then broker config, then default.
 fn effective_configs<'a>(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> Vec<EffectiveConfig<'a>> {
-    let row = |name: &'static str, value: Option<String>, source| EffectiveConfig { name, value, source };
-    TOPIC_KEYS
-        .iter()
-        .map(|key| {
-            if let Some(value) = overrides.get(key.name) {
-                return row(key.name, Some(value.clone()), TOPIC_SOURCE);
+    let resolve = |name, synonyms: &[Synonym], default: Option<&str>| {
+        if let Some(value) = overrides.get(name) {
+            return EffectiveConfig { name, value: Some(value.clone()), source: TOPIC_SOURCE };
+        }
+        for source in BROKER_SOURCES {
+            if let Some(value) = synonyms.iter().find_map(|synonym| broker_value(broker, source, synonym)) {
+                return EffectiveConfig { name, value: Some(value), source };
             }
-            let set = |source| Some((key.synonyms.iter().find_map(|it| broker_value(broker, source, it))?, source));
-            match BROKER_SOURCES.into_iter().find_map(set) {
-                Some((value, source)) => row(key.name, Some(value), source),
-                None => row(key.name, key.default.map(ToString::to_string), DEFAULT_SOURCE),
-            }
-        })
-        .collect()
+        }
+        EffectiveConfig { name, value: default.map(ToString::to_string), source: DEFAULT_SOURCE }
+    };
+    TOPIC_KEYS.iter().map(|key| resolve(key.name, key.synonyms, key.default)).collect()
 }
 
 /// Returns the value of a broker synonym at `source`, converted to the topic config's unit.

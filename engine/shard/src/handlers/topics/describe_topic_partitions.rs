@@ -30,6 +30,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeTopicPartitionsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.topics.len())?;
+
     let image = cx.metadata.image();
     let first = request.cursor.map_or("", |cursor| cursor.topic_name);
     let named: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name).filter(|name| *name >= first).collect();
@@ -39,6 +40,7 @@ pub(crate) fn handle(
             return Ok(invalid_cursor(&request_cx.to, &request));
         }
     }
+
     let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
     let mut page = Page {
         begin: request.cursor,
@@ -54,7 +56,8 @@ pub(crate) fn handle(
         page.fill(&online, visible.map(TopicLookup::Topic));
     } else {
         let find = |name| image.topic_by_name(name).map_or(TopicLookup::Unknown(name), TopicLookup::Topic);
-        let (allowed, denied): (Vec<_>, Vec<_>) = (named.into_iter())
+        let (allowed, denied): (Vec<_>, Vec<_>) = named
+            .into_iter()
             .partition(|name| request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(name)).is_ok());
         page.fill(&online, allowed.into_iter().map(find));
         page.topics.extend(denied.into_iter().map(|name| (TopicLookup::Denied(name), Vec::new())));
@@ -98,7 +101,8 @@ struct Row<'a> {
 
 impl<'a> Row<'a> {
     fn of(online: &[BrokerId], partition: &'a PartitionAssignment) -> Self {
-        let (elr, last_known_elr) = (node_ids(&partition.elr), node_ids(&partition.last_known_elr));
+        let elr = node_ids(&partition.elr);
+        let last_known_elr = node_ids(&partition.last_known_elr);
         Self { info: PartitionInfo::of(online, partition), elr, last_known_elr }
     }
 }
@@ -115,6 +119,7 @@ struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
+    /// Adds topics until the page is full, and sets the cursor of the next page.
     fn fill(&mut self, online: &[BrokerId], topics: impl Iterator<Item = TopicLookup<'a>>) {
         for found in topics {
             let topic_name = found.name();
@@ -122,10 +127,12 @@ impl<'a> Page<'a> {
                 self.next = Some(Cursor { topic_name, partition_index: 0 });
                 return;
             }
+
             let TopicLookup::Topic(topic) = found else {
                 self.topics.push((found, Vec::new()));
                 continue;
             };
+
             let begin = self.begin.filter(|cursor| cursor.topic_name == topic_name);
             let begin = begin.map_or(0, |cursor| usize::try_from(cursor.partition_index).unwrap_or(0));
             let partitions = topic.partitions();

@@ -12,9 +12,10 @@ use corelog_wire::api::elect_leaders::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use super::partition_changes::{self, Outcomes, error_of};
+use super::partition_changes::{self, Outcomes};
 use crate::context::Context;
 use crate::handlers::access::denial;
+use crate::handlers::proposals::error_of;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -26,28 +27,38 @@ pub(crate) fn handle(
     let request: ElectLeadersRequest<'_> = request_cx.decode()?;
     let topics = || request.topic_partitions.into_iter().flatten();
     request_cx.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
+
     if !matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION) {
         let message = format!("Unknown election type {}", request.election_type);
         return reject(request_cx, &Rejection { code: ErrorCode::INVALID_REQUEST, message });
     }
+
     let deadline = request_cx.write_deadline(request.timeout_ms);
     if request_cx.attempt.permit == WritePermit::Deferred {
         return Ok(request_cx.queue_for_metadata(Some(deadline)));
     }
-    let (image, is_unclean) = (cx.metadata.image(), request.election_type == UNCLEAN_ELECTION);
+
+    let image = cx.metadata.image();
+    let is_unclean = request.election_type == UNCLEAN_ELECTION;
     let elect = |topic: &str, index| (index, controller::elect_leader(image, topic, index, is_unclean).map(Some));
     let mut validated = Outcomes::new();
     for topic in topics() {
         validated.push((topic.topic.to_string(), topic.partitions.iter().map(|it| elect(topic.topic, it)).collect()));
     }
+
     // A request for all partitions lists every topic, but only the partitions that need an election.
-    for topic in image.topics().take_while(|_| request.topic_partitions.is_none()) {
-        let rows = topic.partitions().iter().map(|partition| elect(topic.name(), partition.index.0));
-        let needed = rows.filter(|(_, outcome)| !outcome.as_ref().is_err_and(is_not_needed));
-        validated.push((topic.name().to_string(), needed.collect()));
+    if request.topic_partitions.is_none() {
+        for topic in image.topics() {
+            let rows = topic.partitions().iter().map(|partition| elect(topic.name(), partition.index.0));
+            let needed = rows.filter(|(_, outcome)| !outcome.as_ref().is_err_and(is_not_needed));
+            validated.push((topic.name().to_string(), needed.collect()));
+        }
     }
+
+    let to = request_cx.to;
     let to_records = |partitions| vec![MetadataRecord::ElectLeaders { is_unclean, partitions }];
-    Ok(partition_changes::propose(cx, request_cx, deadline, validated, to_records, (respond, is_unclean)))
+    let respond = move |cx: &Context<'_>, outcomes| respond(&to, cx.metadata.image(), is_unclean, outcomes);
+    Ok(partition_changes::propose(cx, request_cx, deadline, validated, to_records, respond))
 }
 
 pub(crate) fn deny(request_cx: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
@@ -73,8 +84,11 @@ fn respond(to: &ReplyTo, image: &MetadataImage, is_unclean: bool, mut outcomes: 
     // An election is skipped if its candidate became unavailable before it was applied.
     for (topic, partitions) in &mut outcomes {
         for (index, outcome) in partitions.iter_mut().filter(|(_, outcome)| outcome.is_ok()) {
-            let again = controller::elect_leader(image, topic, *index, is_unclean);
-            *outcome = again.err().filter(|rejection| !is_not_needed(rejection)).map_or(Ok(()), Err);
+            if let Err(rejection) = controller::elect_leader(image, topic, *index, is_unclean)
+                && !is_not_needed(&rejection)
+            {
+                *outcome = Err(rejection);
+            }
         }
     }
     encode(to, ErrorCode::NONE, &outcomes)
@@ -89,7 +103,9 @@ fn encode(to: &ReplyTo, error_code: ErrorCode, outcomes: &Outcomes) -> HandlerRe
         rows.collect()
     });
     let rows: Vec<Vec<_>> = rows.collect();
-    let results: Vec<_> = (outcomes.iter().zip(&rows))
+    let results: Vec<_> = outcomes
+        .iter()
+        .zip(&rows)
         .map(|((topic, _), rows)| ReplicaElectionResult { topic, partition_result: rows.into() })
         .collect();
     to.respond(&ElectLeadersResponse { error_code, replica_election_results: (&results).into(), ..Default::default() })

@@ -16,6 +16,13 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 deny_with!(ListPartitionReassignmentsResponse, error_message);
 
+/// The replicas of a partition that is being reassigned.
+struct Reassignment {
+    replicas: NodeIds,
+    adding: NodeIds,
+    removing: NodeIds,
+}
+
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -23,16 +30,16 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     // No entry limit, because tools list every partition. Memory use is bounded by the ongoing reassignments.
     let request: ListPartitionReassignmentsRequest<'_> = request_cx.decode()?;
-    let mut ongoing: BTreeMap<&str, BTreeMap<i32, [NodeIds; 3]>> = BTreeMap::new();
+    let mut ongoing: BTreeMap<&str, BTreeMap<i32, Reassignment>> = BTreeMap::new();
     for topic in cx.metadata.image().topics() {
         for partition in topic.partitions().iter().filter(|partition| partition.is_reassigning()) {
             let PartitionAssignment { index, replicas, adding, removing, .. } = partition;
-            ongoing
-                .entry(topic.name())
-                .or_default()
-                .insert(index.0, [replicas, adding, removing].map(|it| node_ids(it)));
+            let reassignment =
+                Reassignment { replicas: node_ids(replicas), adding: node_ids(adding), removing: node_ids(removing) };
+            ongoing.entry(topic.name()).or_default().insert(index.0, reassignment);
         }
     }
+
     if let Some(topics) = request.topics {
         let mut requested = BTreeSet::new();
         for topic in topics {
@@ -40,11 +47,13 @@ pub(crate) fn handle(
             let indexes = topic.partition_indexes.iter().filter(|index| partitions.contains_key(index));
             requested.extend(indexes.map(|index| (topic.name, index)));
         }
+
         ongoing.retain(|name, partitions| {
             partitions.retain(|index, _| requested.contains(&(*name, *index)));
             !partitions.is_empty()
         });
     }
+
     let rows: Vec<Vec<_>> = ongoing.values().map(|partitions| partitions.iter().map(row).collect()).collect();
     let topics: Vec<_> = ongoing
         .keys()
@@ -58,7 +67,8 @@ pub(crate) fn handle(
     }))
 }
 
-fn row<'a>((index, [replicas, adding, removing]): (&i32, &'a [NodeIds; 3])) -> OngoingPartitionReassignment<'a> {
+fn row<'a>((index, reassignment): (&i32, &'a Reassignment)) -> OngoingPartitionReassignment<'a> {
+    let Reassignment { replicas, adding, removing } = reassignment;
     OngoingPartitionReassignment {
         partition_index: *index,
         replicas: replicas.as_slice().into(),

@@ -6,18 +6,11 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_base::config::BrokerConfig;
-use corelog_base::ids::random_topic_id;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
 use corelog_base::types::{METADATA_SHARD, Session};
-use corelog_metadata::controller::{self, NewTopic, Rejection, TopicDefaults, TopicResult};
 use corelog_metadata::ids::BrokerId;
-use corelog_metadata::limits::{PARTITIONS_PER_REQUEST_MAX, REPLICAS_PER_PARTITION_MAX};
-use corelog_metadata::placement::Placement;
-use corelog_metadata::quorum::ProposalId;
 use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::{
@@ -30,10 +23,9 @@ use corelog_wire::ids::TopicId;
 use smallvec::SmallVec;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Expired, ProposalResult, Status, TryComplete, Wait};
-use crate::handlers::topics::create_topics::check_configs;
+use crate::handlers::proposals::Proposals;
 use crate::handlers::write_permit::WritePermit;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
@@ -56,9 +48,9 @@ pub(crate) fn controller_id(image: &MetadataImage, listener: &str) -> i32 {
     image.endpoints(listener).next().map_or(-1, |(id, _)| id.0)
 }
 
-/// A Metadata request waiting for automatic topic creation.
+/// A decoded Metadata request, which may have to wait for automatic topic creation.
 #[derive(Debug)]
-pub(crate) struct DelayedMetadata {
+struct MetadataQuery {
     to: ReplyTo,
     session: Session,
     selection: TopicSelection,
@@ -66,7 +58,6 @@ pub(crate) struct DelayedMetadata {
     errors: BTreeMap<String, ErrorCode>,
     with_topic_operations: bool,
     with_cluster_operations: bool,
-    waiting: usize,
 }
 
 #[derive(Debug)]
@@ -78,12 +69,6 @@ enum TopicSelection {
     Malformed(Vec<(String, TopicId)>),
 }
 
-/// Creates topics on demand and holds the random state for topic IDs.
-#[derive(Debug)]
-pub(crate) struct TopicCreator {
-    pub(super) rng_state: u64,
-}
-
 /// Responds immediately unless topics must be auto-created.
 pub(crate) fn handle(
     services: &mut Services,
@@ -92,41 +77,43 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: MetadataRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.topics.map_or(0, |topics| topics.len()))?;
+
     let version = request_cx.to.version;
     let selection = match request.topics {
         None => TopicSelection::All,
         Some(topics) if version == 0 && topics.is_empty() => TopicSelection::All,
         Some(topics) => select_topics(version, topics),
     };
-    let mut pending = DelayedMetadata {
+
+    let mut query = MetadataQuery {
         to: request_cx.to,
         session: request_cx.session().clone(),
         selection,
         errors: BTreeMap::new(),
         with_topic_operations: request.include_topic_authorized_operations,
         with_cluster_operations: request.include_cluster_authorized_operations,
-        waiting: 0,
     };
-    let mut proposals = Vec::new();
-    let deadline = request_cx.auto_creation_deadline(cx);
+
     let may_create = request.allow_auto_topic_creation && cx.config.auto_create_topics;
-    pending.authorize_names(cx, request_cx, may_create);
-    if may_create && pending.needs_auto_creation(cx) {
-        if !cx.topology.is_metadata_shard() {
-            return Ok(HandlerResult::Forward(METADATA_SHARD));
-        }
-        match request_cx.attempt.permit {
-            WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
-            WritePermit::Granted => proposals = pending.create_missing(services, cx),
-            WritePermit::TimedOut => {}
-        }
+    query.authorize_names(cx, request_cx, may_create);
+    if !may_create || !query.needs_auto_creation(cx) {
+        return Ok(query.respond(cx, &services.identity.cluster_id));
     }
-    if proposals.is_empty() {
-        return Ok(pending.on_complete(services, cx));
+    if !cx.topology.is_metadata_shard() {
+        return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
-    pending.waiting = proposals.len();
-    let weight = request_cx.body.remaining() * 2;
-    Ok(Wait::new(weight).deadline(deadline).proposals(proposals).delay(pending))
+
+    let deadline = request_cx.auto_creation_deadline(cx);
+    let proposals = match request_cx.attempt.permit {
+        WritePermit::Deferred => return Ok(request_cx.queue_for_metadata(deadline)),
+        WritePermit::Granted => query.create_missing(services, cx),
+        WritePermit::TimedOut => Proposals::default(),
+    };
+
+    // A topic whose creation fails or times out is reported as unknown, so the client retries.
+    let proposals = proposals.with_timeout(deadline, "");
+    let cluster_id = services.identity.cluster_id.clone();
+    Ok(proposals.respond_when_done(cx, request_cx.body.remaining() * 2, move |cx, _| query.respond(cx, &cluster_id)))
 }
 
 /// Validates and deduplicates the requested topics.
@@ -138,126 +125,36 @@ fn select_topics(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> T
         let ids: BTreeSet<TopicId> = topics.iter().filter(|topic| has_id(*topic)).map(|topic| topic.topic_id).collect();
         return TopicSelection::Ids(ids.into_iter().collect());
     }
+
     if by_id || topics.iter().any(|topic| topic.name.is_none()) {
         let echoed = topics.iter().map(|topic| (topic.name.unwrap_or_default().to_string(), topic.topic_id));
         return TopicSelection::Malformed(echoed.collect());
     }
+
     let mut seen = BTreeSet::new();
     let names = topics.iter().filter_map(|topic| topic.name).filter(|name| seen.insert(*name));
     TopicSelection::Names(names.map(ToString::to_string).collect())
 }
 
-impl TopicCreator {
-    /// `seed` determines the generated topic IDs.
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { rng_state: seed }
-    }
-
-    /// Proposes the creation of an internal topic.
-    ///
-    /// # Errors
-    /// Fails if the controller rejects the topic or the proposal cannot be queued.
-    pub(crate) fn create_internal_topic(&mut self, cx: &mut Context<'_>, name: &str) -> Result<ProposalId, Rejection> {
-        let BrokerConfig { groups, transactions, share, replication, .. } = cx.config;
-        let (partitions, factor, segment_bytes) = match name {
-            OFFSETS_TOPIC => {
-                (groups.topic_partitions, replication.internal_replication_factor, groups.topic_segment_bytes)
-            }
-            SHARE_STATE_TOPIC => (share.topic_partitions, share.topic_replication_factor, share.topic_segment_bytes),
-            _ => {
-                (transactions.topic_partitions, transactions.topic_replication_factor, transactions.topic_segment_bytes)
-            }
-        };
-        // The controller adds the missing replicas when more brokers join.
-        let brokers = Placement::new(cx.metadata.image()).capacity().clamp(1, REPLICAS_PER_PARTITION_MAX);
-        // Clamp instead of failing: as in Kafka, these configs are not checked against topic limits at startup.
-        let segment_bytes = segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
-        let partitions_max = i32::try_from(PARTITIONS_PER_REQUEST_MAX).expect("limit fits in i32");
-        let is_share = name == SHARE_STATE_TOPIC;
-        let min_isr = if is_share { share.topic_min_isr } else { transactions.topic_min_isr }.to_string();
-        let mut configs = vec![
-            ("cleanup.policy", Some(if is_share { "delete" } else { "compact" })),
-            ("segment.bytes", Some(&*segment_bytes)),
-        ];
-        match name {
-            OFFSETS_TOPIC => configs.push(("compression.type", Some("producer"))),
-            SHARE_STATE_TOPIC => configs.extend([
-                ("compression.type", Some("producer")),
-                ("min.insync.replicas", Some(&*min_isr)),
-                // Only the coordinator knows which records are superseded.
-                ("retention.bytes", Some("-1")),
-                ("retention.ms", Some("-1")),
-                ("unclean.leader.election.enable", Some("false")),
-            ]),
-            _ => configs.extend([
-                ("compression.type", Some("uncompressed")),
-                ("min.insync.replicas", Some(&*min_isr)),
-                ("unclean.leader.election.enable", Some("false")),
-                // A marker must not outlive the record of its decision, whatever the default level is.
-                ("corelog.durability", Some("fsync")),
-            ]),
-        }
-        let topic = NewTopic {
-            name,
-            num_partitions: partitions.min(partitions_max),
-            replication_factor: factor.min(brokers) as i16,
-            configs,
-            ..NewTopic::default()
-        };
-        let mut results = self.create_with(cx, &[topic]);
-        results.pop().expect("one result for each topic").1
-    }
-
-    /// Creates topics with the broker's defaults. There is one result per name.
-    fn create(&mut self, cx: &mut Context<'_>, names: &[&str]) -> Vec<(String, Result<ProposalId, Rejection>)> {
-        let defaults = NewTopic { num_partitions: -1, replication_factor: -1, ..NewTopic::default() };
-        let topics: Vec<_> = names.iter().map(|name| NewTopic { name, ..defaults.clone() }).collect();
-        self.create_with(cx, &topics)
-    }
-
-    pub(super) fn create_with(
-        &mut self,
-        cx: &mut Context<'_>,
-        topics: &[NewTopic<'_>],
-    ) -> Vec<(String, Result<ProposalId, Rejection>)> {
-        let config = cx.config;
-        let results = controller::create_topics(
-            cx.metadata.image(),
-            topics,
-            &topic_defaults(config),
-            &mut || random_topic_id(&mut self.rng_state),
-            &|configs| check_configs(config, configs),
-            false,
-        );
-        let propose = |TopicResult { name, outcome }: TopicResult| {
-            (name, outcome.and_then(|created| Ok(cx.metadata.propose(&created.records)?)))
-        };
-        results.into_iter().map(propose).collect()
-    }
-}
-
-/// Returns the broker's defaults and limits for new topics.
-pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
-    TopicDefaults {
-        num_partitions: config.num_partitions,
-        replication_factor: config.default_replication_factor,
-        partitions_max: config.partitions_max(),
-    }
-}
-
-impl DelayedMetadata {
+impl MetadataQuery {
     /// Fails the names that the client may not describe or, if they would be created, may not create.
     fn authorize_names(&mut self, cx: &Context<'_>, request_cx: &RequestContext<'_>, may_create: bool) {
-        let (TopicSelection::Names(names), Some(_)) = (&self.selection, cx.authorizer) else { return };
+        if cx.authorizer.is_none() {
+            return;
+        }
+
+        let TopicSelection::Names(names) = &self.selection else { return };
+
         let needs_create = may_create && !request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
         for name in names {
             let authorize = |operation| request_cx.authorize(cx, operation, Resource::Topic(name));
-            let outcome =
-                authorize(AclOperation::Describe).and_then(|()| match cx.metadata.image().topic_by_name(name) {
-                    None if needs_create => authorize(AclOperation::Create),
-                    Some(_) | None => Ok(()),
-                });
-            self.errors.extend(outcome.err().map(|error| (name.clone(), error)));
+            let mut outcome = authorize(AclOperation::Describe);
+            if outcome.is_ok() && needs_create && cx.metadata.image().topic_by_name(name).is_none() {
+                outcome = authorize(AclOperation::Create);
+            }
+            if let Err(error) = outcome {
+                self.errors.insert(name.clone(), error);
+            }
         }
     }
 
@@ -268,32 +165,31 @@ impl DelayedMetadata {
     }
 
     /// Proposes the creation of the missing topics.
-    fn create_missing(&mut self, services: &mut Services, cx: &mut Context<'_>) -> Vec<ProposalId> {
-        let TopicSelection::Names(names) = &self.selection else { return Vec::new() };
-        let mut proposals = Vec::new();
+    fn create_missing(&mut self, services: &mut Services, cx: &mut Context<'_>) -> Proposals {
+        let mut proposals = Proposals::default();
+        let TopicSelection::Names(names) = &self.selection else { return proposals };
+
+        // Internal topics have their own settings. The others are created together, with the broker's defaults.
+        let mut results = Vec::new();
         let mut missing = Vec::new();
         for name in names {
             if cx.metadata.image().topic_by_name(name).is_some() || self.errors.contains_key(name) {
                 continue;
             }
             if is_internal(name) {
-                match services.topic_creator.create_internal_topic(cx, name) {
-                    Ok(proposal) => proposals.push(proposal),
-                    Err(rejection) => {
-                        self.errors.insert(name.clone(), auto_creation_error(rejection.code));
-                    }
-                }
-            } else if !is_internal(name) {
-                // The other internal topic is skipped: its coordinator is not implemented.
+                results.push((name.clone(), services.topic_creator.create_internal_topic(cx, name)));
+            } else {
                 missing.push(name.as_str());
             }
         }
-        if missing.is_empty() {
-            return proposals;
+
+        if !missing.is_empty() {
+            results.extend(services.topic_creator.create(cx, &missing));
         }
-        for (name, proposal) in services.topic_creator.create(cx, &missing) {
-            match proposal {
-                Ok(proposal) => proposals.push(proposal),
+
+        for (entry, (name, result)) in results.into_iter().enumerate() {
+            match result {
+                Ok(proposal) => proposals.insert(proposal, entry),
                 Err(rejection) => {
                     self.errors.insert(name, auto_creation_error(rejection.code));
                 }
@@ -304,7 +200,9 @@ impl DelayedMetadata {
 
     /// Looks up the selected topics. As in Kafka, denied ones come last.
     fn found<'s>(&'s self, cx: &'s Context<'_>) -> Vec<TopicLookup<'s>> {
-        let (image, session, describe) = (cx.metadata.image(), &self.session, AclOperation::Describe);
+        let image = cx.metadata.image();
+        let session = &self.session;
+        let describe = AclOperation::Describe;
         let by_id = |id: &TopicId| match image.topic_by_id(*id) {
             Some(topic) => match cx.authorize(session, self.to.api, describe, Resource::Topic(topic.name())) {
                 Ok(()) => TopicLookup::Topic(topic),
@@ -313,7 +211,8 @@ impl DelayedMetadata {
             None => TopicLookup::UnknownId(*id, ErrorCode::UNKNOWN_TOPIC_ID),
         };
         let mut found: Vec<_> = match &self.selection {
-            TopicSelection::All => (image.topics())
+            TopicSelection::All => image
+                .topics()
                 .filter(|topic| cx.is_allowed(session, describe, Resource::Topic(topic.name())))
                 .map(TopicLookup::Topic)
                 .collect(),
@@ -323,6 +222,7 @@ impl DelayedMetadata {
                 topics.iter().map(|(name, id)| TopicLookup::Malformed(name, *id)).collect()
             }
         };
+
         found.sort_by_key(|topic| topic.error() == ErrorCode::TOPIC_AUTHORIZATION_FAILED);
         found
     }
@@ -336,15 +236,15 @@ impl DelayedMetadata {
             None => TopicLookup::UnknownName(name, unknown_topic_error(name)),
         }
     }
-}
 
-impl DelayedOperation for DelayedMetadata {
-    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+    fn respond(&self, cx: &Context<'_>, cluster_id: &str) -> HandlerResult {
         let image = cx.metadata.image();
         let found = self.found(cx);
         let listener = self.to.listener_name(cx.config);
         let online = online_brokers(image, listener);
-        let rows: Vec<Vec<PartitionInfo<'_>>> = (found.iter().map(TopicLookup::partitions))
+        let rows: Vec<Vec<PartitionInfo<'_>>> = found
+            .iter()
+            .map(TopicLookup::partitions)
             .map(|partitions| partitions.iter().map(|partition| PartitionInfo::of(&online, partition)).collect())
             .collect();
         let partitions: Vec<Vec<MetadataResponsePartition<'_>>> =
@@ -358,9 +258,10 @@ impl DelayedOperation for DelayedMetadata {
                 topic_id: topic.id(),
                 is_internal: topic.name().is_some_and(is_internal),
                 partitions: partitions.into(),
-                topic_authorized_operations: match self.with_topic_operations && topic.error().is_none() {
-                    true => cx.authorized_operations(&self.session, Resource::Topic(topic.name().unwrap_or_default())),
-                    false => AUTHORIZED_OPERATIONS_OMITTED,
+                topic_authorized_operations: if self.with_topic_operations && topic.error().is_none() {
+                    cx.authorized_operations(&self.session, Resource::Topic(topic.name().unwrap_or_default()))
+                } else {
+                    AUTHORIZED_OPERATIONS_OMITTED
                 },
             })
             .collect();
@@ -375,12 +276,13 @@ impl DelayedOperation for DelayedMetadata {
             .collect();
         self.to.respond(&MetadataResponse {
             brokers: (&brokers).into(),
-            cluster_id: Some(&services.identity.cluster_id),
+            cluster_id: Some(cluster_id),
             controller_id: controller_id(image, listener),
             topics: (&topics).into(),
-            cluster_authorized_operations: match self.with_cluster_operations {
-                true => cx.authorized_operations(&self.session, Resource::Cluster),
-                false => AUTHORIZED_OPERATIONS_OMITTED,
+            cluster_authorized_operations: if self.with_cluster_operations {
+                cx.authorized_operations(&self.session, Resource::Cluster)
+            } else {
+                AUTHORIZED_OPERATIONS_OMITTED
             },
             error_code: match self.selection {
                 TopicSelection::Malformed(_) => ErrorCode::INVALID_REQUEST,
@@ -388,19 +290,6 @@ impl DelayedOperation for DelayedMetadata {
             },
             ..MetadataResponse::default()
         })
-    }
-}
-
-impl TryComplete<ProposalResult> for DelayedMetadata {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: ProposalResult) -> Status {
-        self.waiting -= 1;
-        Status::complete_if(self.waiting == 0)
-    }
-}
-
-impl TryComplete<Expired> for DelayedMetadata {
-    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
-        Status::Complete
     }
 }
 

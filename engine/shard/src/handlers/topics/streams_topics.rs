@@ -9,28 +9,19 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::ids::random_topic_id;
 use corelog_base::types::METADATA_SHARD;
 use corelog_coordinator::group::state::streams::topology::{Topology, listed};
-use corelog_metadata::controller::{self, NewTopic};
+use corelog_metadata::controller::NewTopic;
 use corelog_metadata::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::streams_group_heartbeat::TopicInfo;
 
-use super::create_topics::check_configs;
-use super::metadata::topic_defaults;
+use super::creator;
 use crate::context::Context;
-use crate::handlers::messages::ShardMessage;
+use crate::handlers::messages::{ShardMessage, StreamsTopics};
 use crate::handlers::{RequestContext, Services};
 use crate::security::Resource;
 use crate::security::audit::Quoted;
-
-/// Internal topics of a topology that a client may create.
-#[derive(Debug)]
-pub(crate) struct StreamsTopics {
-    topology: Arc<Topology>,
-    names: BTreeSet<String>,
-}
 
 fn new_topic(topic: TopicInfo<'_>) -> NewTopic<'_> {
     NewTopic {
@@ -49,32 +40,30 @@ impl StreamsTopics {
         request_cx: &RequestContext<'_>,
         topology: &Arc<Topology>,
     ) -> (Option<Self>, Option<String>) {
-        let (image, config) = (cx.metadata.image(), cx.config);
+        let image = cx.metadata.image();
         let may_create_all = request_cx.is_allowed(cx, AclOperation::Create, Resource::Cluster);
         let (allowed, denied): (Vec<_>, Vec<_>) = topology.missing_topics(image).into_iter().partition(|topic| {
             may_create_all || request_cx.authorize(cx, AclOperation::Create, Resource::Topic(topic.name)).is_ok()
         });
+
+        // The first topic is always included, so that one above the limit is reported instead of skipped.
         let mut partitions = 0;
         let fitting = allowed.into_iter().take_while(|topic| {
             let is_first = partitions == 0;
             partitions += topic.partitions as usize;
             is_first || partitions <= PARTITIONS_PER_REQUEST_MAX
         });
-        let (topics, mut rng_state): (Vec<_>, _) = (fitting.map(new_topic).collect(), 1);
-        let results = controller::create_topics(
-            image,
-            &topics,
-            &topic_defaults(config),
-            &mut || random_topic_id(&mut rng_state),
-            &|configs| check_configs(config, configs),
-            true,
-        );
+        let topics: Vec<_> = fitting.map(new_topic).collect();
+
+        // The topic ids of this dry run are discarded, so any seed will do.
+        let results = creator::validate(cx, &topics, &mut 1, true);
         let mut errors: Vec<_> = denied.iter().map(|topic| format!("{}: not authorized", topic.name)).collect();
         let mut names = BTreeSet::new();
         for result in results {
             match result.outcome {
                 Ok(created) => {
-                    let (topic, partitions) = (Quoted(&result.name), created.num_partitions);
+                    let topic = Quoted(&result.name);
+                    let partitions = created.num_partitions;
                     request_cx
                         .audit_change(cx, format_args!("action=create_topic topic={topic} partitions={partitions}"));
                     names.insert(result.name);
@@ -82,8 +71,10 @@ impl StreamsTopics {
                 Err(rejection) => errors.push(format!("{}: {}", result.name, rejection.message)),
             }
         }
-        let error = (!errors.is_empty()).then(|| format!("cannot create {}", listed(errors)));
-        ((!names.is_empty()).then(|| Self { topology: Arc::clone(topology), names }), error)
+
+        let error = if errors.is_empty() { None } else { Some(format!("cannot create {}", listed(errors))) };
+        let topics = if names.is_empty() { None } else { Some(Self { topology: Arc::clone(topology), names }) };
+        (topics, error)
     }
 
     /// Proposes the topics that are still missing, or passes them to the metadata shard.

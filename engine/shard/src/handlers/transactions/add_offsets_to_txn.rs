@@ -22,6 +22,7 @@ pub(crate) fn handle(
     if let Err(error) = access {
         return Ok(Response::AddOffsetsToTxn.build(&request_cx.to, Err(error)));
     }
+
     // Clients look up the group coordinator, which creates the topic, only afterwards.
     let topic = cx.metadata.image().topic_by_name(OFFSETS_TOPIC);
     let count = topic.map_or(cx.config.groups.topic_partitions, |topic| topic.partitions().len() as i32);

@@ -15,13 +15,13 @@ use corelog_partition::rpc::{AddPartitions, Call, CallOwner};
 use corelog_partition::transactions::transaction_partition;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
-    AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
 };
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
 use super::operation::{Response, authorize, submit};
+use super::partition_results::{Topics, partition_results, respond, topic_results};
 use crate::context::Context;
 use crate::handlers::delayed::{CallCompleted, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata::is_internal;
@@ -30,9 +30,6 @@ use crate::security::Resource;
 
 /// The first version with several transactions (KIP-890).
 const FIRST_WITH_TRANSACTIONS: i16 = 4;
-
-/// Topic names with their partitions.
-type Topics = Vec<(String, Vec<i32>)>;
 
 /// A request of version 4 or later, waiting for its calls.
 #[derive(Debug)]
@@ -52,12 +49,14 @@ pub(crate) fn handle(
     let request: AddPartitionsToTxnRequest<'_> = request_cx.decode()?;
     let all = request.transactions.iter().flat_map(|it| it.topics).chain(request.v3_and_below_topics);
     request_cx.check_entries(request.transactions.len() + all.map(|it| 1 + it.partitions.len()).sum::<usize>())?;
+
     if request_cx.to.version >= FIRST_WITH_TRANSACTIONS {
         return Ok(match request_cx.authorize(cx, AclOperation::ClusterAction, Resource::Cluster) {
             Ok(()) => call_coordinators(services, cx, request_cx, &request),
             Err(error_code) => request_cx.to.respond(&AddPartitionsToTxnResponse { error_code, ..Default::default() }),
         });
     }
+
     let topics = owned(request.v3_and_below_topics);
     let requested =
         || topics.iter().flat_map(|(name, indexes)| indexes.iter().map(move |index| (name.as_str(), *index)));
@@ -75,6 +74,7 @@ pub(crate) fn handle(
         let code = |name: &str, index| check(name, index).err().unwrap_or(ErrorCode::OPERATION_NOT_ATTEMPTED);
         return Ok(respond(&request_cx.to, &topics, code));
     }
+
     let producer = Producer::new(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
     let operation = Operation::Add { producer, partitions: requested().collect(), is_v2: false };
     Ok(submit(services, cx, request_cx, id, operation, Response::AddPartitionsToTxn(topics)))
@@ -93,6 +93,7 @@ fn check_partition(cx: &Context<'_>, name: &str, index: i32) -> Result<(), Error
     }
 }
 
+/// Handles version 4 and later: sends one call per partition and waits for all of them.
 fn call_coordinators(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -101,6 +102,7 @@ fn call_coordinators(
 ) -> HandlerResult {
     let mut operation =
         DelayedAddPartitions { to: request_cx.to, transactions: Vec::new(), codes: Vec::new(), pending: 0 };
+
     // Every call copies the transactional id.
     let mut bytes = request_cx.body.remaining() * 2;
     for transaction in request.transactions {
@@ -135,49 +137,27 @@ fn call_coordinators(
         }
         operation.transactions.push((id.into(), owned(transaction.topics)));
     }
+
     match operation.pending {
         0 => operation.on_complete(services, cx),
         _ => Wait::new(bytes).delay(operation),
     }
 }
 
-/// Builds a response of version 3 or earlier.
-pub(super) fn respond(to: &ReplyTo, topics: &Topics, code: impl FnMut(&str, i32) -> ErrorCode) -> HandlerResult {
-    let partitions = partition_results(topics, code);
-    let results = topic_results(topics, &partitions);
-    to.respond(&AddPartitionsToTxnResponse { results_by_topic_v3_and_below: (&results).into(), ..Default::default() })
-}
-
-fn partition_results(
-    topics: &Topics,
-    mut code: impl FnMut(&str, i32) -> ErrorCode,
-) -> Vec<Vec<AddPartitionsToTxnPartitionResult>> {
-    let mut result = |name: &str, partition_index| AddPartitionsToTxnPartitionResult {
-        partition_index,
-        partition_error_code: code(name, partition_index),
-    };
-    topics.iter().map(|(name, indexes)| indexes.iter().map(|index| result(name, *index)).collect()).collect()
-}
-
-fn topic_results<'a>(
-    topics: &'a Topics,
-    partitions: &'a [Vec<AddPartitionsToTxnPartitionResult>],
-) -> Vec<AddPartitionsToTxnTopicResult<'a>> {
-    let named = topics.iter().zip(partitions);
-    named
-        .map(|((name, _), results)| AddPartitionsToTxnTopicResult { name, results_by_partition: results.into() })
-        .collect()
-}
-
 impl DelayedOperation for DelayedAddPartitions {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let mut codes = self.codes.iter().copied();
-        let partitions: Vec<_> = (self.transactions.iter())
+        let partitions: Vec<_> = self
+            .transactions
+            .iter()
             .map(|(_, topics)| partition_results(topics, |_, _| codes.next().expect("one code per partition")))
             .collect();
         let topics: Vec<_> =
             self.transactions.iter().zip(&partitions).map(|((_, topics), it)| topic_results(topics, it)).collect();
-        let results: Vec<_> = (self.transactions.iter().zip(&topics))
+        let results: Vec<_> = self
+            .transactions
+            .iter()
+            .zip(&topics)
             .map(|((id, _), topics)| AddPartitionsToTxnResult { transactional_id: id, topic_results: topics.into() })
             .collect();
         self.to.respond(&AddPartitionsToTxnResponse { results_by_transaction: (&results).into(), ..Default::default() })

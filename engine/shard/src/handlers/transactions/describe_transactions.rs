@@ -15,7 +15,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
-use crate::handlers::groups::routing::PerGroup;
+use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::security::Resource;
 
@@ -27,7 +27,7 @@ pub(crate) type Description = (String, Result<Transaction, ErrorCode>);
 pub(crate) struct DelayedDescribeTransactions {
     to: ReplyTo,
     session: Session,
-    ids: PerGroup<Description>,
+    ids: ShardResults<Description>,
 }
 
 pub(crate) fn handle(
@@ -37,7 +37,8 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeTransactionsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.transactional_ids.len())?;
-    let mut ids = PerGroup::new(request_cx.is_subrequest, request.transactional_ids.len());
+
+    let mut ids = ShardResults::new(request_cx.is_subrequest, request.transactional_ids.len());
     let mut remaining = limits::DESCRIBED_BYTES_MAX;
     for id in request.transactional_ids {
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(id));
@@ -57,11 +58,13 @@ pub(crate) fn handle(
             },
         );
     }
+
     let shards = ids.pending_shards().to_vec();
     let operation = DelayedDescribeTransactions { to: request_cx.to, session: request_cx.session().clone(), ids };
-    Ok(match shards.is_empty() {
-        true => operation.on_complete(services, cx),
-        false => Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation),
+    Ok(if shards.is_empty() {
+        operation.on_complete(services, cx)
+    } else {
+        Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation)
     })
 }
 
@@ -71,14 +74,21 @@ impl DelayedOperation for DelayedDescribeTransactions {
             Ok(described) => described,
             Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeTransactions(local)),
         };
-        let topics: Vec<Vec<_>> = (described.iter())
-            .map(|(_, state)| state.iter().flat_map(|state| state.partitions.topics()))
-            .map(|topics| {
-                topics.filter(|(name, _)| cx.is_allowed(&self.session, AclOperation::Describe, Resource::Topic(name)))
-            })
-            .map(|topics| topics.map(|(topic, indexes)| TopicData { topic, partitions: indexes.into() }).collect())
-            .collect();
-        let states: Vec<_> = (described.iter().zip(&topics))
+
+        let mut topics = Vec::with_capacity(described.len());
+        for (_, state) in &described {
+            let mut visible = Vec::new();
+            for (topic, indexes) in state.iter().flat_map(|state| state.partitions.topics()) {
+                if cx.is_allowed(&self.session, AclOperation::Describe, Resource::Topic(topic)) {
+                    visible.push(TopicData { topic, partitions: indexes.into() });
+                }
+            }
+            topics.push(visible);
+        }
+
+        let states: Vec<_> = described
+            .iter()
+            .zip(&topics)
             .map(|((id, state), topics)| match state {
                 Ok(state) => TransactionState {
                     error_code: ErrorCode::NONE,

@@ -19,8 +19,15 @@ use crate::security::Resource;
 /// Kafka's states that are never stored.
 const TRANSIENT_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
-/// Transactional ids with their producer ids and states.
-pub(crate) type Listing = Result<Vec<(Arc<str>, i64, state::Status)>, ErrorCode>;
+/// The matching transactional ids, or the error of a shard.
+pub(crate) type Listing = Result<Vec<ListedTransaction>, ErrorCode>;
+
+#[derive(Debug)]
+pub(crate) struct ListedTransaction {
+    id: Arc<str>,
+    producer_id: i64,
+    status: state::Status,
+}
 
 /// A request waiting for sub-responses.
 #[derive(Debug)]
@@ -38,6 +45,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: ListTransactionsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.state_filters.len() + request.producer_id_filters.len())?;
+
     let states: BTreeSet<&str> = request.state_filters.iter().collect();
     let producer_ids: BTreeSet<i64> = request.producer_id_filters.iter().collect();
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty()).map(Pattern::new).transpose();
@@ -50,26 +58,36 @@ pub(crate) fn handle(
                 && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
                 && request_cx.is_allowed(cx, AclOperation::Describe, Resource::TransactionalId(id))
         });
-        Ok(matching.map(|(id, it)| (Arc::clone(id), it.producer.id, it.status)).collect())
+        let listed = matching.map(|(id, it)| ListedTransaction {
+            id: Arc::clone(id),
+            producer_id: it.producer.id,
+            status: it.status,
+        });
+        Ok(listed.collect())
     });
     if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::ListTransactions(found)));
     }
+
     let is_known =
         |name: &str| TRANSIENT_STATES.contains(&name) || state::Status::ALL.iter().any(|(_, it)| *it == name);
     let unknown_states = states.into_iter().filter(|name| !is_known(name)).map(String::from).collect();
     let shards: Vec<_> = cx.topology.others().collect();
     let operation = DelayedListTransactions { to: request_cx.to, unknown_states, pending_shards: shards.len(), found };
-    Ok(match shards.is_empty() {
-        true => operation.on_complete(services, cx),
-        false => Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation),
+    Ok(if shards.is_empty() {
+        operation.on_complete(services, cx)
+    } else {
+        Wait::new(request_cx.body.remaining() * 2).shards(shards).delay(operation)
     })
 }
 
 impl DelayedOperation for DelayedListTransactions {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let states: Vec<_> = (self.found.iter().flatten())
-            .map(|(id, producer_id, status)| TransactionState {
+        let states: Vec<_> = self
+            .found
+            .iter()
+            .flatten()
+            .map(|ListedTransaction { id, producer_id, status }| TransactionState {
                 transactional_id: id,
                 producer_id: *producer_id,
                 transaction_state: status.name(),

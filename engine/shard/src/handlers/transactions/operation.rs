@@ -12,7 +12,7 @@ use corelog_wire::api::end_txn::EndTxnResponse;
 use corelog_wire::api::init_producer_id::InitProducerIdResponse;
 use corelog_wire::error_code::ErrorCode;
 
-use super::add_partitions_to_txn;
+use super::partition_results;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, Status, TransactionChanged, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, Services, deadline};
@@ -64,6 +64,7 @@ pub(crate) fn submit(
     if let Err(error) = submitted {
         return response.build(&request_cx.to, Err(error));
     }
+
     let wait = Wait::new(request_cx.body.remaining() * 2).deadline(Some(deadline(cx.now.monotonic, TIMEOUT_MS)));
     wait.delay(DelayedTransactionOperation {
         to: request_cx.to,
@@ -74,7 +75,7 @@ pub(crate) fn submit(
 
 impl Response {
     pub(crate) fn build(&self, to: &ReplyTo, outcome: Outcome) -> HandlerResult {
-        // KIP-588.
+        // Older versions do not know `PRODUCER_FENCED` (KIP-588).
         let first_with_producer_fenced = if matches!(self, Self::InitProducerId) { 4 } else { 2 };
         let error_code = match outcome {
             Ok(_) => ErrorCode::NONE,
@@ -83,13 +84,15 @@ impl Response {
             }
             Err(error) => error,
         };
+
         let Producer { id: producer_id, epoch } = outcome.unwrap_or(Producer::NONE);
-        let (producer_epoch, throttle_time_ms) = (epoch.0, 0);
+        let producer_epoch = epoch.0;
+        let throttle_time_ms = 0;
         match self {
             Self::InitProducerId => {
                 to.respond(&InitProducerIdResponse { throttle_time_ms, error_code, producer_id, producer_epoch })
             }
-            Self::AddPartitionsToTxn(topics) => add_partitions_to_txn::respond(to, topics, |_, _| error_code),
+            Self::AddPartitionsToTxn(topics) => partition_results::respond(to, topics, |_, _| error_code),
             Self::AddOffsetsToTxn => to.respond(&AddOffsetsToTxnResponse { throttle_time_ms, error_code }),
             Self::EndTxn => to.respond(&EndTxnResponse { throttle_time_ms, error_code, producer_id, producer_epoch }),
         }

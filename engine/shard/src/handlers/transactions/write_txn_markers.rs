@@ -41,6 +41,7 @@ pub(crate) fn handle(
     let request: WriteTxnMarkersRequest<'_> = request_cx.decode()?;
     let topics = request.markers.iter().flat_map(|marker| marker.topics);
     request_cx.check_entries(request.markers.len() + topics.map(|it| 1 + it.partition_indexes.len()).sum::<usize>())?;
+
     let mut operation =
         DelayedWriteTxnMarkers { to: request_cx.to, markers: Vec::new(), results: Vec::new(), pending: 0 };
     let is_allowed = request_cx.is_allowed(cx, AclOperation::Alter, Resource::Cluster)
@@ -53,6 +54,7 @@ pub(crate) fn handle(
             is_commit: requested.transaction_result,
             transaction_version: requested.transaction_version,
         };
+
         for topic in requested.topics {
             let known = cx.metadata.image().topic_by_name(topic.name);
             for partition_index in topic.partition_indexes {
@@ -65,7 +67,8 @@ pub(crate) fn handle(
                         ErrorCode::NOT_LEADER_OR_FOLLOWER
                     }
                     Some((topic, _)) => {
-                        let (name, producer) = (Quoted(topic.name()), marker.producer_id);
+                        let name = Quoted(topic.name());
+                        let producer = marker.producer_id;
                         let fields = format_args!(
                             "action=write_marker topic={name} partition={partition_index} producer_id={producer}"
                         );
@@ -79,9 +82,11 @@ pub(crate) fn handle(
                 operation.results.push(WritableTxnMarkerPartitionResult { partition_index, error_code });
             }
         }
+
         let topics = requested.topics.iter().map(|topic| (topic.name.into(), topic.partition_indexes.len()));
         operation.markers.push((marker.producer_id, topics.collect()));
     }
+
     Ok(match operation.pending {
         0 => operation.on_complete(services, cx),
         _ => Wait::new(request_cx.body.remaining() * 2).delay(operation),
@@ -96,6 +101,7 @@ impl DelayedOperation for DelayedWriteTxnMarkers {
             let partitions = rest.split_off(..*count).expect("one result per partition").into();
             topics.push(WritableTxnMarkerTopicResult { name, partitions });
         }
+
         let mut rest = &topics[..];
         let marker = |(producer_id, topics): &(i64, Vec<_>)| WritableTxnMarkerResult {
             producer_id: *producer_id,

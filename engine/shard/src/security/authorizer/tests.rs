@@ -70,13 +70,19 @@ fn model(acls: &Acls, session: &Session, client: usize, topic: &str, operation: 
 fn decisions_match_the_model_through_changes_and_snapshots() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..20 {
-        let (mut random, mut image) = (fastrand::Rng::with_seed(seed), MetadataImage::default());
-        let (super_users, allows_without_acl) = (["User:root".into()].into(), random.bool());
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut image = MetadataImage::default();
+        let super_users = ["User:root".into()].into();
+        let allows_without_acl = random.bool();
         let mut authorizer =
             Authorizer::new(&AuthorizerConfig { is_enabled: true, super_users, allows_without_acl }).unwrap();
         for _ in 0..8 {
-            let removed = image.acls().iter().filter(|_| random.u8(..4) == 0).cloned().map(MetadataRecord::RemoveAcl);
-            let mut records: Vec<_> = removed.collect();
+            let mut records = Vec::new();
+            for acl in image.acls().iter() {
+                if random.u8(..4) == 0 {
+                    records.push(MetadataRecord::RemoveAcl(acl.clone()));
+                }
+            }
             records.extend((0..10).map(|_| MetadataRecord::Acl(random_acl(&mut random))));
             let records = encoding::decode(&encoding::encode(&records).unwrap()).unwrap();
             image.apply(image.offset().next(), 1, &records).unwrap();
@@ -84,7 +90,8 @@ fn decisions_match_the_model_through_changes_and_snapshots() {
             authorizer.invalidate();
             for _ in 0..60 {
                 let user = random.choice([None, Some("a"), Some("a"), Some("ab"), Some("root")]).unwrap();
-                let (client, topic) = (random.usize(..CLIENTS.len()), name(&mut random));
+                let client = random.usize(..CLIENTS.len());
+                let topic = name(&mut random);
                 let principal = user.map_or(Principal::Anonymous, |name| Principal::User(name.into()));
                 let session = Session {
                     principal,

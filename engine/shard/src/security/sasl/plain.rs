@@ -12,9 +12,11 @@ pub(super) fn authenticate(realm: &Realm<'_>, message: &str) -> Result<Step, Fai
     let [authzid, user, password] = message.splitn(4, '\0').collect::<Vec<_>>()[..] else {
         return Err(Failure::malformed());
     };
+
     check_identity(user, Some(authzid).filter(|authzid| !authzid.is_empty()))?;
     // Digests have a fixed length, so the comparison does not reveal that of the password.
-    let (known, decoy) = (realm.listener.plain_users.get(user), SecretBytes::new([0; 32]));
+    let known = realm.listener.plain_users.get(user);
+    let decoy = SecretBytes::new([0; 32]);
     let is_match = ScramHash::Sha256.digest(password.as_bytes()) == *known.unwrap_or(&decoy);
     if !is_match || known.is_none() || password.is_empty() {
         let reason = if known.is_some() { "wrong password" } else { "unknown user" };

@@ -36,7 +36,7 @@ pub(crate) struct Challenged {
     messages: String,
 }
 
-/// The client's final message.
+/// A client's proof of its password, with the message that it signs.
 #[derive(Debug)]
 pub(crate) struct Proof {
     hash: ScramHash,
@@ -45,30 +45,70 @@ pub(crate) struct Proof {
     proof: SecretBytes,
 }
 
-/// Responds to the client's first message.
-pub(super) fn challenge(realm: &mut Realm<'_>, hash: ScramHash, message: &str) -> Result<Step, Failure> {
-    let parse = || {
-        let (authzid, bare) = split_gs2_header(message).filter(|_| message.len() <= FIRST_MESSAGE_BYTES_MAX)?;
+/// The client's first message.
+struct ClientFirst<'a> {
+    authzid: Option<String>,
+    /// The message without its GS2 header.
+    bare: &'a str,
+    name: String,
+    client_nonce: &'a str,
+    is_token: bool,
+}
+
+impl<'a> ClientFirst<'a> {
+    fn parse(message: &'a str) -> Option<Self> {
+        if message.len() > FIRST_MESSAGE_BYTES_MAX {
+            return None;
+        }
+
+        let (authzid, bare) = split_gs2_header(message)?;
         let mut attributes = bare.split(',');
         let name = unescape(attributes.next()?.strip_prefix("n=")?)?;
         let is_printable = |nonce: &&str| !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
         let client_nonce = attributes.next()?.strip_prefix("r=").filter(is_printable)?;
         let is_token = attributes.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true"));
-        Some((authzid, bare, name, client_nonce, is_token))
-    };
-    let (authzid, bare, name, client_nonce, is_token) = parse().ok_or_else(Failure::malformed)?;
+        Some(Self { authzid, bare, name, client_nonce, is_token })
+    }
+}
+
+/// The client's final message.
+struct ClientFinal<'a> {
+    /// The part of the message that the proof covers.
+    without_proof: &'a str,
+    binding: &'a str,
+    nonce: &'a str,
+    proof: SecretBytes,
+}
+
+impl<'a> ClientFinal<'a> {
+    fn parse(message: &'a str) -> Option<Self> {
+        let (without_proof, proof) = message.rsplit_once(",p=")?;
+        let mut attributes = without_proof.split(',');
+        let binding = attributes.next()?.strip_prefix("c=")?;
+        let nonce = attributes.next()?.strip_prefix("r=")?;
+        Some(Self { without_proof, binding, nonce, proof: SecretBytes::new(BASE64.decode(proof).ok()?) })
+    }
+}
+
+/// Responds to the client's first message.
+pub(super) fn challenge(realm: &mut Realm<'_>, hash: ScramHash, message: &str) -> Result<Step, Failure> {
+    let ClientFirst { authzid, bare, name, client_nonce, is_token } =
+        ClientFirst::parse(message).ok_or_else(Failure::malformed)?;
     check_identity(&name, authzid.as_deref())?;
+
+    // The decoy is computed for known users too, so that both cases take the same time.
     let decoy = decoy(realm, hash, &name);
-    let (salt, iterations) = match is_token {
-        true => token_parameters(&name),
-        false => {
-            let credential = realm.credentials.scram(&name, hash).unwrap_or(&decoy);
-            (credential.salt.expose(), credential.iterations)
-        }
+    let (salt, iterations) = if is_token {
+        token_parameters(&name)
+    } else {
+        let credential = realm.credentials.scram(&name, hash).unwrap_or(&decoy);
+        (credential.salt.expose(), credential.iterations)
     };
+
     let nonce = format!("{client_nonce}{}", printable(realm.entropy.bytes()));
     let first = format!("r={nonce},s={},i={iterations}", BASE64.encode(salt));
-    let (binding, messages) = (BASE64.encode(&message[..message.len() - bare.len()]), format!("{bare},{first}"));
+    let binding = BASE64.encode(&message[..message.len() - bare.len()]);
+    let messages = format!("{bare},{first}");
     let challenged = Challenged { hash, name, is_token, binding, client_nonce: client_nonce.into(), nonce, messages };
     Ok(Step::Challenge(first.into_bytes(), Exchange::ScramChallenged(challenged)))
 }
@@ -93,9 +133,10 @@ fn token_parameters(id: &str) -> (&[u8], u32) {
 
 fn valid_token<'a>(realm: &Realm<'a>, id: &str) -> Result<&'a DelegationToken, Failure> {
     let token = realm.credentials.tokens().get(id).ok_or_else(|| Failure::of_user(id, "unknown delegation token"))?;
-    match token.expiry_ms > realm.wall_ms {
-        true => Ok(token),
-        false => Err(Failure::of_user(id, "the delegation token has expired")),
+    if token.expiry_ms > realm.wall_ms {
+        Ok(token)
+    } else {
+        Err(Failure::of_user(id, "the delegation token has expired"))
     }
 }
 
@@ -103,21 +144,19 @@ impl Challenged {
     /// Processes the client's final message.
     pub(super) fn handle_final(self, realm: &Realm<'_>, message: &str) -> Result<Step, Failure> {
         let Self { hash, name, is_token, binding, client_nonce, nonce, messages } = self;
-        let parse = || {
-            let (without_proof, proof) = message.rsplit_once(",p=")?;
-            let mut attributes = without_proof.split(',');
-            let echoed = (attributes.next()?.strip_prefix("c=")?, attributes.next()?.strip_prefix("r=")?);
-            Some((without_proof, echoed, SecretBytes::new(BASE64.decode(proof).ok()?)))
-        };
-        let (without_proof, (their_binding, their_nonce), proof) = parse().ok_or_else(Failure::malformed)?;
+        let ClientFinal { without_proof, binding: their_binding, nonce: their_nonce, proof } =
+            ClientFinal::parse(message).ok_or_else(Failure::malformed)?;
+
         // librdkafka before 2.6.1 repeats its own nonce in front.
         if their_nonce != nonce && their_nonce.strip_prefix(&client_nonce) != Some(&nonce) {
             return Err(Failure::of_user(&name, "wrong SCRAM nonce"));
         }
+
         // The header can only name the user again, so clients that always send the default do no harm.
         if their_binding != binding && their_binding != DEFAULT_BINDING {
             return Err(Failure::of_user(&name, "wrong SCRAM channel binding"));
         }
+
         let proof = Proof { hash, name, auth_message: format!("{messages},{without_proof}"), proof };
         if is_token { proof.request_salted_token(realm) } else { proof.check_user(realm) }
     }
@@ -125,7 +164,8 @@ impl Challenged {
 
 impl Proof {
     fn check_user(self, realm: &Realm<'_>) -> Result<Step, Failure> {
-        let (known, decoy) = (realm.credentials.scram(&self.name, self.hash), decoy(realm, self.hash, &self.name));
+        let known = realm.credentials.scram(&self.name, self.hash);
+        let decoy = decoy(realm, self.hash, &self.name);
         match (self.verify(known.unwrap_or(&decoy)), known) {
             (Some(last), Some(_)) => {
                 Ok(Step::Success(last, Login { user: self.name, is_token: false, valid_ms: None }))
@@ -140,13 +180,17 @@ impl Proof {
         let hmac = realm.config.token_hmac(&self.name);
         let hmac = hmac.ok_or_else(|| Failure::of_user(&self.name, "delegation tokens are disabled"))?;
         valid_token(realm, &self.name)?;
-        let (password, (salt, iterations)) = (BASE64.encode(hmac.expose()), token_parameters(&self.name));
-        let (hash, password, salt) = (self.hash, SecretBytes::new(password), salt.into());
+        let password = BASE64.encode(hmac.expose());
+        let (salt, iterations) = token_parameters(&self.name);
+        let hash = self.hash;
+        let password = SecretBytes::new(password);
+        let salt = salt.into();
         Ok(Step::Verify(Verification::SaltPassword { hash, password, salt, iterations }, Exchange::ScramToken(self)))
     }
 
     pub(super) fn check_token(self, realm: &Realm<'_>, salted_password: &SecretBytes) -> Result<Step, Failure> {
-        let (token, (salt, iterations)) = (valid_token(realm, &self.name)?, token_parameters(&self.name));
+        let token = valid_token(realm, &self.name)?;
+        let (salt, iterations) = token_parameters(&self.name);
         let last = self.verify(&ScramCredential::new(self.hash, salted_password.expose(), salt, iterations));
         let last = last.ok_or_else(|| Failure::of_user(&self.name, "wrong delegation token HMAC"))?;
         let valid_ms = Some(token.expiry_ms.abs_diff(realm.wall_ms));
@@ -156,7 +200,9 @@ impl Proof {
     /// Returns the server's final message if the proof is right.
     fn verify(&self, credential: &ScramCredential) -> Option<Vec<u8>> {
         let message = self.auth_message.as_bytes();
-        let last = || format!("v={}", BASE64.encode(credential.server_signature(message).expose())).into_bytes();
-        credential.verify(message, self.proof.expose()).then(last)
+        if !credential.verify(message, self.proof.expose()) {
+            return None;
+        }
+        Some(format!("v={}", BASE64.encode(credential.server_signature(message).expose())).into_bytes())
     }
 }

@@ -205,7 +205,8 @@ fn no_other_api_is_served_before_authentication() {
 #[test]
 fn unauthenticated_connections_are_limited() {
     let mut f = Fixture::new(&[("corelog.sasl.pending.connections.max", "3")]);
-    let (authenticated, other) = (f.plain("a"), ConnectionId(on_shard(1, 100)));
+    let authenticated = f.plain("a");
+    let other = ConnectionId(on_shard(1, 100));
     f.host.open_session(other, Session::anonymous(SocketAddr::from(([10, 0, 0, 1], 1)), ListenerId(0)));
     let flood = [f.open(), f.open(), f.open(), f.open()];
     assert_eq!(f.host.closed, [flood[0], flood[1]].into());
@@ -279,7 +280,8 @@ fn scram_hides_which_users_exist() {
         let first = f.begin(SCRAM, &format!("n,,n={user},r=abc")).1.unwrap().0;
         first.split_once(',').map(|(nonce, rest)| (String::from(nonce), String::from(rest))).unwrap()
     };
-    let (first, second) = (challenge(&mut f, "nobody"), challenge(&mut f, "nobody"));
+    let first = challenge(&mut f, "nobody");
+    let second = challenge(&mut f, "nobody");
     assert!(first.0 != second.0 && first.1 == second.1 && first.1 != challenge(&mut f, "other").1);
     f.host.restart();
     assert_eq!(challenge(&mut f, "nobody").1, first.1);
@@ -303,7 +305,8 @@ fn scram_checks_nonce_binding_and_authorization_id() {
 #[test]
 fn scram_credentials_change_as_in_kafka() {
     let mut f = Fixture::new(&[]);
-    let (id, salted) = (f.plain("a"), HASH.salt_password(b"new", b"salt", 4096));
+    let id = f.plain("a");
+    let salted = HASH.salt_password(b"new", b"salt", 4096);
     let upsert = |name, mechanism, iterations| ScramCredentialUpsertion {
         name,
         mechanism,

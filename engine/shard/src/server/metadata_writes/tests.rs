@@ -257,7 +257,8 @@ fn queue_time_counts_towards_the_timeout() {
 fn connections_are_served_round_robin() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (busy, other) = (host.open(1), host.open(2));
+    let busy = host.open(1);
+    let other = host.open(2);
     for number in 0..limits::PIPELINED_REQUESTS_MAX + 5 {
         send(&mut host, busy, "t", Change::Append((number % 100) as u8));
     }

@@ -156,7 +156,8 @@ fn unknown_partitions_fail_individually() {
 #[test]
 fn responses_keep_request_order_across_shards() {
     let (mut host, id, topic) = setup(2);
-    let (local, remote) = (owned(topic, 2, 0), owned(topic, 2, 1));
+    let local = owned(topic, 2, 0);
+    let remote = owned(topic, 2, 1);
     host.stalled.insert(ShardId(1));
     produce(&mut host, id, -1, &remote, "slow");
     produce(&mut host, id, -1, &local, "fast");
@@ -175,7 +176,8 @@ fn stalled_shard_delays_only_its_partitions() {
     produce(&mut host, id, -1, &ALL, "x");
     host.commit();
     produced(&mut host, id);
-    let (local, remote) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
+    let local = owned(topic, 2, 0)[0];
+    let remote = owned(topic, 2, 1)[0];
     host.stalled.insert(ShardId(1));
     let other = host.open(on_shard(0, 2));
     produce(&mut host, other, -1, &[local], "y");
@@ -239,7 +241,8 @@ fn long_poll_expires_on_every_shard() {
 fn min_bytes_is_summed_across_shards() {
     for last in [0, 1] {
         let (mut host, id, topic) = setup(2);
-        let (local, remote) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
+        let local = owned(topic, 2, 0)[0];
+        let remote = owned(topic, 2, 1)[0];
         let one = batch(&["x"]).len() as i32;
         let wait = Wait { min_bytes: 3 * one, max_wait_ms: 500, max_bytes: 1 << 20 };
         fetch(&mut host, id, &[(local, 0), (remote, 0)], &wait);
@@ -264,7 +267,8 @@ fn fetch_does_not_wait_for_its_own_memory() {
     let mut host = TestBroker::with_shards(2, |config| config.memory.reads = 8);
     let topic = host.create_topic("t", 4, &[SMALL_SEGMENTS]);
     let id = host.open(on_shard(0, 1));
-    let (local, remote) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
+    let local = owned(topic, 2, 0)[0];
+    let remote = owned(topic, 2, 1)[0];
     produce(&mut host, id, -1, &[remote], "more than there is memory for");
     host.commit();
     produced(&mut host, id);
@@ -391,7 +395,8 @@ fn backpressured_shards_do_not_deadlock() {
 fn forwarded_bytes_are_bounded() {
     let mut host = TestBroker::with_shards(2, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
     let topic = host.create_topic("t", 4, &[]);
-    let (local, remote) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
+    let local = owned(topic, 2, 0)[0];
+    let remote = owned(topic, 2, 1)[0];
     host.stalled.insert(ShardId(1));
     let value = "x".repeat(15_000);
     let clients: Vec<_> = (0..8).map(|number| host.open(on_shard(0, 10 + number))).collect();
@@ -592,7 +597,8 @@ fn connections_are_anonymous_by_default() {
 #[test]
 fn session_follows_forwarded_and_queued_requests() {
     let (mut host, other, topic) = setup(2);
-    let (id, address) = (ConnectionId(on_shard(1, 1)), "10.0.0.7:1234".parse().unwrap());
+    let id = ConnectionId(on_shard(1, 1));
+    let address = "10.0.0.7:1234".parse().unwrap();
     let session = Session { principal: Principal::User("alice".into()), ..Session::anonymous(address, ListenerId(0)) };
     host.open_session(id, session.clone());
     // Completes a request and checks how often its handler ran on each shard, and with which session.

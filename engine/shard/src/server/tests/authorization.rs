@@ -38,8 +38,12 @@ fn secured() -> TestBroker {
 }
 
 fn permission(resource_type: ResourceType, name: &str) -> Arc<AclBinding> {
-    let (name, principal, host) = (name.into(), "User:alice".into(), "*".into());
-    let (pattern_type, operation, permission) = (PatternType::Literal, AclOperation::All, Permission::Allow);
+    let name = name.into();
+    let principal = "User:alice".into();
+    let host = "*".into();
+    let pattern_type = PatternType::Literal;
+    let operation = AclOperation::All;
+    let permission = Permission::Allow;
     Arc::new(AclBinding { resource_type, pattern_type, name, principal, host, operation, permission })
 }
 
@@ -116,7 +120,8 @@ fn waiting_fetch_gets_no_records_after_a_revocation() {
 fn fetch_session_belongs_to_its_principal_and_honours_revocation() {
     let mut host = secured();
     host.produce("t", 2, &batch(&["v"]));
-    let (alice, root) = (log_in(&mut host, 1, "alice"), log_in(&mut host, 2, "root"));
+    let alice = log_in(&mut host, 1, "alice");
+    let root = log_in(&mut host, 2, "root");
     send_fetch(&mut host, alice, 2, (0, 0));
     let (_, session, partitions) = fetched(&mut host, alice);
     assert_eq!(partitions, [(ErrorCode::NONE, true); 2]);
@@ -138,7 +143,8 @@ fn fetch_session_belongs_to_its_principal_and_honours_revocation() {
 #[test]
 fn owner_denies_a_produce_that_its_origin_allowed() {
     let mut host = secured();
-    let (alice, topic) = (log_in(&mut host, on_shard(1, 1), "alice"), host.image().topic_by_name("t").unwrap().id());
+    let alice = log_in(&mut host, on_shard(1, 1), "alice");
+    let topic = host.image().topic_by_name("t").unwrap().id();
     host.delay_metadata_to(ShardId(1));
     host.propose(&[MetadataRecord::RemoveAcl(permission(ResourceType::Topic, "t"))]);
     host.tick();
@@ -214,9 +220,10 @@ fn audit_log_escapes_text_and_hides_secrets() {
     });
     host.send(root, 1, &IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: false });
     host.commit();
-    let (mallory, root) = (r#"principal="User:m\" x=\n""#, r#"principal="User:root""#);
-    let (from, name) =
-        ("host=10.0.0.1 listener=PLAINTEXT", format!(r#""g\nevent=login\u{{1b}}{}...""#, "g".repeat(242)));
+    let mallory = r#"principal="User:m\" x=\n""#;
+    let root = r#"principal="User:root""#;
+    let from = "host=10.0.0.1 listener=PLAINTEXT";
+    let name = format!(r#""g\nevent=login\u{{1b}}{}...""#, "g".repeat(242));
     assert_eq!(
         take_audit_lines(&mut host),
         [
@@ -234,7 +241,8 @@ fn audit_log_escapes_text_and_hides_secrets() {
 #[test]
 fn log_levels_are_audited_and_cannot_silence_the_audit_log() {
     let mut host = secured();
-    let (root, node) = (log_in(&mut host, 1, "root"), format!("{}", host.config().node_id));
+    let root = log_in(&mut host, 1, "root");
+    let node = format!("{}", host.config().node_id);
     take_audit_lines(&mut host);
     for (name, value, validate_only, is_applied) in [
         ("corelog.audit", Some("INFO"), false, true),

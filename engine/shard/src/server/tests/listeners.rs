@@ -73,7 +73,8 @@ fn describe_cluster_and_quorum() {
 fn leader_hints() {
     for_each_listener(|host, id, _, port| {
         // Broker 2 leads partition 1 and lists its listeners in the opposite order.
-        let (topic_id, other_port) = (TopicId([1; 16]), port + 100);
+        let topic_id = TopicId([1; 16]);
+        let other_port = port + 100;
         let external = BrokerEndpoint { listener: "EXTERNAL".into(), host: "other".into(), port: 9193 };
         let partition = |index| PartitionAssignment {
             leader_epoch: LeaderEpoch(5),

@@ -82,7 +82,8 @@ fn fetch_session_prevents_a_move() {
 fn throttled_producer_stays() {
     let (mut host, id, _) = setup();
     let entity = QuotaEntity { user: Some(QuotaName::Default), ..Default::default() };
-    let (key, value) = (PRODUCER_BYTE_RATE.to_string(), Some(QuotaLimit::new(10.0)));
+    let key = PRODUCER_BYTE_RATE.to_string();
+    let value = Some(QuotaLimit::new(10.0));
     host.propose(&[MetadataRecord::ClientQuota { entity, key, value }]);
     host.apply_metadata();
     send(&mut host, id, WINDOW);

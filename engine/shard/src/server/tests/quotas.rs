@@ -160,7 +160,8 @@ fn batch_larger_than_the_quota_is_delivered() {
 fn quota_applies_across_shards() {
     let mut host = TestBroker::with_shards(3, |_| {});
     host.create_topic("t", 1, &[]);
-    let (first, second) = (host.open(1), host.open(on_shard(2, 1)));
+    let first = host.open(1);
+    let second = host.open(on_shard(2, 1));
     set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
     assert_eq!(produce(&mut host, first, 1, 7_000), Some(0));
     assert_eq!(produce(&mut host, second, 1, 7_000), Some(0), "usage has not been exchanged yet");

@@ -77,7 +77,8 @@ fn wide_fetch(host: &mut TestBroker, id: ConnectionId, partitions: i32, bytes: i
 
 /// Reads the large topic from `offset` to its end.
 fn read_to_end(host: &mut TestBroker, mut offset: i64) -> Vec<u8> {
-    let (id, mut all) = (host.open(1), vec![]);
+    let id = host.open(1);
+    let mut all = vec![];
     while offset < LARGE_END {
         let (error, bytes) = records(host, id, offset);
         assert!(error.is_none() && (1..=1 << 20).contains(&bytes.len()));
@@ -103,8 +104,10 @@ fn assert_reported(host: &TestBroker, path: &str) {
 
 #[test]
 fn spliced_responses_match_direct_reads() {
-    let (mut direct, mut splice) = (host(&[DIRECT]), host(&[]));
-    let (one, other) = (direct.open(1), splice.open(1));
+    let mut direct = host(&[DIRECT]);
+    let mut splice = host(&[]);
+    let one = direct.open(1);
+    let other = splice.open(1);
     for offset in (0..9).chain(0..9) {
         let expected = records(&mut direct, one, offset);
         assert!(!expected.1.is_empty());
@@ -279,7 +282,8 @@ fn read_error_closes_the_file() {
 #[test]
 fn failed_send_closes_the_connection_and_is_diagnosed() {
     let mut host = host(&[]);
-    let (id, path) = (host.open(1), segment_path(&host, 0));
+    let id = host.open(1);
+    let path = segment_path(&host, 0);
     records(&mut host, id, 0);
     host.file(&path).pop();
     fetch(&mut host, id, "t", 0, 1, 0);
@@ -296,7 +300,8 @@ fn first_read_detects_corruption() {
     // The base offset, the leader epoch, the magic byte and a record.
     for at in [7, 15, 16, 100] {
         let mut host = host(&[]);
-        let (id, path) = (host.open(1), segment_path(&host, 0));
+        let id = host.open(1);
+        let path = segment_path(&host, 0);
         host.file(&path)[at] ^= 1;
         assert_eq!(records(&mut host, id, 0).0, ErrorCode::KAFKA_STORAGE_ERROR);
         assert_reported(&host, &path);
@@ -335,7 +340,8 @@ fn scrubber_finds_corruption_behind_a_verified_range() {
         [|it| it[7] ^= 1, |it| it[9] ^= 1, |it| it[15] ^= 1, |it| it[100] ^= 1, |it| it.truncate(100)];
     for change in changes {
         let mut host = host(&[("corelog.scrub.interval.ms", "1000")]);
-        let (id, path) = (host.open(1), segment_path(&host, 2));
+        let id = host.open(1);
+        let path = segment_path(&host, 2);
         let intact = records(&mut host, id, 2).1;
         change(host.file(&path));
         scrub(&mut host, 1);
@@ -358,7 +364,8 @@ fn scrubber_can_be_disabled() {
 #[test]
 fn integrity_check_reads_the_replica_although_the_scrubber_is_disabled() {
     let mut host = host(&[("corelog.scrub.bytes.per.second", "0")]);
-    let (path, log) = (segment_path(&host, 3), host.logs().iter().next().unwrap().id);
+    let path = segment_path(&host, 3);
+    let log = host.logs().iter().next().unwrap().id;
     let check = |host: &mut TestBroker| {
         let now = host.now.monotonic;
         let integrity = host.logs().check_integrity(now, log);

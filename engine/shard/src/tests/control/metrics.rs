@@ -60,7 +60,8 @@ fn commits_and_elections_are_measured() {
     cluster.run_for(Micros::from_millis(60));
     cluster.paused.clear();
     cluster.run_for(SECOND);
-    let (leader, follower) = (cluster.stats(1), cluster.stats(2));
+    let leader = cluster.stats(1);
+    let follower = cluster.stats(2);
     assert_eq!((leader.commit_latency.max, follower.commit_latency.max), (Some(60_000.0), None));
     assert_eq!(leader.appended_records.total, before[0].appended_records.total + 1);
     assert_eq!(follower.fetched_records.total, before[1].fetched_records.total + 1);
@@ -80,7 +81,8 @@ fn commits_and_elections_are_measured() {
 fn reassignment_bytes_end_with_the_reassignment() {
     let mut cluster = TestCluster::new(3);
     let (leader, other) = cluster.create_led_topic(1);
-    let (bytes, replicas) = (cluster.produce(leader), [leader, other].map(i32::from));
+    let bytes = cluster.produce(leader);
+    let replicas = [leader, other].map(i32::from);
     let partitions = [ReassignablePartition { partition_index: 0, replicas: Some((&replicas).into()) }];
     let topics = [ReassignableTopic { name: "t", partitions: (&partitions).into() }];
     let request =
@@ -88,7 +90,8 @@ fn reassignment_bytes_end_with_the_reassignment() {
     cluster.request(1, 1, &request);
     cluster.run_for(SECOND);
     cluster.produce(leader);
-    let (sent, received) = (cluster.replication(leader), cluster.replication(other));
+    let sent = cluster.replication(leader);
+    let received = cluster.replication(other);
     assert_eq!((sent.reassignment_bytes_out, sent.bytes_out, sent.failed_isr_updates), (bytes, 2 * bytes, 0));
     assert_eq!((received.reassignment_bytes_in, received.bytes_in), (bytes, 2 * bytes));
 }

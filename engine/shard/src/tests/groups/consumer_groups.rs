@@ -226,8 +226,8 @@ fn topic_and_assignor_changes_raise_the_epoch() {
     it.send(&join("a")).unwrap();
     it.host.create_topic("unrelated", 1, &[]);
     assert_eq!(it.send(&beat("a", 2)), Ok((2, None)));
-    let (topic_id, partitions) =
-        (it.topic_id(), vec![PartitionAssignment::new(PartitionIndex(4), &[BrokerId(NODE_ID)])]);
+    let topic_id = it.topic_id();
+    let partitions = vec![PartitionAssignment::new(PartitionIndex(4), &[BrokerId(NODE_ID)])];
     it.host.propose(&[MetadataRecord::AddPartitions { topic_id, partitions }]);
     it.host.commit();
     assert_eq!(it.send(&beat("a", 2)), assigned(3, &[0, 1, 2, 3, 4]));

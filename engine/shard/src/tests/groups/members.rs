@@ -21,7 +21,8 @@ pub(super) fn beat(member_id: &str, member_epoch: i32) -> Request<'_> {
 
 /// Joins with a subscription to `t`.
 pub(super) fn join(member_id: &str) -> Request<'_> {
-    let (subscribed_topic_names, topic_partitions) = (Some((&["t"]).into()), Some(Array::EMPTY));
+    let subscribed_topic_names = Some((&["t"]).into());
+    let topic_partitions = Some(Array::EMPTY);
     Request { rebalance_timeout_ms: 10_000, subscribed_topic_names, topic_partitions, ..beat(member_id, 0) }
 }
 
@@ -126,7 +127,8 @@ impl Fixture {
     pub(super) fn commit(&mut self, version: i16, member_id: &str, epoch: i32, indexes: &[i32]) -> ErrorCode {
         let partitions: Vec<_> = indexes.iter().map(|index| partition(*index, 7, None)).collect();
         let topics = [OffsetCommitRequestTopic { name: "t", partitions: (&partitions).into(), ..Default::default() }];
-        let (group_id, topics) = ("g", (&topics).into());
+        let group_id = "g";
+        let topics = (&topics).into();
         let request = OffsetCommitRequest {
             group_id,
             member_id,

@@ -21,7 +21,8 @@ fn classic_join(it: &mut Fixture, member: &mut Member, owned: &[i32]) -> Result<
     it.advance_ms(1);
     let reply = it.host.reply(member.id);
     let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 3, &reply);
-    (member.member_id, member.generation) = (response.member_id.into(), response.generation_id);
+    member.member_id = response.member_id.into();
+    member.generation = response.generation_id;
     if response.error_code.is_none() { Ok(response.leader.into()) } else { Err(response.error_code) }
 }
 
@@ -32,7 +33,9 @@ fn classic_sync(it: &mut Fixture, member: &Member, user_data: &[u8]) -> Vec<i32>
         .to_bytes(1)
         .unwrap();
     let assignments = [SyncGroupRequestAssignment { member_id: &member.member_id, assignment: &all }];
-    let (generation_id, member_id, assignments) = (member.generation, &*member.member_id, (&assignments).into());
+    let generation_id = member.generation;
+    let member_id = &*member.member_id;
+    let assignments = (&assignments).into();
     let reply =
         it.call(3, &SyncGroupRequest { group_id: "g", generation_id, member_id, assignments, ..Default::default() });
     let response: SyncGroupResponse<'_> = decode(ApiKey::SyncGroup, 3, &reply);

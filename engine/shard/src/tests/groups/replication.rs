@@ -124,7 +124,8 @@ fn uncommitted_assignment_times_out() {
     host.advance_ms(1);
     let reply = host.reply(member.id);
     let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 0, &reply);
-    (member.member_id, member.generation) = (response.member_id.to_string(), response.generation_id);
+    member.member_id = response.member_id.to_string();
+    member.generation = response.generation_id;
     member.send_sync(&mut host, REPLICATED);
     host.commit();
     host.advance_ms(4_999);

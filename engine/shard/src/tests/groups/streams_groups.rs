@@ -143,7 +143,8 @@ fn repartition_topics_follow_their_sources_and_copartition_groups() {
     let mut it = fixture(&[]);
     it.host.create_topic("two", 2, &[]);
     let group = |sources: &[i16], repartitioned: &[i16]| {
-        let (source_topics, repartition_source_topics) = (array(sources.into()), array(repartitioned.into()));
+        let source_topics = array(sources.into());
+        let repartition_source_topics = array(repartitioned.into());
         array(vec![CopartitionGroup { source_topics, repartition_source_topics, ..Default::default() }])
     };
     let part =
@@ -184,8 +185,11 @@ fn creation_errors_are_reported_and_acls_apply() {
     let authorizer = ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
     let mut it = fixture(&[authorizer, ("allow.everyone.if.no.acl.found", "true")]);
     let acl = |resource_type, name: &str, operation| {
-        let (principal, host, name) = ("User:*".into(), "*".into(), name.into());
-        let (pattern_type, permission) = (PatternType::Literal, Permission::Allow);
+        let principal = "User:*".into();
+        let host = "*".into();
+        let name = name.into();
+        let pattern_type = PatternType::Literal;
+        let permission = Permission::Allow;
         MetadataRecord::Acl(Arc::new(AclBinding {
             resource_type,
             pattern_type,
@@ -196,7 +200,8 @@ fn creation_errors_are_reported_and_acls_apply() {
             permission,
         }))
     };
-    let (topic, describe_only) = (ResourceType::Topic, AclOperation::Describe);
+    let topic = ResourceType::Topic;
+    let describe_only = AclOperation::Describe;
     it.host.propose(&[acl(ResourceType::Cluster, "kafka-cluster", describe_only), acl(topic, "denied", describe_only)]);
     it.host.propose(&[acl(topic, "hidden", AclOperation::Create)]);
     it.host.commit();
@@ -220,7 +225,8 @@ fn creation_errors_are_reported_and_acls_apply() {
 #[test]
 fn invalid_requests_change_nothing() {
     let mut it = fixture(&[]);
-    let (sources, base) = (array(vec![5]), reading(&["t"]));
+    let sources = array(vec![5]);
+    let base = reading(&["t"]);
     let cycle = Subtopology {
         repartition_source_topics: array(vec![internal("r", 0)]),
         repartition_sink_topics: array(vec!["r"]),
@@ -377,8 +383,8 @@ fn records_of_kafka_4_4_0_are_loaded_and_reproduced() {
         (22, Some("m"), "0000000000020000000101020230030000000000000001010009030000000200000002010101010100"),
         (23, None, "000000000000020230020573672d7401020773672d6c6f6700000000000002026b027600000101010000"),
     ];
-    let (mut group, key) =
-        (StreamsGroup::new("g".into()), |record_type, name| HeartbeatGroupKey { record_type, group: "g", name });
+    let mut group = StreamsGroup::new("g".into());
+    let key = |record_type, name| HeartbeatGroupKey { record_type, group: "g", name };
     for (record_type, name, value) in records {
         let value: Vec<u8> = hex(value);
         Streams::restore(&mut group, key(record_type, name), &value).unwrap();

@@ -13,8 +13,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "stale-acl-decisions",
         breaks: "cached authorization decisions survive a change of the ACLs",
         file: "engine/shard/src/security/authorizer.rs",
-        original: "self.cache.get_mut().iter_mut().for_each(Vec::clear);",
-        mutated: "self.cache.get_mut().iter_mut().filter(|_| !MUTANT).for_each(Vec::clear);",
+        original: "for set in self.cache.get_mut() { set.clear(); }",
+        mutated: "for set in self.cache.get_mut() { if !MUTANT { set.clear(); } }",
     },
     Mutant {
         name: "duplicate-appended",

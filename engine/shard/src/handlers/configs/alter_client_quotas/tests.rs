@@ -158,7 +158,8 @@ fn invalid_entries_change_nothing() {
 #[test]
 fn concurrent_changes_apply_in_order() {
     let mut host = TestBroker::new();
-    let (first, second) = (host.open(1), host.open(2));
+    let first = host.open(1);
+    let second = host.open(2);
     let client: &[Part<'_>] = &[("client-id", Some("c"))];
     send(&mut host, first, 1, false, &[(client, &[("producer_byte_rate", Some(5.0))])]);
     send(&mut host, second, 1, false, &[(client, &[("producer_byte_rate", None)])]);
@@ -187,7 +188,9 @@ fn entity_limit_counts_whole_request() {
     let id = host.open(1);
     let changes: &[Change<'_>] = &[("producer_byte_rate", Some(1.0))];
     let client = |name| [("client-id", Some(name))];
-    let (a, b, known) = (client("a"), client("b"), client("1"));
+    let a = client("a");
+    let b = client("b");
+    let known = client("1");
     send(&mut host, id, 1, false, &[(&a, changes), (&b, changes), (&known, &[("consumer_byte_rate", Some(1.0))])]);
     host.apply_metadata();
     assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE, ErrorCode::POLICY_VIOLATION, ErrorCode::NONE]);

@@ -12,11 +12,9 @@ use corelog_metadata::MetadataImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::api::streams_group_describe::{
-    self as wire, Assignment, DESCRIPTION_NOT_STORED, DescribedGroup, StreamsGroupDescribeRequest,
-    StreamsGroupDescribeResponse,
+    self as wire, Assignment, DESCRIPTION_NOT_STORED, DescribedGroup, StreamsGroupDescribeResponse,
 };
 use corelog_wire::api::streams_group_heartbeat::{KeyValue, Subtopology, TaskIds, TaskOffset, TopicInfo};
-use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 
 use super::{Described, Description};
@@ -37,11 +35,6 @@ struct Member {
     profile: Profile<StreamsDetails>,
     /// The current assignment, including the tasks that are being revoked, and the target.
     assignments: [ByRole; 2],
-}
-
-/// Returns the groups, and whether the request asks for authorized operations and topology descriptions.
-pub(super) fn fields(request: StreamsGroupDescribeRequest<'_>) -> (Array<'_, &str>, bool, bool) {
-    (request.group_ids, request.include_authorized_operations, request.include_topology_description)
 }
 
 /// Describes a group and charges its estimated size to `remaining`.
@@ -67,10 +60,12 @@ pub(super) fn describe(
     if *remaining == 0 {
         return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into());
     }
+
     for topic in topology.iter().flat_map(|it| it.topics()) {
         let authorized = request_cx.authorize(cx, AclOperation::Describe, Resource::Topic(topic));
         authorized.map_err(|code| Rejection::new(code, "The group has topics that the client may not describe."))?;
     }
+
     Ok(Description {
         state: group.state(),
         epoch: group.epoch,
@@ -173,7 +168,8 @@ pub(super) fn respond(
     let arrays: Vec<_> = arrays.collect();
     let rows = groups.iter().zip(descriptions()).zip(&arrays).map(
         |(((group_id, described), it), (members, subtopologies))| {
-            let (rejection, topology) = (described.as_ref().err(), it.streams.topology.as_ref());
+            let rejection = described.as_ref().err();
+            let topology = it.streams.topology.as_ref();
             DescribedGroup {
                 error_code: rejection.map_or(ErrorCode::NONE, |it| it.code),
                 error_message: rejection.and_then(|it| it.message.as_deref()),

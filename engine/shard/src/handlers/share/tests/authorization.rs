@@ -10,8 +10,8 @@ use crate::server::testing::on_shard;
 
 fn log_in(fixture: &mut Fixture, user: &str) -> ConnectionId {
     fixture.connections += 1;
-    let (id, anonymous) =
-        (ConnectionId(fixture.connections), Session::anonymous(([10, 0, 0, 1], 1).into(), ListenerId(0)));
+    let id = ConnectionId(fixture.connections);
+    let anonymous = Session::anonymous(([10, 0, 0, 1], 1).into(), ListenerId(0));
     fixture.host.open_session(id, Session { principal: Principal::User(user.into()), ..anonymous });
     id
 }
@@ -36,8 +36,12 @@ fn waiting_fetch_acquires_nothing_after_a_denial() {
         fixture.send_fetch(&mut alice, &[]);
         fixture.host.commit();
         assert!(fixture.host.try_reply(alice.connection).is_none());
-        let (name, principal, host) = (name.into(), "User:alice".into(), "*".into());
-        let (pattern_type, operation, permission) = (PatternType::Literal, AclOperation::Read, Permission::Deny);
+        let name = name.into();
+        let principal = "User:alice".into();
+        let host = "*".into();
+        let pattern_type = PatternType::Literal;
+        let operation = AclOperation::Read;
+        let permission = Permission::Deny;
         let acl = AclBinding { resource_type, pattern_type, name, principal, host, operation, permission };
         fixture.host.propose(&[MetadataRecord::Acl(Arc::new(acl))]);
         fixture.host.commit();

@@ -11,7 +11,8 @@ use crate::server::testing::{SMALL_SEGMENTS, filler, on_shard};
 impl Fixture {
     /// Appends a batch with `keys` to partition 0, bypassing the Produce handler.
     fn append(&mut self, mut builder: BatchBuilder, keys: &[&str]) {
-        let (now, log) = (self.host.now, self.host.partition(TOPIC, 0));
+        let now = self.host.now;
+        let log = self.host.partition(TOPIC, 0);
         for key in keys {
             builder.append(&NewRecord {
                 timestamp: now.wall_ms,
@@ -29,7 +30,8 @@ impl Fixture {
     }
 
     fn end_transaction(&mut self, producer_id: i64, is_commit: bool) {
-        let (now, log) = (self.host.now, self.host.partition(TOPIC, 0));
+        let now = self.host.now;
+        let log = self.host.partition(TOPIC, 0);
         let marker = Marker {
             producer_id,
             producer_epoch: ProducerEpoch(0),
@@ -57,7 +59,8 @@ impl Fixture {
         let Read::Records { segments, .. } = self.host.logs().read(log, request, &mut Vec::new()) else {
             panic!("not cached")
         };
-        let (bytes, mut letters) = (segments.concat(), Vec::new());
+        let bytes = segments.concat();
+        let mut letters = Vec::new();
         let text = |bytes: Option<&[u8]>| String::from_utf8(bytes.unwrap_or(b"null").to_vec()).unwrap();
         for batch in record_batch::batches(&bytes).map(Result::unwrap) {
             assert_eq!(batch.producer_id(), -1);
@@ -95,8 +98,11 @@ fn requests_are_counted_per_topic() {
 fn acquire_modes_match_kafka() {
     let mut f = Fixture::new(&[]);
     (0..3).for_each(|_| f.produce(10));
-    let (mut a, mut b) = (f.member("a"), f.member("b"));
-    (a.request.max_records, b.request.max_records, b.request.share_acquire_mode) = (3, 3, RECORD_LIMIT);
+    let mut a = f.member("a");
+    let mut b = f.member("b");
+    a.request.max_records = 3;
+    b.request.max_records = 3;
+    b.request.share_acquire_mode = RECORD_LIMIT;
     assert_eq!(
         f.try_fetch(&mut a, &[]),
         Fetched { ranges: vec![(0, (0, 9, 1))], batches: vec![0], ..Default::default() }
@@ -146,11 +152,13 @@ fn limits_apply_before_acquiring_across_shards() {
     assert_eq!(f.fetch(&mut a, &[]), []);
     f.produce(2);
     f.produce(2);
-    (a.request.max_records, a.request.share_acquire_mode) = (5, RECORD_LIMIT);
+    a.request.max_records = 5;
+    a.request.share_acquire_mode = RECORD_LIMIT;
     let count =
         |ranges: Vec<Range>| ranges.iter().inspect(|it| assert_eq!(it.2, 1)).map(|it| it.1 - it.0 + 1).sum::<i64>();
     assert_eq!(count(f.fetch(&mut a, &[])), 5);
-    (a.request.max_records, a.request.max_bytes) = (500, 1);
+    a.request.max_records = 500;
+    a.request.max_bytes = 1;
     let fetched = f.try_fetch(&mut a, &[]);
     assert_eq!(fetched.batches.len(), 1);
     a.request.max_bytes = i32::MAX;
@@ -206,7 +214,8 @@ fn lock_limit_closes_the_window() {
 fn invalid_acknowledgements_change_nothing() {
     let mut f = Fixture::new(&[]);
     f.produce(10);
-    let (mut a, mut b) = (f.member("a"), f.member("b"));
+    let mut a = f.member("a");
+    let mut b = f.member("b");
     assert_eq!((f.fetch(&mut a, &[]), f.fetch(&mut b, &[])), (vec![(0, 9, 1)], vec![]));
     assert_eq!(f.acknowledge(&mut a, &[(0, 1, &[ACCEPT]), (5, 5, &[ACCEPT])]), ErrorCode::NONE);
     assert_eq!(f.acknowledge(&mut a, &[(0, 1, &[ACCEPT])]), ErrorCode::NONE);
@@ -249,7 +258,8 @@ fn sessions_match_kafka() {
     }
     assert_eq!(f.acknowledge(&mut at(a, CLOSE_EPOCH), &[(0, 0, &[ACCEPT])]), ErrorCode::NONE);
     assert_eq!(f.acknowledge(&mut a, &[]), ErrorCode::SHARE_SESSION_NOT_FOUND);
-    let (mut b, mut c) = (f.member("b"), f.member("c"));
+    let mut b = f.member("b");
+    let mut c = f.member("c");
     assert_eq!(f.fetch(&mut b, &[]), [(1, 1, 2)]);
     f.host.config().groups.share_sessions_max = 1;
     assert_eq!(f.try_fetch(&mut at(c, 0), &[]).error, ErrorCode::SHARE_SESSION_LIMIT_REACHED);
@@ -262,7 +272,8 @@ fn sessions_match_kafka() {
 fn locks_expire_unless_renewed() {
     let mut f = Fixture::new(&[]);
     f.produce(2);
-    let (mut a, mut b) = (f.member("a"), f.member("b"));
+    let mut a = f.member("a");
+    let mut b = f.member("b");
     assert_eq!(f.fetch(&mut a, &[]), [(0, 1, 1)]);
     f.host.advance_ms(20_000);
     a.request.is_renew_ack = true;
@@ -359,7 +370,8 @@ fn deleted_records_are_skipped() {
 fn ordered_group_has_one_record_in_flight() {
     let mut f = Fixture::new(&[("corelog.share.ordered", "true"), ("corelog.share.retry.backoff.ms", "1000")]);
     f.produce(3);
-    let (mut a, mut b) = (f.member("a"), f.member("b"));
+    let mut a = f.member("a");
+    let mut b = f.member("b");
     assert_eq!((f.fetch(&mut a, &[]), f.fetch(&mut b, &[])), (vec![(0, 0, 1)], vec![]));
     assert_eq!(f.fetch(&mut a, &[(0, 0, &[RELEASE])]), []);
     f.host.advance_ms(900);

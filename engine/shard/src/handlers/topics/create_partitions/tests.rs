@@ -67,7 +67,8 @@ fn every_version_adds() {
     let mut host = TestBroker::new();
     let id = host.open(1);
     for version in 0..=NEWEST {
-        let (t, u) = (host.create_topic("t", 2, &[]), host.create_topic("u", 1, &[]));
+        let t = host.create_topic("t", 2, &[]);
+        let u = host.create_topic("u", 1, &[]);
         send(&mut host, id, version, &[grow_to("t", 5), grow_to("u", 1), grow_to("no", 4)], false);
         assert_eq!(host.try_reply(id), None, "nothing is acknowledged before it is durable");
         assert_eq!(count(&mut host, "t"), 2);

@@ -131,7 +131,8 @@ fn validate_only_creates_nothing() {
 #[test]
 fn first_concurrent_request_wins() {
     let mut host = TestBroker::new();
-    let (first, second) = (host.open(1), host.open(2));
+    let first = host.open(1);
+    let second = host.open(2);
     send(&mut host, first, 7, false, &[topic("t", 1)]);
     send(&mut host, second, 7, false, &[topic("t", 5), topic("u", 1)]);
     host.apply_metadata();

@@ -122,7 +122,8 @@ fn every_version_deletes() {
 #[test]
 fn topics_are_deleted_by_id() {
     let mut host = TestBroker::new();
-    let (a, b) = (host.create_topic("a", 1, &[]), host.create_topic("b", 1, &[]));
+    let a = host.create_topic("a", 1, &[]);
+    let b = host.create_topic("b", 1, &[]);
     let id = host.open(1);
     let missing = TopicId([9; 16]);
     let both = DeleteTopicState { name: Some("a"), topic_id: a };
@@ -141,7 +142,8 @@ fn topics_are_deleted_by_id() {
 #[test]
 fn rejects_duplicate_topics() {
     let mut host = TestBroker::new();
-    let (a, b) = (host.create_topic("a", 1, &[]), host.create_topic("b", 1, &[]));
+    let a = host.create_topic("a", 1, &[]);
+    let b = host.create_topic("b", 1, &[]);
     let id = host.open(1);
     for version in 1..=NEWEST {
         send_names(&mut host, id, version, &["a", "a"]);

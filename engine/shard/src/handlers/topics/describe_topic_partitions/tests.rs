@@ -31,7 +31,7 @@ fn describe(
     let response: DescribeTopicPartitionsResponse<'_> = decode(ApiKey::DescribeTopicPartitions, 0, &reply);
     let topic = |topic: DescribeTopicPartitionsResponseTopic<'_>| {
         let name = topic.name.unwrap().to_string();
-        let known = host.image().topic_by_name(&name).filter(|_| topic.error_code.is_none()).map(|it| it.id());
+        let known = if topic.error_code.is_none() { host.image().topic_by_name(&name).map(|it| it.id()) } else { None };
         assert_eq!(topic.topic_id, known.unwrap_or(TopicId::ZERO));
         assert_eq!(topic.is_internal, is_internal(&name));
         let rejected = topic.error_code == ErrorCode::INVALID_REQUEST;

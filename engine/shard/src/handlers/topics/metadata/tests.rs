@@ -167,7 +167,8 @@ fn unknown_topics_without_creation() {
 fn response_waits_for_auto_creation() {
     let mut host = TestBroker::with(|config| config.num_partitions = 3);
     let there = host.create_topic("there", 1, &[]);
-    let (first, second) = (host.open(1), host.open(2));
+    let first = host.open(1);
+    let second = host.open(2);
     for version in [0, 3, 4, NEWEST] {
         let name = alloc::format!("new{version}");
         send(&mut host, first, version, Some(&named(&[&name, "there", "bad/name"])), true);

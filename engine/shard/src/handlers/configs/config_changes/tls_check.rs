@@ -12,9 +12,9 @@ use corelog_base::io::{Action, TlsCheckId, TlsUpdate};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::BROKER_RESOURCE;
 
-use super::config_changes::{Encode, Resource, ResourceOutcome, changed_keys, preview};
-use super::describe_configs::{authorize, invalid_request};
+use super::{Encode, Resource, ResourceOutcome, changed_keys, preview};
 use crate::context::Context;
+use crate::handlers::configs::resources::{authorize, invalid_request};
 use crate::handlers::delayed::{DelayedOperation, Status, TlsChecked, TryComplete, Wait};
 use crate::handlers::{Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, Services};
 
@@ -36,17 +36,27 @@ pub(super) fn start(
     encode: Encode,
     resources: &[Resource<'_>],
 ) -> Option<HandlerResult> {
+    if request_cx.attempt.has_waited {
+        return None;
+    }
+
     let is_local = |it: &&Resource<'_>| it.kind == BROKER_RESOURCE && it.name.parse() == Ok(cx.config.node_id);
-    let resource = resources.iter().find(is_local).filter(|_| !request_cx.attempt.has_waited)?;
-    let (change, before) =
-        (resource.change.as_ref().ok()?, Some(cx.config.tls_listeners()).filter(|it| !it.is_empty())?);
+    let resource = resources.iter().find(is_local)?;
+    let change = resource.change.as_ref().ok()?;
+    let before = cx.config.tls_listeners();
+    if before.is_empty() {
+        return None;
+    }
+
     let listeners = preview(cx, change)?.tls_listeners();
     // Setting a store to its current path reloads it.
     if listeners == before && !changed_keys(change).into_iter().any(is_tls_store_key) {
         return None;
     }
+
     // The result reveals whether a file exists.
     authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name).ok()?;
+
     let request = request_cx.request.clone();
     cx.actions.push(Action::LoadTls(Box::new(TlsUpdate { listeners, check: Some(TlsCheckId(request.id)) })));
     let attempt = Attempt { since: request_cx.attempt.since, has_waited: true, ..Attempt::default() };
