@@ -10,7 +10,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::io::Step;
 use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};

@@ -143,11 +143,7 @@ pub(super) fn validate(
     validate_only: bool,
 ) -> Vec<TopicResult> {
     let config = cx.config;
-    let defaults = TopicDefaults {
-        num_partitions: config.num_partitions,
-        replication_factor: config.default_replication_factor,
-        partitions_max: config.partitions_max(),
-    };
+    let defaults = topic_defaults(config);
     controller::create_topics(
         cx.metadata.image(),
         topics,
@@ -156,6 +152,15 @@ pub(super) fn validate(
         &|configs| check_configs(config, configs),
         validate_only,
     )
+}
+
+/// Returns the broker's defaults and limits for new topics.
+pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
+    TopicDefaults {
+        num_partitions: config.num_partitions,
+        replication_factor: config.default_replication_factor,
+        partitions_max: config.partitions_max(),
+    }
 }
 
 /// Validates topic overrides, including cross-key constraints.

@@ -5,9 +5,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::types::ConnectionId;
+use corelog_metadata::controller::{self, NewTopic};
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
+use crate::handlers::topics::creator::topic_defaults;
 use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
 
 const NEWEST: i16 = 13;
