@@ -242,7 +242,6 @@ impl KafkaServer {
         for partition in &events.removed {
             self.interrupt_watchers(env, *partition);
         }
-
         for (read, result) in &events.reads {
             let Some(ReadWaiter { id, index, bytes }) = self.purgatory.take_read_waiter(*read) else { continue };
             // From here on the bytes are charged through the operation, unless it was cancelled.
@@ -255,7 +254,6 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::ReadDone(ReadDone { index, result }));
             }
         }
-
         for (read, result) in &events.lookups {
             let Some(ReadWaiter { id, index, .. }) = self.purgatory.take_read_waiter(*read) else { continue };
             self.trigger(env, id, Trigger::LookupDone(LookupDone(index, *result)));

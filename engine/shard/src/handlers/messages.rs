@@ -23,8 +23,8 @@ use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
 use super::client_info::ClientInfo;
-use super::{ReplyTo, Request, RequestError, SubResponse};
-use crate::fetch_session::FetchPartition;
+use super::records::fetch::sub_fetch::SubFetch;
+use super::{Request, RequestError, SubResponse};
 use crate::quota::UsageReport;
 
 /// A message from one shard to another, opaque to the reactor.
@@ -88,23 +88,6 @@ pub(crate) struct MovedConnection {
 pub(crate) struct StreamsTopics {
     pub(super) topology: Arc<Topology>,
     pub(super) names: BTreeSet<String>,
-}
-
-/// The part of a fetch that one owner serves.
-#[derive(Debug)]
-pub(crate) struct SubFetch {
-    pub(super) to: ReplyTo,
-    pub(super) is_read_committed: bool,
-    pub(super) rack: Option<Arc<str>>,
-    /// Partitions, each with its index in the origin's fetch.
-    pub(super) partitions: Vec<(usize, FetchPartition)>,
-    /// Whether to read immediately.
-    pub(super) is_due: bool,
-    pub(super) min_bytes: u64,
-    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
-    pub(super) report_from: u64,
-    pub(super) report_step: u64,
-    pub(super) max_bytes: usize,
 }
 
 /// A message from a request's origin to the owner of some of its partitions or groups.

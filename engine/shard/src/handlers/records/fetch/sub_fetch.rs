@@ -7,6 +7,7 @@
 //! - A sub-fetch gets at most one response.
 //! - Apart from its first batch, the merged response respects the client's `max_bytes`.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::types::{RequestId, ShardId};
@@ -16,10 +17,27 @@ use smallvec::SmallVec;
 
 use super::{DelayedFetch, PartitionState, Stage};
 use crate::context::Context;
-use crate::fetch_session::{FetchContext, FetchPartitions};
+use crate::fetch_session::{FetchContext, FetchPartition, FetchPartitions};
 use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
-use crate::handlers::messages::{ShardRequest, ShardResponse, SubFetch};
-use crate::handlers::{Env, HandlerResult, SubResponse};
+use crate::handlers::messages::{ShardRequest, ShardResponse};
+use crate::handlers::{Env, HandlerResult, ReplyTo, SubResponse};
+
+/// The part of a fetch that one owner serves.
+#[derive(Debug)]
+pub(crate) struct SubFetch {
+    to: ReplyTo,
+    is_read_committed: bool,
+    rack: Option<Arc<str>>,
+    /// Partitions, each with its index in the origin's fetch.
+    partitions: Vec<(usize, FetchPartition)>,
+    /// Whether to read immediately.
+    is_due: bool,
+    min_bytes: u64,
+    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
+    report_from: u64,
+    report_step: u64,
+    max_bytes: usize,
+}
 
 /// The origin's state for one sub-fetch.
 #[derive(Debug)]
