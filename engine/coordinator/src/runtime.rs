@@ -11,7 +11,7 @@
 //! - Partitions are independent: a lagging follower delays only the writes to its own partition.
 
 mod loading;
-pub(crate) mod routing;
+pub mod routing;
 mod writes;
 
 use alloc::collections::{BTreeMap, VecDeque};

@@ -1,8 +1,8 @@
 //! Share partitions: the delivery state of each share group on the partitions that this shard leads (KIP-932).
 //!
 //! The shard of a member's connection holds its [session](sessions) and sends [`Request`]s to the owners of its
-//! partitions, itself included. Each [`partition`] keeps a [`window`] of in-flight records and stores its changes through
-//! the share coordinator.
+//! partitions, itself included. Each share partition keeps a window of in-flight records and stores its changes through
+//! the share [`coordinator`].
 //!
 //! Invariants:
 //! - A share partition exists only within one leader epoch.
@@ -38,14 +38,17 @@ use self::sessions::TopicPartition;
 use crate::context::Context;
 
 /// Bounds on the size of a disk read.
-const READ_AHEAD_BYTES: (usize, usize) = (64 << 10, 1 << 20);
+const READ_AHEAD_BYTES_MIN: usize = 64 << 10;
+const READ_AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// A member of a share group, in one session.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ShareMember {
+    /// The group id.
     pub group: Arc<str>,
     pub(crate) member: Arc<str>,
     pub(crate) principal: Principal,
+    /// The connection that opened the session.
     pub connection: ConnectionId,
 }
 
@@ -59,25 +62,35 @@ impl ShareMember {
 /// The type of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
+    /// The offset has no record.
     Gap,
+    /// The record was processed.
     Accept,
+    /// The record may be delivered again, up to the delivery limit.
     Release,
+    /// The record cannot be processed and is not delivered again.
     Reject,
+    /// The member keeps the record, and its lock starts again (KIP-1222).
     Renew,
 }
 
 /// The outcome of the offsets `first..end`.
 #[derive(Clone, Copy, Debug)]
 pub struct Acknowledgement {
+    /// The first offset.
     pub first: Offset,
+    /// The offset after the last one.
     pub end: Offset,
+    /// Applies to every offset of the range.
     pub outcome: Outcome,
 }
 
 /// The remaining limits of a ShareFetch request.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
+    /// The number of records that may still be acquired. Negative once a batch has exceeded it.
     pub records: i64,
+    /// The bytes of batches that may still be returned.
     pub bytes: usize,
     /// A partition with fewer available bytes is left alone.
     pub min_bytes: u64,
@@ -90,7 +103,9 @@ pub struct Budget {
 /// The records acquired from one partition.
 #[derive(Debug, Default)]
 pub struct Acquisition {
+    /// Whole batches, which may include records that were not acquired.
     pub records: Slices,
+    /// The acquired offsets, with their delivery counts.
     pub ranges: Vec<AcquiredRecords>,
     /// The records may be delivered only after a successful [`Reply::Confirmed`].
     pub needs_confirmation: bool,
@@ -114,7 +129,9 @@ pub enum Request {
 /// The subject of a confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Write {
+    /// The member's acknowledgements are stored.
     Acknowledgement,
+    /// This broker was still the leader after the records were acquired.
     Acquisition,
 }
 
@@ -129,7 +146,7 @@ pub enum Reply {
     Confirmed(usize, Write, ErrorCode),
 }
 
-/// The group configs that a share partition uses.
+/// The group configs that a share partition uses. See [`corelog_base::config::GroupConfig`].
 #[derive(Debug)]
 struct Settings {
     lock_duration: Micros,
@@ -173,6 +190,7 @@ type Key = (PartitionId, Arc<str>);
 /// The state that all share partitions of a shard use.
 #[derive(Debug, Default)]
 struct Shared {
+    /// The share partition of each call in flight.
     calls: BTreeMap<CallId, Key>,
     /// Disk reads and timestamp lookups.
     reads: BTreeMap<ReadId, Key>,
@@ -185,6 +203,7 @@ struct Shared {
 }
 
 impl Shared {
+    /// Returns the bytes that all read-ahead chunks may use.
     fn read_ahead_limit(cx: &Context<'_>) -> usize {
         usize::try_from(cx.config.memory.reads / 2).unwrap_or(usize::MAX)
     }
@@ -192,16 +211,20 @@ impl Shared {
     /// Divides the read-ahead memory among the share partitions that read from disk.
     fn read_ahead_bytes(&self, cx: &Context<'_>) -> usize {
         let readers = self.read_ahead.len() + self.reads.len() + 1;
-        (Self::read_ahead_limit(cx) / (2 * readers)).clamp(READ_AHEAD_BYTES.0, READ_AHEAD_BYTES.1)
+        (Self::read_ahead_limit(cx) / (2 * readers)).clamp(READ_AHEAD_BYTES_MIN, READ_AHEAD_BYTES_MAX)
     }
 
+    /// Updates the read-ahead memory that is accounted to a share partition.
     fn account(&mut self, partition: &mut SharePartition) {
-        let before = core::mem::replace(&mut partition.memory, partition.reader.memory());
-        self.read_ahead_memory = self.read_ahead_memory + partition.memory - before;
-        match (before, partition.memory) {
-            (0, 1..) => drop(self.read_ahead.insert(partition.key().clone())),
-            (1.., 0) => drop(self.read_ahead.remove(partition.key())),
-            _ => {}
+        let before = partition.memory;
+        let after = partition.reader.memory();
+        partition.memory = after;
+        self.read_ahead_memory = self.read_ahead_memory + after - before;
+
+        if before == 0 && after > 0 {
+            self.read_ahead.insert(partition.key().clone());
+        } else if before > 0 && after == 0 {
+            self.read_ahead.remove(partition.key());
         }
     }
 
@@ -226,12 +249,32 @@ impl Table {
     /// Returns a share partition and queues it.
     fn touch(&mut self, key: &Key) -> Option<&mut SharePartition> {
         let partition = self.partitions.get_mut(key)?;
-        if !core::mem::replace(&mut partition.is_queued, true) {
+        if !partition.is_queued {
+            partition.is_queued = true;
             self.queue.push(key.clone());
         }
         Some(partition)
     }
 
+    /// Loads a share partition unless it is loaded.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER`, which clients retry, if there is no memory for it.
+    fn load(&mut self, cx: &Context<'_>, key: &Key) -> Result<(), ErrorCode> {
+        if self.partitions.contains_key(key) {
+            return Ok(());
+        }
+
+        let memory = cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+        let entries = self.partitions.len() * StateKey::weight(&key.1);
+        if entries as u64 >= memory / limits::SHARE_PARTITION_BYTES {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        self.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));
+        Ok(())
+    }
+
+    /// Returns the share partitions of all groups on a log.
     fn keys_of(&self, log: PartitionId) -> Vec<Key> {
         let keys = self.partitions.range((log, Arc::<str>::default())..).map(|(key, _)| key);
         keys.take_while(|key| key.0 == log).cloned().collect()
@@ -243,12 +286,14 @@ impl Table {
 pub struct SharePartitions {
     table: Table,
     shared: Shared,
+    /// At most one per share partition. It may fire early.
     timers: BTreeSet<(Instant, Key)>,
     /// The share partitions that each long poll waits for.
     watches: BTreeMap<RequestId, Vec<Key>>,
 }
 
 impl SharePartitions {
+    /// Handles a part of client request `id`. The results follow through [`Self::poll_reply`].
     pub fn handle_request(&mut self, cx: &mut Context<'_>, id: RequestId, request: Request) {
         match request {
             Request::Acquire(holder, partitions, budget) => self.acquire(cx, id, &holder, &partitions, budget),
@@ -276,29 +321,26 @@ impl SharePartitions {
         mut budget: Budget,
     ) {
         self.unwatch(id);
-        let (mut results, mut visited) = (Vec::new(), Vec::new());
+
+        let mut results = Vec::new();
+        let mut visited = Vec::new();
         for &(entry, partition) in partitions {
             if budget.records <= 0 {
                 break;
             }
             let result = key_of(cx, partition, holder).and_then(|key| {
-                if !self.table.partitions.contains_key(&key) {
-                    let memory =
-                        cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
-                    let entries = self.table.partitions.len() * StateKey::weight(&holder.group);
-                    if entries as u64 >= memory / limits::SHARE_PARTITION_BYTES {
-                        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-                    }
-                    self.table.partitions.insert(key.clone(), SharePartition::new(cx, key.clone()));
-                }
-                let partition = self.table.touch(&key).expect("inserted above");
+                self.table.load(cx, &key)?;
+                let partition = self.table.touch(&key).expect("loaded above");
                 visited.push(key);
                 partition.acquire(cx, &mut self.shared, (id, entry), holder, &mut budget)
             });
-            if !result.as_ref().is_ok_and(|acquisition| acquisition.ranges.is_empty()) {
+            let is_empty = result.as_ref().is_ok_and(|acquisition| acquisition.ranges.is_empty());
+            if !is_empty {
                 results.push((entry, result));
             }
         }
+
+        // Nothing was acquired, so the request becomes a long poll.
         if budget.is_untouched {
             for key in &visited {
                 self.table.touch(key).expect("visited above").waiters.push_back((id, budget.min_bytes));
@@ -316,8 +358,10 @@ impl SharePartitions {
         }
     }
 
+    /// Releases the locks of the members of `group` for which `has_left` holds.
     fn release(&mut self, cx: &Context<'_>, group: &str, has_left: impl Fn(&ShareMember) -> bool) {
-        for key in self.table.partitions.keys().filter(|key| *key.1 == *group).cloned().collect::<Vec<_>>() {
+        let keys: Vec<_> = self.table.partitions.keys().filter(|key| *key.1 == *group).cloned().collect();
+        for key in keys {
             self.table.touch(&key).expect("listed above").release(cx, &has_left);
         }
     }
@@ -328,14 +372,19 @@ impl SharePartitions {
         if self.table.partitions.is_empty() && self.shared.reads.is_empty() {
             return;
         }
-        for key in events.advanced.iter().flat_map(|log| self.table.keys_of(*log)).collect::<Vec<_>>() {
-            self.table.touch(&key);
+
+        for log in &events.advanced {
+            for key in self.table.keys_of(*log) {
+                self.table.touch(&key);
+            }
         }
+
         for (read, result) in &events.reads {
             if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
                 partition.reader.handle_read(*read, result);
             }
         }
+
         for (read, result) in &events.lookups {
             if let Some(partition) = self.shared.reads.remove(read).and_then(|key| self.table.touch(&key)) {
                 partition.handle_lookup(cx, *read, *result);
@@ -343,6 +392,7 @@ impl SharePartitions {
         }
     }
 
+    /// Handles the result of a call to the share coordinator or to a dead-letter topic.
     pub fn handle_call_result(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode, output: Option<CallOutput>) {
         if let Some(partition) = self.shared.calls.remove(&call).and_then(|key| self.table.touch(&key)) {
             partition.handle_call_result(cx, &mut self.shared, call, code, output);
@@ -351,7 +401,9 @@ impl SharePartitions {
 
     /// Unloads the share partitions of a log that was removed or whose leadership changed.
     pub fn unload_log(&mut self, log: PartitionId) {
-        self.table.keys_of(log).iter().for_each(|key| self.unload(key));
+        for key in self.table.keys_of(log) {
+            self.unload(&key);
+        }
     }
 
     /// Unloads a share partition, so that the next request loads its state again.
@@ -360,6 +412,7 @@ impl SharePartitions {
         if let Some(timer) = partition.timer {
             self.timers.remove(&(timer, key.clone()));
         }
+
         partition.reader.release_below(Offset::MAX);
         self.shared.account(&mut partition);
         partition.unload(&mut self.shared);
@@ -382,8 +435,10 @@ impl SharePartitions {
             let (_, key) = self.timers.pop_first().expect("checked above");
             let partition = self.table.touch(&key).expect("a timer is removed with its partition");
             partition.timer = None;
+            // Only the expired locks.
             partition.release(cx, |_| false);
         }
+
         while let Some(key) = self.table.queue.pop() {
             let Some(partition) = self.table.partitions.get_mut(&key) else { continue };
             partition.is_queued = false;
@@ -391,10 +446,13 @@ impl SharePartitions {
                 self.unload(&key);
                 continue;
             }
+
             self.shared.account(partition);
             let at = partition.next_deadline(now);
             if partition.timer.is_none_or(|timer| at < timer) {
-                partition.timer.replace(at).map(|timer| self.timers.remove(&(timer, key.clone())));
+                if let Some(previous) = partition.timer.replace(at) {
+                    self.timers.remove(&(previous, key.clone()));
+                }
                 self.timers.insert((at, key.clone()));
             }
             self.evict_read_ahead(cx, &key);
@@ -404,8 +462,10 @@ impl SharePartitions {
     /// Frees the chunks of other share partitions until the memory is within its limit.
     fn evict_read_ahead(&mut self, cx: &Context<'_>, newest: &Key) {
         while self.shared.read_ahead_memory > Shared::read_ahead_limit(cx) {
+            // Start after `newest` and wrap around, so that it is not always the lowest key that loses its chunk.
             let mut others = self.shared.read_ahead.range(newest..).chain(&self.shared.read_ahead);
             let Some(key) = others.find(|key| *key != newest) else { break };
+
             let partition = self.table.partitions.get_mut(key).expect("unloading frees the chunk");
             partition.reader.release_below(Offset::MAX);
             self.shared.account(partition);
@@ -421,12 +481,13 @@ impl SharePartitions {
     /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
-        match self.table.queue.is_empty() && self.shared.replies.is_empty() {
-            true => self.timers.first().map(|(at, _)| *at),
-            false => Some(Instant::ZERO),
+        if !self.table.queue.is_empty() || !self.shared.replies.is_empty() {
+            return Some(Instant::ZERO);
         }
+        self.timers.first().map(|(at, _)| *at)
     }
 
+    /// Returns the numbers of records acquired and acknowledged so far.
     pub fn counts(&self) -> ShareCounts {
         self.shared.counts
     }
@@ -436,12 +497,14 @@ impl SharePartitions {
         self.table.partitions.iter().filter_map(|((log, group), partition)| {
             let log = logs.partition(*log);
             let (start_offset, (acquired, lag)) = partition.progress(replica::high_watermark(log))?;
-            let (group, topic) = (String::from(&**group), log.topic.clone());
+            let group = String::from(&**group);
+            let topic = log.topic.clone();
             Some(SharePartitionStats { group, topic, partition: log.index, start_offset, acquired, lag })
         })
     }
 }
 
+/// Returns the key of the member's share partition, if this shard leads the partition.
 fn key_of(cx: &Context<'_>, (topic_id, index): TopicPartition, holder: &ShareMember) -> Result<Key, ErrorCode> {
     let log = cx.logs.find(topic_id, index).filter(|log| cx.replicas.is_leader(*log) && !cx.logs.is_stopping());
     Ok((log.ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?, Arc::clone(&holder.group)))

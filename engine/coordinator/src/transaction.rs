@@ -1,6 +1,7 @@
 //! Transaction coordinator for the `__transaction_state` partitions that this shard leads.
 //!
-//! [`state`] decides each operation. [`entry`] orders the writes, held operations and markers of one transactional id.
+//! [`state`] decides each operation. The module `entry` orders the writes, held operations and markers of one
+//! transactional id. This file routes events to the entries.
 //!
 //! Invariants:
 //! - Every operation gets exactly one result, and no result depends on an uncommitted record.
@@ -29,9 +30,8 @@ pub use self::entry::COMPLETION_DELAY;
 use self::entry::{Entry, Key, Scope, Shared};
 use self::state::{Operation, Producer, Transaction};
 use crate::context::Context;
-use crate::group::requests::LocateError;
-use crate::runtime::routing::{Route, route};
-use crate::runtime::{Event, Records, Replayed, Runtime};
+use crate::runtime::routing::{LocateError, Route, route};
+use crate::runtime::{Event, Records, Replayed, Runtime, Write};
 
 /// The time after which an uncommitted write fails its operations.
 pub const WRITE_TIMEOUT: Micros = Micros::from_secs(5);
@@ -44,6 +44,7 @@ pub type Outcome = Result<Producer, ErrorCode>;
 pub enum Requester {
     /// A delayed request, through [`TransactionCoordinator::poll_reply`].
     Request(RequestId),
+    /// A partition leader's call to add or verify partitions.
     Call(CallTicket),
 }
 
@@ -66,7 +67,14 @@ pub struct TransactionCoordinator {
     next_warning: Instant,
 }
 
+impl Default for TransactionCoordinator {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl TransactionCoordinator {
+    /// Creates a coordinator without partitions.
     pub fn new() -> Self {
         Self {
             runtime: Runtime::new(TRANSACTION_STATE_TOPIC, |config| config.transactions.load_buffer_bytes),
@@ -80,13 +88,19 @@ impl TransactionCoordinator {
     /// Returns the id's partition if this shard leads it and has loaded it.
     pub fn locate(&mut self, cx: &mut Context<'_>, id: &str) -> Result<i32, LocateError> {
         self.refresh(cx);
+        if id.is_empty() {
+            return Err(LocateError::Rejected(ErrorCode::INVALID_REQUEST));
+        }
         let index = match route(cx, TRANSACTION_STATE_TOPIC, id) {
-            _ if id.is_empty() => return Err(LocateError::Rejected(ErrorCode::INVALID_REQUEST)),
             Route::Local(index) => index,
             Route::OtherShard(shard) => return Err(LocateError::OtherShard(shard)),
             Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
         };
-        match self.partitions.get(&index).filter(|_| !self.shared.is_stopping) {
+
+        if self.shared.is_stopping {
+            return Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR));
+        }
+        match self.partitions.get(&index) {
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
             Some(Partition { is_loaded: false, .. }) => {
                 Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS))
@@ -110,6 +124,7 @@ impl TransactionCoordinator {
         let budget = cx.config.memory.total / limits::TRANSACTIONS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
         let entries = &mut self.partitions.get_mut(&index).expect("located by the caller").entries;
         let known = entries.get_key_value(id).map(|(id, _)| Arc::clone(id));
+
         // Known ids have a larger budget, so that abandoned ids do not stop running producers.
         let is_full = match operation {
             Operation::Init { .. } => known.is_none() && self.shared.memory as u64 >= budget,
@@ -121,6 +136,7 @@ impl TransactionCoordinator {
             self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
+
         let id = known.unwrap_or_else(|| {
             let id: Arc<str> = id.into();
             entries.insert(Arc::clone(&id), Entry::default());
@@ -132,16 +148,21 @@ impl TransactionCoordinator {
 
     /// Handles a partition leader's call to add or verify partitions (KIP-890).
     pub fn handle_add_partitions(&mut self, cx: &mut Context<'_>, ticket: CallTicket, call: &AddPartitions) {
-        let (id, producer) = (&*call.transactional_id, Producer { id: call.producer_id, epoch: call.producer_epoch });
+        let id = &*call.transactional_id;
+        let producer = Producer { id: call.producer_id, epoch: call.producer_epoch };
         let requested = || call.partitions.iter().map(|(topic, index)| (topic.as_str(), *index));
-        let operation = match call.verify_only {
-            true => Operation::Verify { producer, partitions: requested().collect() },
-            false => Operation::Add { producer, partitions: requested().collect(), is_v2: true },
+        let partitions = requested().collect();
+        let operation = if call.verify_only {
+            Operation::Verify { producer, partitions }
+        } else {
+            Operation::Add { producer, partitions, is_v2: true }
         };
+
         // Markers skip unknown partitions, so no write may be allowed before this broker knows the partition.
         let exists = requested().all(|(topic, index)| {
             cx.metadata.image().topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(index))).is_some()
         });
+
         let result = match self.locate(cx, id) {
             Ok(_) if !exists => Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             Ok(index) => self.submit(cx, index, id, operation, Requester::Call(ticket)),
@@ -186,14 +207,20 @@ impl TransactionCoordinator {
     /// Returns true when producer ids must be requested. [`Self::handle_producer_ids`] must follow.
     #[inline]
     pub fn poll_id_request(&mut self) -> bool {
-        !self.shared.awaiting_ids.is_empty() && !core::mem::replace(&mut self.is_requesting_ids, true)
+        if self.shared.awaiting_ids.is_empty() || self.is_requesting_ids {
+            return false;
+        }
+        self.is_requesting_ids = true;
+        true
     }
 
     /// Accepts unused producer ids. There are none if the allocation failed.
     pub fn handle_producer_ids(&mut self, cx: &mut Context<'_>, ids: Vec<i64>) {
         self.is_requesting_ids = false;
         let has_failed = ids.is_empty();
+        // Reversed, since they are taken from the end.
         self.shared.producer_ids.extend(ids.into_iter().rev());
+
         for key in core::mem::take(&mut self.shared.awaiting_ids) {
             self.update(cx, &key, |entry, scope| {
                 if has_failed {
@@ -219,9 +246,11 @@ impl TransactionCoordinator {
     /// Begins shutdown: fails held operations and starts nothing new. The next leader finishes prepared transactions.
     pub fn stop(&mut self, cx: &mut Context<'_>) {
         self.shared.is_stopping = true;
+        // Completions that were being delayed are written now, which saves the next leader from repeating their markers.
         for (_, key) in core::mem::take(&mut self.shared.timers) {
             self.update(cx, &key, Entry::record_completion);
         }
+
         for entry in self.partitions.values_mut().flat_map(|partition| partition.entries.values_mut()) {
             entry.fail_held(cx, &mut self.shared, ErrorCode::NOT_COORDINATOR);
         }
@@ -241,11 +270,14 @@ impl TransactionCoordinator {
         self.runtime.load(cx);
         self.runtime.poll_committed(cx);
         self.handle_events(cx);
-        while let Some((index, changes)) = self.runtime.poll_overdue(now).map(|it| (it.partition, it.changes.clone())) {
-            for (id, number) in changes {
+
+        while let Some(write) = self.runtime.poll_overdue(now) {
+            let index = write.partition;
+            for (id, number) in write.changes.clone() {
                 self.update(cx, &(index, id), |entry, scope| entry.handle_overdue(scope, number));
             }
         }
+
         for _ in 0..limits::GROUP_TIMERS_PER_ITERATION {
             if self.shared.timers.first().is_none_or(|(at, _)| *at > now) {
                 break;
@@ -266,14 +298,14 @@ impl TransactionCoordinator {
 
     fn append(&mut self, cx: &mut Context<'_>) {
         while let Some(key) = self.shared.staged.pop_front() {
-            let Some(entry) = self.partitions.get_mut(&key.0).and_then(|it| it.entries.get_mut(&key.1)) else {
-                continue;
-            };
+            let Some(partition) = self.partitions.get_mut(&key.0) else { continue };
+            let Some(entry) = partition.entries.get_mut(&key.1) else { continue };
             let Some((number, set)) = entry.take_staged(&key.1) else { continue };
             if let Err(error) = set.and_then(|set| self.runtime.write(cx, key.0, set, None)) {
                 self.update(cx, &key, |entry, scope| entry.handle_written(scope, number, Err(error)));
             }
         }
+
         self.runtime.flush(cx, cx.now.monotonic + WRITE_TIMEOUT);
         self.runtime.poll_committed(cx);
         self.handle_events(cx);
@@ -291,22 +323,26 @@ impl TransactionCoordinator {
         if self.partitions.is_empty() && self.shared.replies.is_empty() {
             return None;
         }
+
         let needs_ids = !self.shared.awaiting_ids.is_empty() && !self.is_requesting_ids;
         if needs_ids || !self.shared.staged.is_empty() || !self.shared.replies.is_empty() {
             return Some(Instant::ZERO);
         }
-        self.shared.timers.first().map(|(at, _)| *at).into_iter().chain(self.runtime.next_deadline()).min()
+        let timer = self.shared.timers.first().map(|(at, _)| *at);
+        timer.into_iter().chain(self.runtime.next_deadline()).min()
     }
 
     /// Applies `change` to an entry, if it still exists, and then does the work that has become due for it.
     fn update(&mut self, cx: &mut Context<'_>, key: &Key, change: impl FnOnce(&mut Entry, &mut Scope<'_, '_>)) {
         let Some(partition) = self.partitions.get_mut(&key.0).filter(|partition| partition.is_loaded) else { return };
         let Some(entry) = partition.entries.get_mut(&key.1) else { return };
-        let (coordinator_epoch, batch_bytes_max) =
-            (self.runtime.leader_epoch(key.0), self.runtime.batch_bytes_max(cx, key.0));
+
+        let coordinator_epoch = self.runtime.leader_epoch(key.0);
+        let batch_bytes_max = self.runtime.batch_bytes_max(cx, key.0);
         let scope = &mut Scope { cx, shared: &mut self.shared, key, coordinator_epoch, batch_bytes_max };
         change(entry, scope);
         entry.advance(scope);
+
         if entry.is_unused() {
             partition.entries.remove(&key.1).expect("found above").discard(cx, &mut self.shared, key);
         }
@@ -323,29 +359,20 @@ impl TransactionCoordinator {
 
     fn handle_events(&mut self, cx: &mut Context<'_>) {
         while let Some(event) = self.runtime.poll_event() {
-            let (write, result) = match event {
-                Event::Committed(write) => (write, Ok(())),
-                Event::Failed(write, error) => (write, Err(error)),
-                Event::Assigned(index) => {
-                    self.partitions.insert(index, Partition::default());
-                    continue;
-                }
-                Event::Replay(index, records) => {
-                    self.replay(cx, index, &records);
-                    continue;
-                }
-                Event::Replayed(index) => {
-                    self.activate(index);
-                    continue;
-                }
-                Event::Unassigned(index, _) => {
-                    self.unload(cx, index);
-                    continue;
-                }
-            };
-            for (id, number) in write.changes {
-                self.update(cx, &(write.partition, id), |entry, scope| entry.handle_written(scope, number, result));
+            match event {
+                Event::Assigned(index) => drop(self.partitions.insert(index, Partition::default())),
+                Event::Replay(index, records) => self.replay(cx, index, &records),
+                Event::Replayed(index) => self.activate(index),
+                Event::Committed(write) => self.handle_written(cx, write, Ok(())),
+                Event::Failed(write, error) => self.handle_written(cx, write, Err(error)),
+                Event::Unassigned(index, _) => self.unload(cx, index),
             }
+        }
+    }
+
+    fn handle_written(&mut self, cx: &mut Context<'_>, write: Write<(Arc<str>, u64)>, result: Result<(), ErrorCode>) {
+        for (id, number) in write.changes {
+            self.update(cx, &(write.partition, id), |entry, scope| entry.handle_written(scope, number, result));
         }
     }
 
@@ -356,6 +383,7 @@ impl TransactionCoordinator {
             let Ok(TransactionLogKey { transactional_id: id }) = TransactionLogKey::from_bytes(key) else {
                 return false;
             };
+            // `Some(None)` is a malformed value, and `None` a tombstone.
             match value.map(Transaction::from_bytes) {
                 Some(None) => return false,
                 Some(state) => entries.entry(id.into()).or_default().committed = state,
@@ -363,6 +391,7 @@ impl TransactionCoordinator {
             }
             true
         });
+
         if malformed > 0 {
             let message =
                 format!("skipped {malformed} malformed records or batches in {TRANSACTION_STATE_TOPIC}-{index}");

@@ -1,4 +1,5 @@
-//! Coordinator operations on [heartbeat protocol](super::state::heartbeat_protocol) groups: creation, conversion, heartbeats and description.
+//! Coordinator operations on [heartbeat protocol](super::state::heartbeat_protocol) groups: creation, conversion,
+//! heartbeats and description.
 
 use alloc::format;
 use alloc::string::String;
@@ -54,12 +55,16 @@ impl GroupCoordinator {
         index: i32,
         group: &str,
     ) -> Result<&heartbeat_protocol::Group<P>, Rejection> {
-        let entry = self.entry(index, group).filter(|entry| entry.is_stored).ok_or_else(|| not_found(group))?;
+        let entry = self.table.entry(index, group).filter(|entry| entry.is_stored).ok_or_else(|| not_found(group))?;
         P::of(&entry.group).ok_or_else(|| wrong_type::<P>(group))
     }
 
     /// Checks that the coordinator can take a heartbeat with `bytes` of fields. If not, a member's session is renewed,
     /// since it is not at fault.
+    ///
+    /// # Errors
+    /// `UNKNOWN_SERVER_ERROR` if the fields or the group are too large to be stored, `COORDINATOR_NOT_AVAILABLE` if the
+    /// memory is full, or the error of the group's last write.
     pub fn check_heartbeat<P: GroupType>(
         &mut self,
         cx: &mut Context<'_>,
@@ -68,30 +73,38 @@ impl GroupCoordinator {
         request: &Heartbeat<'_, P::Unit>,
         bytes: usize,
     ) -> Result<(), Rejection> {
+        // Leaving only frees state.
         if request.epoch < JOIN_EPOCH {
             return Ok(());
         }
         if bytes > self.record_bytes_max(cx, index) {
             return Err(Rejection::new(ErrorCode::UNKNOWN_SERVER_ERROR, "The subscription is too large to be stored."));
         }
-        let entry = self.entry(index, group);
+
+        let entry = self.table.entry(index, group);
         let is_member = entry.and_then(|entry| P::of(&entry.group)).is_some_and(|group| {
             let is_successor = request.instance_id.is_some_and(|it| group.static_id(it).is_some());
             is_successor || group.members().contains_key(request.member_id)
         });
+        // An unknown member that is not joining adds nothing either: its heartbeat is going to be rejected.
+        let adds_no_state = if is_member { bytes == 0 } else { request.epoch > JOIN_EPOCH };
         let error = match entry.and_then(|entry| entry.writer.failure()) {
             // Members must expire for an oversized group to recover.
             Some(ErrorCode::UNKNOWN_SERVER_ERROR) => return Err(ErrorCode::UNKNOWN_SERVER_ERROR.into()),
             Some(error) => error,
-            None if is_member && bytes == 0 || request.epoch > JOIN_EPOCH && !is_member => return Ok(()),
-            None if self.has_memory_for_member(cx, usize::from(is_member), bytes) => return Ok(()),
+            None if adds_no_state || self.table.usage.has_memory_for_member(cx, usize::from(is_member), bytes) => {
+                return Ok(());
+            }
             None => {
-                self.warn_memory_full(cx);
+                self.table.usage.warn_memory_full(cx);
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
         };
+
         self.with_group(cx, index, group, |group, gx| {
-            P::of_mut(group).map(|it| it.renew_session(gx, request.member_id))
+            if let Some(group) = P::of_mut(group) {
+                group.renew_session(gx, request.member_id);
+            }
         });
         Err(error.into())
     }
@@ -109,33 +122,47 @@ impl GroupCoordinator {
         create: Option<Convert<P>>,
         change: impl FnOnce(&mut heartbeat_protocol::Group<P>, &mut GroupContext<'_>) -> Result<R, Rejection>,
     ) -> Result<R, Rejection> {
-        let is_new = self.entry(index, group).is_none();
+        let is_new = self.table.entry(index, group).is_none();
         if is_new && create.is_none() {
             return Err(not_found(group));
-        } else if is_new && self.is_offset_memory_full(cx) {
-            self.warn_memory_full(cx);
+        }
+        if is_new && self.table.usage.is_offset_memory_full(cx) {
+            self.table.usage.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
         }
-        let name = self.get_or_create_group(cx, index, group)?;
+
+        let name = self.table.get_or_create_group(cx, index, group)?;
         let outcome = self.with_group(cx, index, &name, |existing, gx| {
             if existing.is_deleted() {
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE.into());
-            } else if let Some(existing) = P::of_mut(existing) {
+            }
+            if let Some(existing) = P::of_mut(existing) {
                 return Ok((change(existing, gx)?, None));
             }
-            let mut created = match is_new {
-                true => heartbeat_protocol::Group::new(Arc::clone(&name)),
-                false => {
-                    let converted = create.zip(existing.classic()).and_then(|(convert, it)| convert(gx, &name, it));
-                    converted.unwrap_or_else(|| Err(wrong_type::<P>(group)))?
-                }
+
+            // The replacement is built separately, so that a failed change leaves the existing group as it is.
+            let mut replacement = if is_new {
+                heartbeat_protocol::Group::new(Arc::clone(&name))
+            } else {
+                let converted = match (create, existing.classic()) {
+                    (Some(convert), Some(classic)) => convert(gx, &name, classic),
+                    _ => None,
+                };
+                converted.unwrap_or_else(|| Err(wrong_type::<P>(group)))?
             };
-            Ok::<_, Rejection>((change(&mut created, gx)?, Some(P::wrap(created))))
+            let result = change(&mut replacement, gx)?;
+            Ok::<_, Rejection>((result, Some(P::wrap(replacement))))
         });
-        let result = outcome.expect("created above").map(|(result, created)| {
-            created.into_iter().for_each(|created| self.replace_classic(cx, index, &name, created, is_new));
-            result
-        });
+
+        let result = match outcome.expect("created above") {
+            Ok((result, Some(replacement))) => {
+                self.replace_classic(cx, index, &name, replacement, is_new);
+                Ok(result)
+            }
+            Ok((result, None)) => Ok(result),
+            Err(rejection) => Err(rejection),
+        };
+
         self.handle_group_change(cx, index, &name);
         self.remove_if_unused(index, &name);
         result
@@ -143,7 +170,7 @@ impl GroupCoordinator {
 
     /// Notes why the internal topics of a streams group cannot be created. This is not stored in the log.
     pub fn set_topic_creation_error(&mut self, index: i32, group: &str, error: Option<String>) {
-        if let Some(entry) = self.entry_mut(index, group)
+        if let Some(entry) = self.table.entry_mut(index, group)
             && let Some(group) = Streams::of_mut(&mut entry.group)
         {
             group.protocol.creation_error = error;
@@ -152,7 +179,7 @@ impl GroupCoordinator {
 
     /// Registers `waiter` for the group's uncommitted changes.
     pub fn wait_for_group(&mut self, cx: &mut Context<'_>, index: i32, group: &str, waiter: Waiter) -> WriteStatus {
-        match self.named_entry(index, group) {
+        match self.table.named_entry(index, group) {
             Some((name, entry)) if entry.is_writing() => {
                 self.hold(cx, index, &name, Held::Written(waiter));
                 WriteStatus::Pending
@@ -169,8 +196,9 @@ impl GroupCoordinator {
         group: &str,
         operation: impl FnOnce(&mut Group, &mut GroupContext<'_>) -> R,
     ) -> Option<R> {
-        let may_grow = self.has_memory_for_member(cx, 1, usize::MAX);
-        let entry = self.partitions.get_mut(&index)?.entry_mut(group)?;
+        // Larger assignments are allowed as long as an existing member could grow by any amount.
+        let may_grow = self.table.usage.has_memory_for_member(cx, 1, usize::MAX);
+        let entry = self.table.entry_mut(index, group)?;
         let config = cx.group_config(group);
         let topics_version = self.topic_changes + cx.authorizer.map_or(0, TopicAuthorizer::version);
         let mut gx = GroupContext { cx, config: &config, budget: &mut self.budget, may_grow, topics_version };
@@ -179,66 +207,85 @@ impl GroupCoordinator {
 
     /// Logs, converts, accounts for and schedules a group after it may have changed.
     pub(super) fn handle_group_change(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>) {
-        let Some(entry) = self.entry_mut(index, name) else { return };
-        let needs_state =
-            Share::of_mut(&mut entry.group).is_some_and(|it| core::mem::take(&mut it.protocol.needs_initialization));
-        let messages = entry.group.modern_mut().map(|group| group.take_log()).unwrap_or_default();
-        messages.into_iter().for_each(|message| cx.log(LogLevel::Info, message));
-        let changed = Consumer::of(&entry.group).filter(|group| group.is_dirty());
-        if let Some(stored) = changed.and_then(|group| group.to_classic(cx)) {
+        let Some(entry) = self.table.entry_mut(index, name) else { return };
+        let needs_state = match Share::of_mut(&mut entry.group) {
+            Some(group) => core::mem::take(&mut group.protocol.needs_initialization),
+            None => false,
+        };
+        if let Some(group) = entry.group.heartbeat_group_mut() {
+            for message in group.take_log() {
+                cx.log(LogLevel::Info, message);
+            }
+        }
+
+        // The change may have removed the last member that uses the consumer protocol.
+        if let Some(group) = Consumer::of(&entry.group)
+            && group.is_dirty()
+            && let Some(stored) = group.to_classic(cx)
+        {
             self.downgrade(cx, index, name, Some(stored));
         }
-        self.share_tasks.uninitialized.extend(needs_state.then(|| (index, Arc::clone(name))));
-        if self.entry(index, name).is_some_and(|entry| entry.is_writing()) {
+
+        if needs_state {
+            self.share_tasks.request_initialization(index, name);
+        }
+        if self.table.entry(index, name).is_some_and(|entry| entry.is_writing()) {
             self.changed.insert((index, Arc::clone(name)));
         }
-        self.update_memory_usage(index, name);
+
+        self.table.update_memory_usage(index, name);
         self.set_timer(index, name);
     }
 
     /// Replaces a classic group. Its waiting members are told to rejoin.
     fn replace_classic(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, mut group: Group, is_new: bool) {
         let bytes_max = self.record_bytes_max(cx, index);
-        let entry = self.entry_mut(index, name).expect("group exists");
+        let entry = self.table.entry_mut(index, name).expect("group exists");
         if !is_new {
             // Encode the new group now, so that it is in the same batch as the tombstone if it fits.
             let tombstone = records::group(name, None).expect("a group id fits in a key");
-            let records = group.modern_mut().and_then(|group| group.take_records(bytes_max));
+            let records = group.heartbeat_group_mut().and_then(|group| group.take_records(bytes_max));
             entry.writer.push(core::iter::once(tombstone).chain(records.into_iter().flatten()));
         }
+
         entry.stored = None;
-        let (mut old, mut effects) = (core::mem::replace(&mut entry.group, group), Vec::new());
+        let mut old = core::mem::replace(&mut entry.group, group);
+
+        let mut effects = Vec::new();
         old.classic_mut().expect("group was classic").shut_down(ErrorCode::REBALANCE_IN_PROGRESS, &mut effects);
-        effects.into_iter().for_each(|effect| self.emit(cx, effect));
+        self.replies.emit_all(cx, effects);
     }
 
     /// Replaces a heartbeat protocol group with the classic group `stored`, which rebalances, or with an empty one.
     pub(super) fn downgrade(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, stored: Option<StoredGroup>) {
         let bytes_max = self.record_bytes_max(cx, index);
-        let entry = self.entry_mut(index, name).expect("group exists");
-        let mut effects = Vec::new();
+        let entry = self.table.entry_mut(index, name).expect("group exists");
         let mut group = match stored {
             Some(stored) => classic::Group::restore(cx.now, &settings(cx.config), (**name).into(), stored),
             None => classic::Group::new(cx.now, (**name).into()),
         };
+
         let mut stored = group.stored();
         if let Some(member) = stored.members.first() {
             // A classic record describes a stable group. This member expires on loading, which restarts the rebalance.
-            let (member_id, assignment) = ("departed".into(), Bytes::new());
             stored.members.push(StoredMember {
-                member_id,
+                member_id: "departed".into(),
                 instance_id: None,
                 session_timeout_ms: 1,
-                assignment,
+                assignment: Bytes::new(),
                 ..member.clone()
             });
         }
+
         let record = records::group(name, Some(&stored)).ok().filter(|record| record.size_max() <= bytes_max);
         let tombstones = entry.group.heartbeat_group().and_then(|group| group.tombstones().ok());
         // A group that is too large for one record stays as it is.
         let Some((tombstones, record)) = tombstones.zip(record) else { return };
+
         entry.writer.push(tombstones.into_iter().chain([record]));
-        entry.stored = stored.members.is_empty().then_some(stored);
+        entry.stored = if stored.members.is_empty() { Some(stored) } else { None };
+
+        let mut effects = Vec::new();
         group.rebalance_or_complete(cx.now, format_args!("converted from a consumer group"), &mut effects);
         entry.group = Group::Classic(group);
         cx.log(LogLevel::Info, format!("group {} was converted to a classic group", Sanitized(name)));

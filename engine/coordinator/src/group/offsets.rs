@@ -55,6 +55,7 @@ pub struct Offsets {
     topics: BTreeMap<Arc<str>, BTreeMap<i32, OffsetAndMetadata>>,
     /// By topic and partition, in log order.
     pending: BTreeMap<Arc<str>, BTreeMap<i32, Vec<PendingOffset>>>,
+    /// The number of committed offsets.
     count: usize,
     memory: usize,
 }
@@ -74,6 +75,7 @@ impl Offsets {
         self.count == 0 && self.pending.is_empty()
     }
 
+    /// Returns the committed offset of a partition.
     pub fn get(&self, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
         self.topics.get(topic)?.get(&partition)
     }
@@ -90,8 +92,13 @@ impl Offsets {
         partition: i32,
         committed: OffsetAndMetadata,
     ) -> Option<OffsetAndMetadata> {
-        let pending = self.pending.get_mut(&**topic).and_then(|of_topic| of_topic.get_mut(&partition));
-        pending.into_iter().flatten().for_each(|earlier| earlier.is_superseded = true);
+        if let Some(of_topic) = self.pending.get_mut(&**topic)
+            && let Some(pending) = of_topic.get_mut(&partition)
+        {
+            for earlier in pending {
+                earlier.is_superseded = true;
+            }
+        }
         self.insert(topic, partition, committed)
     }
 
@@ -100,6 +107,7 @@ impl Offsets {
             Some(of_topic) => of_topic,
             None => self.topics.entry(Arc::clone(topic)).or_default(),
         };
+
         self.memory += committed.memory();
         let previous = of_topic.insert(partition, committed);
         self.memory -= previous.as_ref().map_or(0, OffsetAndMetadata::memory);
@@ -116,8 +124,10 @@ impl Offsets {
         offset: OffsetAndMetadata,
     ) {
         let pending = self.pending.entry(Arc::clone(topic)).or_default().entry(partition).or_default();
-        self.memory -=
-            pending.extract_if(.., |it| it.producer_id == producer_id).map(|it| it.offset.memory()).sum::<usize>();
+        for replaced in pending.extract_if(.., |it| it.producer_id == producer_id) {
+            self.memory -= replaced.offset.memory();
+        }
+
         self.memory += offset.memory();
         pending.push(PendingOffset { producer_id, offset, is_superseded: false });
     }
@@ -129,9 +139,12 @@ impl Offsets {
             of_topic.retain(|partition, pending| {
                 let Some(position) = pending.iter().position(|it| it.producer_id == producer_id) else { return true };
                 let ended = pending.remove(position);
+
                 self.memory -= ended.offset.memory();
                 if is_commit && !ended.is_superseded {
-                    pending[..position].iter_mut().for_each(|earlier| earlier.is_superseded = true);
+                    for earlier in &mut pending[..position] {
+                        earlier.is_superseded = true;
+                    }
                     self.insert(topic, *partition, ended.offset);
                 }
                 !pending.is_empty()
@@ -146,7 +159,8 @@ impl Offsets {
         self.pending.get(topic).is_some_and(|of_topic| of_topic.contains_key(&partition))
     }
 
-    /// Like [`Self::is_pending`], but ignores offsets for an earlier topic of that name.
+    /// Returns whether an open transaction has written an offset for the partition (KIP-447). Ignores offsets for an
+    /// earlier topic of that name.
     pub fn is_unstable(&self, topic: &str, id: TopicId, partition: i32) -> bool {
         let pending = self.pending.get(topic).and_then(|of_topic| of_topic.get(&partition));
         pending.into_iter().flatten().any(|it| it.offset.matches_topic(id))
@@ -165,11 +179,13 @@ impl Offsets {
                 self.pending.remove(topic);
             }
         }
+
         let of_topic = self.topics.get_mut(topic)?;
         let previous = of_topic.remove(&partition)?;
         if of_topic.is_empty() {
             self.topics.remove(topic);
         }
+
         self.count -= 1;
         self.memory -= previous.memory();
         Some(previous)
@@ -211,7 +227,8 @@ mod tests {
 
     #[test]
     fn the_commit_that_is_last_in_the_log_wins() {
-        let (mut offsets, t): (_, Arc<str>) = (Offsets::default(), "t".into());
+        let mut offsets = Offsets::default();
+        let t: Arc<str> = "t".into();
         for partition in 0..4 {
             offsets.set_pending(1, &t, partition, at(9));
             offsets.set_pending(1, &t, partition, at(10));
@@ -231,7 +248,8 @@ mod tests {
     #[test]
     fn tracks_count_and_drops_empty_topics() {
         let mut offsets = Offsets::default();
-        let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
+        let a: Arc<str> = "a".into();
+        let b: Arc<str> = "b".into();
         assert_eq!(offsets.set(&a, 1, at(5)), None);
         assert_eq!(offsets.set(&a, 1, at(6)), Some(at(5)));
         assert_eq!(offsets.set(&a, 0, at(7)), None);

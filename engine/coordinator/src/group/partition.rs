@@ -34,6 +34,7 @@ pub(super) struct GroupEntry {
     pub(super) timer: Option<Instant>,
     /// Bytes accounted to the group, excluding offsets and members.
     pub(super) group_memory: usize,
+    /// Bytes accounted to the members and their assignments.
     pub(super) members_memory: usize,
 }
 
@@ -65,6 +66,21 @@ impl GroupEntry {
     /// Returns the bytes accounted to the group and its offsets.
     pub(super) fn memory(&self) -> usize {
         self.group_memory + self.offsets.memory()
+    }
+
+    /// Returns whether the group has changes that are not encoded as records yet.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.group.heartbeat_group().is_some_and(|group| group.is_dirty())
+    }
+
+    /// Returns whether the group has changes that only its writer will commit.
+    pub(super) fn is_writing(&self) -> bool {
+        self.writer.has_records() || self.is_dirty()
+    }
+
+    /// Returns the earliest deadline of the group and its writer.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.group.next_deadline().into_iter().chain(self.writer.deadline()).min()
     }
 }
 
@@ -100,10 +116,6 @@ impl Partition {
 
     pub(super) fn remove(&mut self, group: &str) -> Option<GroupEntry> {
         self.groups.remove(group)
-    }
-
-    pub(super) fn take_groups(&mut self) -> BTreeMap<Arc<str>, GroupEntry> {
-        core::mem::take(&mut self.groups)
     }
 
     pub(super) fn groups_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut GroupEntry)> {

@@ -33,10 +33,12 @@ pub(super) fn offset(
             expire_timestamp: it.expire_ms,
             topic_id: it.topic_id,
         };
+
         // Only the old version has an expiration field.
         let has_expiry = it.expire_ms >= 0;
         value.to_bytes(if has_expiry { OFFSET_COMMIT_VALUE_VERSION_WITH_EXPIRY } else { OFFSET_COMMIT_VALUE_VERSION })
     };
+
     let key = OffsetCommitKey { group, topic, partition }.to_bytes()?;
     Ok(NewRecord { key, value: committed.map(value).transpose()? })
 }
@@ -62,6 +64,7 @@ fn group_value(stored: &StoredGroup) -> Result<Vec<u8>, EncodeError> {
             assignment: &it.assignment,
         })
         .collect();
+
     let value = GroupMetadataValue {
         protocol_type: stored.protocol_type.as_deref().unwrap_or_default(),
         generation: stored.generation,
@@ -105,8 +108,10 @@ pub(super) fn decode<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<Coord
         Key::GroupMetadata(GroupMetadataKey { group }) => {
             Ok(CoordinatorRecord::Group { group, stored: value.map(stored).transpose()? })
         }
-        Key::Other(_) => Ok(HeartbeatGroupKey::from_bytes(key)
-            .map_or(CoordinatorRecord::Other, |it| CoordinatorRecord::Heartbeat { group: it.group, key, value })),
+        Key::Other(_) => match HeartbeatGroupKey::from_bytes(key) {
+            Ok(decoded) => Ok(CoordinatorRecord::Heartbeat { group: decoded.group, key, value }),
+            Err(_) => Ok(CoordinatorRecord::Other),
+        },
     }
 }
 

@@ -3,129 +3,147 @@
 //! Clients get `COORDINATOR_LOAD_IN_PROGRESS` meanwhile. Malformed records are logged and skipped.
 
 use alloc::format;
+use alloc::sync::Arc;
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::io::LogLevel;
 use corelog_base::limits;
+use corelog_base::types::Now;
 
-use super::partition::GroupEntry;
 use super::records::{self, CoordinatorRecord};
 use super::state::Group;
+use super::table::GroupTable;
 use super::{GroupCoordinator, settings};
 use crate::context::Context;
 use crate::runtime::{Records, Replayed};
 
+/// Applies records to a loading partition. Offsets take effect at once; of a group's other records, only the last
+/// values are kept for [`GroupCoordinator::restore`].
+pub(super) fn replay(table: &mut GroupTable, cx: &mut Context<'_>, index: i32, records: &Records) {
+    let malformed = records.replay(|replayed| match replayed {
+        Replayed::Record { key, value, producer_id } => {
+            let Ok(record) = records::decode(key, value) else { return false };
+            replay_record(table, cx.now, index, record, producer_id);
+            true
+        }
+        Replayed::Marker { producer_id, is_commit } => {
+            table.apply_marker(index, producer_id, is_commit);
+            true
+        }
+    });
+
+    if malformed > 0 {
+        let message = format!("skipped {malformed} malformed records or batches in {OFFSETS_TOPIC}-{index}");
+        cx.log(LogLevel::Error, message);
+    }
+}
+
+/// `producer_id` is set for a record in a transaction.
+fn replay_record(
+    table: &mut GroupTable,
+    now: Now,
+    index: i32,
+    record: CoordinatorRecord<'_>,
+    producer_id: Option<i64>,
+) {
+    match record {
+        CoordinatorRecord::Offset { group, topic, partition, committed: Some(committed) } => {
+            let entry = table.loaded_entry(now, index, group);
+            let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into());
+            match producer_id {
+                Some(id) => table.apply_pending_offset(index, id, group, &topic, partition, committed),
+                None => table.update_offsets(index, group, |offsets| drop(offsets.set(&topic, partition, committed))),
+            }
+        }
+        CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
+            table.update_offsets(index, group, |offsets| drop(offsets.remove(topic, partition)));
+            remove_if_deleted(table, index, group);
+        }
+        CoordinatorRecord::Group { group, stored: Some(stored) } => {
+            table.loaded_entry(now, index, group).stored = Some(stored);
+        }
+        CoordinatorRecord::Group { group, stored: None } => {
+            table.loaded_entry(now, index, group).stored = None;
+            remove_if_deleted(table, index, group);
+        }
+        CoordinatorRecord::Heartbeat { group, key, value: Some(value) } => {
+            table.loaded_entry(now, index, group).loaded.insert(key.into(), value.into());
+        }
+        CoordinatorRecord::Heartbeat { group, key, value: None } => {
+            table.loaded_entry(now, index, group).loaded.remove(key);
+            remove_if_deleted(table, index, group);
+        }
+        CoordinatorRecord::Other => {}
+    }
+}
+
+/// Removes a loading group if tombstones have erased all its records. Such a group has no timer yet.
+fn remove_if_deleted(table: &mut GroupTable, index: i32, group: &str) {
+    let Some(entry) = table.entry(index, group) else { return };
+    let has_metadata = entry.stored.is_some() || !entry.loaded.is_empty() || entry.group.heartbeat_group().is_some();
+    if !has_metadata && entry.offsets.is_empty() {
+        table.remove(index, group);
+    }
+}
+
+/// A replayed partition whose groups are being rebuilt, in the order of their ids.
+#[derive(Debug)]
+pub(super) struct Restoration {
+    pub(super) index: i32,
+    /// The last group that was rebuilt.
+    after: Option<Arc<str>>,
+}
+
+impl Restoration {
+    pub(super) fn new(index: i32) -> Self {
+        Self { index, after: None }
+    }
+}
+
 impl GroupCoordinator {
-    /// Applies records to the partition's state.
-    pub(super) fn replay(&mut self, cx: &mut Context<'_>, index: i32, records: &Records) {
-        let malformed = records.replay(|replayed| match replayed {
-            Replayed::Record { key, value, producer_id } => {
-                records::decode(key, value).map(|it| self.replay_record(cx, index, it, producer_id)).is_ok()
-            }
-            Replayed::Marker { producer_id, is_commit } => {
-                self.apply_marker(index, producer_id, is_commit);
-                true
-            }
-        });
-        if malformed > 0 {
-            let message = format!("skipped {malformed} malformed records or batches in {OFFSETS_TOPIC}-{index}");
-            cx.log(LogLevel::Error, message);
-        }
-    }
-
-    fn replay_record(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: i32,
-        decoded: CoordinatorRecord<'_>,
-        producer_id: Option<i64>,
-    ) {
-        match decoded {
-            CoordinatorRecord::Offset { group, topic, partition, committed: Some(committed) } => {
-                let entry = self.loaded_entry(cx, index, group);
-                let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into());
-                match producer_id {
-                    Some(id) => self.apply_pending_offset(index, id, (group, &topic, partition), committed),
-                    None => {
-                        self.update_offsets(index, group, |offsets| drop(offsets.set(&topic, partition, committed)))
-                    }
-                }
-            }
-            CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
-                self.update_offsets(index, group, |offsets| drop(offsets.remove(topic, partition)));
-                self.remove_if_deleted(index, group);
-            }
-            CoordinatorRecord::Group { group, stored: Some(stored) } => {
-                self.loaded_entry(cx, index, group).stored = Some(stored);
-            }
-            CoordinatorRecord::Group { group, stored: None } => {
-                self.loaded_entry(cx, index, group).stored = None;
-                self.remove_if_deleted(index, group);
-            }
-            CoordinatorRecord::Heartbeat { group, key, value: Some(value) } => {
-                self.loaded_entry(cx, index, group).loaded.insert(key.into(), value.into());
-            }
-            CoordinatorRecord::Heartbeat { group, key, value: None } => {
-                self.loaded_entry(cx, index, group).loaded.remove(key);
-                self.remove_if_deleted(index, group);
-            }
-            CoordinatorRecord::Other => {}
-        }
-    }
-
-    /// Removes a loading group if tombstones have erased all its records.
-    fn remove_if_deleted(&mut self, index: i32, group: &str) {
-        let is_deleted = |entry: &GroupEntry| {
-            entry.offsets.is_empty()
-                && entry.stored.is_none()
-                && entry.loaded.is_empty()
-                && entry.group.heartbeat_group().is_none()
-        };
-        if self.entry(index, group).is_some_and(is_deleted) {
-            self.remove_group(index, &group.into());
-        }
-    }
-
-    /// Returns the group, creating it regardless of limits.
-    fn loaded_entry(&mut self, cx: &Context<'_>, index: i32, group: &str) -> &mut GroupEntry {
-        let partition = self.partitions.get_mut(&index).expect("partition is loading");
-        if partition.entry(group).is_none() {
-            self.groups += 1;
-            let entry = GroupEntry { is_stored: true, ..GroupEntry::new(cx.now, group) };
-            partition.insert(group.into(), entry);
-        }
-        partition.entry_mut(group).expect("inserted above")
-    }
-
-    /// Rebuilds a bounded number of replayed groups from their last metadata records and starts their members' sessions.
+    /// Rebuilds a bounded number of replayed groups. A partition is loaded once all of its groups are rebuilt.
     pub(super) fn restore(&mut self, cx: &mut Context<'_>) {
         let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
         while budget > 0 {
-            let Some((index, after)) = self.restoring.front_mut() else { return };
-            let index = *index;
-            let partition = self.partitions.get_mut(&index).expect("partition is loading");
-            *after = partition.next_after(after.as_deref());
-            let Some(name) = after.clone() else {
+            let Some(restoration) = self.restoring.front_mut() else { return };
+            let index = restoration.index;
+            let partition = self.table.partitions.get_mut(&index).expect("partition is loading");
+
+            restoration.after = partition.next_after(restoration.after.as_deref());
+            if let Some(name) = restoration.after.clone() {
+                let cost = self.restore_group(cx, index, &name);
+                budget = budget.saturating_sub(cost);
+            } else {
                 partition.is_loaded = true;
                 self.restoring.pop_front();
-                continue;
-            };
-            let entry = partition.entry_mut(&name).expect("found above");
-            let (records, mut malformed) = (core::mem::take(&mut entry.loaded), 0);
-            budget = budget.saturating_sub(1 + records.len() / 4);
-            if entry.stored.is_some() {
-                entry.group = entry.restore_group(cx.now, &settings(cx.config), &name);
-                entry.stored.take_if(|stored| !stored.members.is_empty());
-            } else if !records.is_empty() {
-                self.with_group(cx, index, &name, |group, gx| {
-                    Group::restore(gx, &name, &records, &mut malformed).into_iter().for_each(|it| *group = it);
-                });
-                self.remove_if_deleted(index, &name);
             }
-            if malformed > 0 {
-                cx.log(LogLevel::Error, format!("skipped {malformed} malformed records in {OFFSETS_TOPIC}-{index}"));
-            }
-            self.handle_group_change(cx, index, &name);
         }
+    }
+
+    /// Rebuilds a group from its last metadata records and starts its members' sessions. Returns the cost in units of
+    /// the budget.
+    fn restore_group(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>) -> usize {
+        let entry = self.table.entry_mut(index, name).expect("found by the caller");
+        let records = core::mem::take(&mut entry.loaded);
+
+        let mut malformed = 0;
+        if entry.stored.is_some() {
+            entry.group = entry.restore_group(cx.now, &settings(cx.config), name);
+            // Only an empty group can be deleted, so only its record is needed to undo a deletion.
+            entry.stored.take_if(|stored| !stored.members.is_empty());
+        } else if !records.is_empty() {
+            self.with_group(cx, index, name, |group, gx| {
+                if let Some(restored) = Group::restore(gx, name, &records, &mut malformed) {
+                    *group = restored;
+                }
+            });
+            remove_if_deleted(&mut self.table, index, name);
+        }
+        if malformed > 0 {
+            cx.log(LogLevel::Error, format!("skipped {malformed} malformed records in {OFFSETS_TOPIC}-{index}"));
+        }
+
+        self.handle_group_change(cx, index, name);
+        1 + records.len() / 4
     }
 }

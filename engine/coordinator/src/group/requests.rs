@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use corelog_base::ids::random_topic_id;
 use corelog_base::internal_topics::OFFSETS_TOPIC;
 use corelog_base::limits;
-use corelog_base::types::{RequestId, ShardId};
+use corelog_base::types::RequestId;
 use corelog_wire::error_code::ErrorCode;
 
 use super::changes::ChangeSet;
@@ -22,23 +22,15 @@ use super::writer::Held;
 use super::{GroupCoordinator, Reply, settings};
 use crate::context::Context;
 use crate::runtime::Waiter;
-use crate::runtime::routing::{Route, route};
+use crate::runtime::routing::{LocateError, Route, route};
 use crate::transaction::state::Producer;
-
-/// The reason why this shard cannot serve a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LocateError {
-    /// Another shard of this node coordinates it.
-    OtherShard(ShardId),
-    /// The request fails with this error.
-    Rejected(ErrorCode),
-}
 
 /// The sender of an OffsetCommit or TxnOffsetCommit request.
 #[derive(Clone, Copy, Debug)]
 pub struct Committer<'a> {
     /// Empty for a non-member.
     pub member_id: &'a str,
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<&'a str>,
     /// Negative for a non-member.
     pub generation: i32,
@@ -58,6 +50,7 @@ impl Committer<'_> {
 /// Whether an operation must wait for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteStatus {
+    /// The operation is complete.
     NotNeeded,
     /// A [`super::Reply::Written`] will follow.
     Pending,
@@ -66,10 +59,13 @@ pub enum WriteStatus {
 /// A group in a ListGroups response.
 #[derive(Clone, Debug)]
 pub struct GroupListing {
+    /// The group id.
     pub group: Arc<str>,
     /// Empty if the group never had members.
     pub protocol_type: Arc<str>,
+    /// The state as named by Kafka.
     pub state: &'static str,
+    /// `classic`, `consumer`, `share` or `streams`.
     pub group_type: &'static str,
 }
 
@@ -82,21 +78,15 @@ impl GroupCoordinator {
             Route::OtherShard(shard) => return Err(LocateError::OtherShard(shard)),
             Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
         };
-        match self.partitions.get(&index) {
-            _ if self.is_stopping => Err(LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
-            None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
-            Some(partition) if !partition.is_loaded => {
-                Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS))
-            }
-            Some(_) => Ok(index),
-        }
-    }
 
-    pub(super) fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut GroupEntry)> {
-        let partition = self.partitions.get_mut(&index)?;
-        let name = partition.name_of(group)?;
-        let entry = partition.entry_mut(group)?;
-        Some((name, entry))
+        if self.is_stopping {
+            return Err(LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+        }
+        match self.table.partitions.get(&index) {
+            Some(partition) if partition.is_loaded => Ok(index),
+            Some(_) => Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)),
+            None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
+        }
     }
 
     /// Generates the random suffix of a member id.
@@ -113,30 +103,19 @@ impl GroupCoordinator {
         params: JoinParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
-        let is_new = self.entry(index, group).is_none();
+        let is_new = self.table.entry(index, group).is_none();
         if is_new && !params.member_id.is_empty() {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
-        let metadata = params.protocols.iter().map(|(_, metadata)| metadata.len());
-        if metadata.clone().any(|bytes| bytes > self.runtime.batch_bytes_max(cx, index)) {
-            // The group could never be persisted. Fail now with the error that the rebalance would end in.
-            return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
-        }
-        let before = match self.entry(index, group).map(|entry| &entry.group) {
-            Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
-            Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
-            Some(Group::Streams(group)) if group.members().is_empty() => 0,
-            Some(_) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
-            None => 0,
-        };
-        if !self.has_memory_for_member(cx, before, metadata.sum()) || is_new && self.is_offset_memory_full(cx) {
-            self.warn_memory_full(cx);
-            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        }
-        let name = self.get_or_create_group(cx, index, group)?;
-        let entry = self.entry(index, &name).expect("created above");
+        self.check_admission(cx, index, group, &params)?;
+
+        let name = self.table.get_or_create_group(cx, index, group)?;
+        let entry = self.table.entry(index, &name).expect("created above");
         if let Some(group) = entry.group.heartbeat_group() {
-            entry.writer.failure().map_or(Ok(()), Err)?;
+            if let Some(error) = entry.writer.failure() {
+                return Err(error);
+            }
+            // An empty group of another type becomes a classic one. A consumer group with members admits classic ones.
             match group.size() {
                 0 if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
                 0 if !params.member_id.is_empty() => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
@@ -144,17 +123,14 @@ impl GroupCoordinator {
                 _ => return self.join_consumer_group(cx, index, &name, &params, waiter),
             }
         }
-        let classic = self.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
+
+        let classic = self.table.entry_mut(index, &name).and_then(|entry| entry.group.classic_mut());
+        let classic = classic.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
         let mut effects = Vec::new();
-        classic.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?.join(
-            cx.now,
-            &settings(cx.config),
-            params,
-            waiter,
-            &mut effects,
-        );
+        classic.join(cx.now, &settings(cx.config), params, waiter, &mut effects);
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
         self.apply_effects(cx, index, &name, effects);
+
         if is_new && !is_stored {
             // As in Kafka, a group becomes visible once it is in the log. If this write fails, the next rebalance
             // persists it.
@@ -163,6 +139,37 @@ impl GroupCoordinator {
                 let _ = self.write(cx, index, set, None);
             }
             self.remove_if_unused(index, &name);
+        }
+        Ok(())
+    }
+
+    /// Checks that a joining member fits in the log and in memory, and that the group's type can have it.
+    fn check_admission(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        group: &str,
+        params: &JoinParams<'_>,
+    ) -> Result<(), ErrorCode> {
+        let sizes = params.protocols.iter().map(|(_, metadata)| metadata.len());
+        if sizes.clone().any(|bytes| bytes > self.runtime.batch_bytes_max(cx, index)) {
+            // The group could never be persisted. Fail now with the error that the rebalance would end in.
+            return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
+        }
+
+        let existing = self.table.entry(index, group).map(|entry| &entry.group);
+        let before = match existing {
+            Some(Group::Classic(group)) => group.member_memory(params.member_id, params.instance_id),
+            Some(Group::Consumer(group)) => usize::from(group.members().contains_key(params.member_id)),
+            Some(Group::Streams(group)) if group.members().is_empty() => 0,
+            Some(Group::Streams(_) | Group::Share(_)) => return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            None => 0,
+        };
+
+        let has_room_for_group = existing.is_some() || !self.table.usage.is_offset_memory_full(cx);
+        if !has_room_for_group || !self.table.usage.has_memory_for_member(cx, before, sizes.sum()) {
+            self.table.usage.warn_memory_full(cx);
+            return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         Ok(())
     }
@@ -177,7 +184,7 @@ impl GroupCoordinator {
     ) -> Result<(), ErrorCode> {
         match self.update_group::<Consumer, _>(cx, index, name, None, |group, gx| Ok(group.classic_join(gx, params)))? {
             Ok(response) => self.hold(cx, index, name, Held::Join(waiter, response)),
-            Err(response) => self.replies.push_back(Reply::Join(waiter, response)),
+            Err(response) => self.replies.push(Reply::Join(waiter, response)),
         }
         Ok(())
     }
@@ -204,18 +211,20 @@ impl GroupCoordinator {
         params: SyncParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
-        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let Some(group) = entry.group.classic_mut() else {
             let response = self.update_classic_member(cx, index, &name, |group, gx| group.classic_sync(gx, &params))?;
             self.hold(cx, index, &name, Held::Sync(waiter, response));
             return Ok(());
         };
+
         let mut effects = Vec::new();
         group.sync(cx.now, params, waiter, &mut effects);
         self.apply_effects(cx, index, &name, effects);
         Ok(())
     }
 
+    /// Handles Heartbeat, and returns the code for its response.
     pub fn heartbeat(
         &mut self,
         cx: &mut Context<'_>,
@@ -225,13 +234,14 @@ impl GroupCoordinator {
         instance_id: Option<&str>,
         generation: i32,
     ) -> ErrorCode {
-        let Some((name, entry)) = self.named_entry(index, group) else { return ErrorCode::UNKNOWN_MEMBER_ID };
+        let Some((name, entry)) = self.table.named_entry(index, group) else { return ErrorCode::UNKNOWN_MEMBER_ID };
         let Some(group) = entry.group.classic_mut() else {
             let result = self.update_classic_member(cx, index, &name, |it, gx| {
                 it.classic_heartbeat(gx, member_id, instance_id, generation)
             });
             return result.err().unwrap_or(ErrorCode::NONE);
         };
+
         let error = group.heartbeat(cx.now, member_id, instance_id, generation);
         self.set_timer(index, &name);
         error
@@ -246,11 +256,12 @@ impl GroupCoordinator {
         members: &[LeavingMember<'_>],
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
         let unknown = || Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
-        let Some((name, entry)) = self.named_entry(index, group) else { return unknown() };
+        let Some((name, entry)) = self.table.named_entry(index, group) else { return unknown() };
         let Some(group) = entry.group.classic_mut() else {
             let result = self.update_classic_member(cx, index, &name, |group, _| Ok(group.classic_leave(members)));
             return result.or_else(|_| unknown());
         };
+
         let mut effects = Vec::new();
         let result = group.leave(cx.now, members, &mut effects);
         self.apply_effects(cx, index, &name, effects);
@@ -267,10 +278,11 @@ impl GroupCoordinator {
         offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
-        if self.entry(index, group).is_none() && committer.generation >= 0 {
+        if self.table.entry(index, group).is_none() && committer.generation >= 0 {
             return Err(committer.unknown_group_error);
         }
-        let name = self.get_or_create_group(cx, index, group)?;
+
+        let name = self.table.get_or_create_group(cx, index, group)?;
         let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
         self.set_timer(index, &name);
         self.remove_if_unused(index, &name);
@@ -286,43 +298,24 @@ impl GroupCoordinator {
         offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
     ) -> Result<WriteStatus, ErrorCode> {
-        let is_full = self.is_offset_memory_full(cx);
-        let entry = self
-            .partitions
-            .get_mut(&index)
-            .and_then(|partition| partition.entry_mut(name))
-            .expect("created by the caller");
-        let Committer { member_id, instance_id, generation, producer, .. } = committer;
-        match &mut entry.group {
-            Group::Classic(group) => {
-                group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())?
-            }
-            Group::Share(_) => return Err(ErrorCode::GROUP_ID_NOT_FOUND),
-            group if group.is_deleted() => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-            Group::Consumer(group) => {
-                let partitions =
-                    offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
-                group.check_commit(&committer, partitions.map(Some))?;
-            }
-            Group::Streams(group) => {
-                group.check_commit(
-                    &committer,
-                    offsets.iter().map(|(topic, index, _)| group.protocol.task_of(topic, *index)),
-                )?;
-            }
-        }
+        let is_full = self.table.usage.is_offset_memory_full(cx);
+        let entry = self.table.entry_mut(index, name).expect("created by the caller");
+        check_committer(&mut entry.group, cx, &committer, &offsets)?;
         if offsets.is_empty() {
             return Ok(WriteStatus::NotNeeded);
         }
+
+        // At a limit, a group can still overwrite the offsets that it has.
         let may_grow = !is_full && entry.offsets.len() + entry.pending + offsets.len() <= limits::OFFSETS_PER_GROUP_MAX;
         let is_known =
             |(topic, partition, _): &(&str, i32, OffsetAndMetadata)| entry.offsets.get(topic, *partition).is_some();
         if !may_grow && !offsets.iter().all(is_known) {
             if is_full {
-                self.warn_memory_full(cx);
+                self.table.usage.warn_memory_full(cx);
             }
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
+
         let mut set = ChangeSet::new(committer.batch_kind());
         // A topic's partitions are adjacent, so its name is allocated once.
         let mut last: Option<Arc<str>> = None;
@@ -332,7 +325,8 @@ impl GroupCoordinator {
                 _ => entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into()),
             };
             last = Some(Arc::clone(&topic));
-            let written = match producer {
+
+            let written = match committer.producer {
                 Some(producer) => set.pending_offset(name, topic, partition, producer.id, committed),
                 None => set.offset(name, topic, partition, Some(committed)),
             };
@@ -342,13 +336,14 @@ impl GroupCoordinator {
                 return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
             }
         }
+
         self.write(cx, index, set, Some(waiter))?;
         Ok(WriteStatus::Pending)
     }
 
     /// Validates the member fields of an OffsetFetch request, which classic groups ignore.
     pub fn check_fetch(&self, index: i32, group: &str, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
-        match self.entry(index, group).map(|entry| &entry.group) {
+        match self.table.entry(index, group).map(|entry| &entry.group) {
             Some(Group::Consumer(group)) => group.check_fetch(member_id, epoch),
             Some(Group::Streams(group)) => group.check_fetch(member_id, epoch),
             Some(Group::Classic(_) | Group::Share(_)) | None => Ok(()),
@@ -357,7 +352,7 @@ impl GroupCoordinator {
 
     /// Returns a group's durable offsets, if it exists.
     pub fn offsets(&self, index: i32, group: &str) -> Option<&Offsets> {
-        self.entry(index, group).map(|entry| &entry.offsets)
+        self.table.entry(index, group).map(|entry| &entry.offsets)
     }
 
     /// Registers `waiter` for the partition's pending writes. Returns false if there are none.
@@ -375,8 +370,9 @@ impl GroupCoordinator {
         partitions: &[(&str, i32)],
         waiter: Waiter,
     ) -> Result<(Vec<ErrorCode>, WriteStatus), ErrorCode> {
-        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         entry.group.check_offset_delete()?;
+
         let mut set = ChangeSet::default();
         let mut errors = Vec::with_capacity(partitions.len());
         for (topic, partition) in partitions {
@@ -395,6 +391,7 @@ impl GroupCoordinator {
                 written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
             }
         }
+
         if set.is_empty() {
             return Ok((errors, WriteStatus::NotNeeded));
         }
@@ -410,7 +407,7 @@ impl GroupCoordinator {
         group: &str,
         waiter: Waiter,
     ) -> Result<(), ErrorCode> {
-        let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        let (name, entry) = self.table.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         entry.group.check_delete()?;
         if Share::of(&entry.group).is_some_and(|it| !it.protocol.state.topics.is_empty()) {
             // This function is called again when the state is gone.
@@ -420,15 +417,18 @@ impl GroupCoordinator {
             // The tombstones must follow the group's records. Clients retry this error.
             return Err(entry.writer.failure().unwrap_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
         }
+
         let mut keys: Vec<(Arc<str>, i32)> =
             entry.offsets.iter().map(|(topic, partition, _)| (Arc::clone(topic), partition)).collect();
         keys.extend(entry.offsets.pending_partitions().map(|(topic, partition)| (Arc::clone(topic), partition)));
+        // Uncommitted commits precede the tombstones in the log, so they need tombstones too.
         if entry.pending > 0 {
             let pending_keys = self.runtime.pending(index).filter_map(|change| change.offset_of(&name));
             keys.extend(pending_keys.map(|(topic, partition)| (Arc::clone(topic), partition)));
         }
         keys.sort_unstable();
         keys.dedup();
+
         let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
         let mut set = ChangeSet::default();
         for (topic, partition) in keys {
@@ -438,15 +438,16 @@ impl GroupCoordinator {
             }
             set.offset(&name, topic, partition, None).map_err(failed)?;
         }
-        set.removed(&name, &self.entry(index, group).expect("checked above").group).map_err(failed)?;
+
+        set.removed(&name, &self.table.entry(index, group).expect("checked above").group).map_err(failed)?;
         self.write(cx, index, set, Some(waiter))?;
-        self.entry_mut(index, group).expect("checked above").group.mark_deleted();
+        self.table.entry_mut(index, group).expect("checked above").group.mark_deleted();
         Ok(())
     }
 
     /// Describes a classic group that durably exists, or says why there is none.
     pub fn describe(&self, index: i32, group: &str) -> Result<GroupSummary<'_>, &'static str> {
-        let entry = self.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
+        let entry = self.table.entry(index, group).filter(|entry| entry.is_stored).ok_or("not found")?;
         let summary = entry.group.classic().ok_or("is not a classic group")?.describe();
         // A group is Empty until its deletion is committed.
         Ok(if entry.group.is_deleted() { GroupSummary { state: GroupState::Empty, ..summary } } else { summary })
@@ -458,10 +459,11 @@ impl GroupCoordinator {
         if self.is_stopping {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        if self.partitions.values().any(|partition| !partition.is_loaded) {
+        if self.table.is_loading() {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
-        let groups = self.partitions.values().flat_map(|partition| partition.groups());
+
+        let groups = self.table.partitions.values().flat_map(|partition| partition.groups());
         let listed = |(name, entry): (&Arc<str>, &GroupEntry)| GroupListing {
             group: Arc::clone(name),
             protocol_type: entry.group.protocol_type().into(),
@@ -469,5 +471,30 @@ impl GroupCoordinator {
             group_type: entry.group.type_name(),
         };
         Ok(groups.filter(|(_, entry)| entry.is_stored).map(listed).collect())
+    }
+}
+
+/// Checks that the sender of a commit may write these offsets of the group.
+fn check_committer(
+    group: &mut Group,
+    cx: &Context<'_>,
+    committer: &Committer<'_>,
+    offsets: &[(&str, i32, OffsetAndMetadata)],
+) -> Result<(), ErrorCode> {
+    match group {
+        Group::Classic(group) => {
+            let Committer { member_id, instance_id, generation, producer, .. } = *committer;
+            group.check_commit(cx.now, member_id, instance_id, generation, producer.is_some())
+        }
+        Group::Share(_) => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+        group if group.is_deleted() => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+        Group::Consumer(group) => {
+            let partitions = offsets.iter().map(|(_, index, it)| TopicPartition { topic: it.topic_id, index: *index });
+            group.check_commit(committer, partitions.map(Some))
+        }
+        Group::Streams(group) => {
+            let tasks = offsets.iter().map(|(topic, index, _)| group.protocol.task_of(topic, *index));
+            group.check_commit(committer, tasks)
+        }
     }
 }

@@ -31,6 +31,7 @@ use crate::runtime::Waiter;
 
 /// Calls in flight per task.
 const CALLS_MAX: usize = 256;
+/// Delay before failed calls are repeated.
 const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// A task fails if none of its calls has succeeded for this long.
 const PROGRESS_TIMEOUT: Micros = Micros::from_secs(10);
@@ -38,15 +39,39 @@ const PROGRESS_TIMEOUT: Micros = Micros::from_secs(10);
 /// A partition of `__consumer_offsets` and a group id.
 type Key = (i32, Arc<str>);
 
-/// A topic id, a partition and its new start offset.
-pub(crate) type Position = (TopicId, i32, i64);
+/// A partition with its new start offset, which is -1 if the group's reset policy decides.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    topic_id: TopicId,
+    partition: i32,
+    start_offset: i64,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum TaskKind {
+    /// Creates the state of newly subscribed partitions.
     Initialize,
+    /// AlterShareGroupOffsets.
     Reset,
+    /// DeleteShareGroupOffsets.
     DeleteTopics,
+    /// DeleteGroups.
     DeleteGroup,
+}
+
+impl TaskKind {
+    fn is_deletion(self) -> bool {
+        matches!(self, Self::DeleteTopics | Self::DeleteGroup)
+    }
+
+    /// Returns the share coordinator's operation for one partition.
+    fn operation(self, start_offset: i64) -> StateOperation {
+        match self {
+            Self::Initialize => StateOperation::Create { start_offset },
+            Self::Reset => StateOperation::Initialize { state_epoch: UNSET, start_offset },
+            Self::DeleteTopics | Self::DeleteGroup => StateOperation::Delete,
+        }
+    }
 }
 
 /// A call for one partition: to the share coordinator or, if `is_unloading`, to the leader.
@@ -57,7 +82,7 @@ struct Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum TaskStage {
     StoringIntent,
     Calling,
     StoringOutcome,
@@ -65,52 +90,178 @@ enum Stage {
 
 #[derive(Debug)]
 struct Task {
-    kind: Kind,
-    stage: Stage,
+    kind: TaskKind,
+    stage: TaskStage,
     waiter: Option<Waiter>,
     positions: Vec<Position>,
     unsent: Vec<Step>,
     in_flight: usize,
+    /// Set after a failed call. Nothing is sent until then.
     retry_at: Option<Instant>,
+    /// The time after which the task fails instead of retrying.
     deadline: Instant,
 }
 
+/// The result of [`ShareTasks::send_calls`].
+enum TaskProgress {
+    Waiting,
+    TimedOut,
+    /// All calls have succeeded, so the outcome for these partitions must be stored.
+    Called(TaskKind, Vec<Position>),
+}
+
+/// The running tasks and their calls. The coordinator stores their intents and outcomes.
 #[derive(Debug, Default)]
 pub(super) struct ShareTasks {
     tasks: BTreeMap<Key, Task>,
     calls: BTreeMap<CallId, (Key, Step)>,
     /// Groups with subscribed partitions that have no state.
-    pub(super) uninitialized: BTreeSet<Key>,
+    uninitialized: BTreeSet<Key>,
     /// The results of the group writes that tasks wait for.
-    pub(super) written: VecDeque<(Key, Result<(), ErrorCode>)>,
+    written: VecDeque<(Key, Result<(), ErrorCode>)>,
     needs_state_topic: bool,
 }
 
 impl ShareTasks {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        match self.uninitialized.is_empty() && self.written.is_empty() && !self.needs_state_topic {
-            true => self.tasks.values().filter_map(|task| task.retry_at).min(),
-            false => Some(Instant::ZERO),
+        if !self.uninitialized.is_empty() || !self.written.is_empty() || self.needs_state_topic {
+            return Some(Instant::ZERO);
         }
+        self.tasks.values().filter_map(|task| task.retry_at).min()
+    }
+
+    /// Notes that a group has subscribed partitions without state.
+    pub(super) fn request_initialization(&mut self, index: i32, group: &Arc<str>) {
+        self.uninitialized.insert((index, Arc::clone(group)));
+    }
+
+    /// Queues the result of storing a task's intent or outcome, for the next poll.
+    pub(super) fn handle_written(&mut self, index: i32, group: &Arc<str>, result: Result<(), ErrorCode>) {
+        self.written.push_back(((index, Arc::clone(group)), result));
+    }
+
+    /// Adds a task whose intent is being stored.
+    fn begin(&mut self, now: Instant, key: Key, kind: TaskKind, waiter: Option<Waiter>, positions: Vec<Position>) {
+        let task = Task {
+            kind,
+            stage: TaskStage::StoringIntent,
+            waiter,
+            unsent: positions.iter().map(|&position| Step { position, is_unloading: false }).collect(),
+            positions,
+            in_flight: 0,
+            retry_at: None,
+            deadline: now + PROGRESS_TIMEOUT,
+        };
+        let previous = self.tasks.insert(key, task);
+        assert!(previous.is_none(), "a group has at most one task");
+        self.needs_state_topic = true;
+    }
+
+    /// Returns the groups whose tasks' back-offs are over.
+    fn due_retries(&self, now: Instant) -> Vec<Key> {
+        let due = self.tasks.iter().filter(|(_, task)| task.retry_at.is_some_and(|at| at <= now));
+        due.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Queues the step that follows a call. Returns the call's group, unless its task has ended.
+    fn handle_call_result(&mut self, cx: &Context<'_>, call: CallId, code: ErrorCode) -> Option<Key> {
+        let (key, step) = self.calls.remove(&call)?;
+        let task = self.tasks.get_mut(&key).expect("calls are removed with their task");
+        task.in_flight -= 1;
+
+        // A new leader has nothing loaded, or is fenced by the state epoch.
+        let has_new_leader = step.is_unloading && code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
+        let is_obsolete = has_new_leader || cx.metadata.image().topic_by_id(step.position.topic_id).is_none();
+        if code.is_none() || is_obsolete {
+            task.deadline = cx.now.monotonic + PROGRESS_TIMEOUT;
+            if !is_obsolete && !step.is_unloading && task.kind != TaskKind::Initialize {
+                task.unsent.push(Step { is_unloading: true, ..step });
+            }
+        } else {
+            task.unsent.push(step);
+            task.retry_at.get_or_insert(cx.now.monotonic + RETRY_DELAY);
+            // The call may have failed because the topic does not exist yet.
+            self.needs_state_topic = true;
+        }
+        Some(key)
+    }
+
+    /// Sends a task's next calls, unless it is backing off.
+    fn send_calls(&mut self, cx: &mut Context<'_>, key: &Key) -> TaskProgress {
+        let task = self.tasks.get_mut(key).expect("task exists");
+        let is_retrying = task.retry_at.take_if(|at| *at <= cx.now.monotonic).is_some();
+        if is_retrying && task.deadline <= cx.now.monotonic {
+            return TaskProgress::TimedOut;
+        }
+
+        while task.retry_at.is_none() && task.in_flight < CALLS_MAX {
+            let Some(step) = task.unsent.pop() else { break };
+            let Position { topic_id, partition, start_offset } = step.position;
+            let state_key = StateKey::new(&key.1, topic_id, partition);
+            let ((topic_id, partition), call) = if step.is_unloading {
+                ((topic_id, partition), Call::UnloadShare { group: state_key.group })
+            } else {
+                // Without a state topic, the call fails like one for any unknown partition.
+                let coordinator = state_key.coordinator(cx.metadata.image()).unwrap_or_default();
+                (coordinator, Call::ShareState { key: state_key, operation: task.kind.operation(start_offset) })
+            };
+            let call = cx.calls.send(CallOwner::ShareGroups, topic_id, partition, call);
+            self.calls.insert(call, (key.clone(), step));
+            task.in_flight += 1;
+        }
+
+        if task.in_flight > 0 || !task.unsent.is_empty() {
+            return TaskProgress::Waiting;
+        }
+        task.stage = TaskStage::StoringOutcome;
+        TaskProgress::Called(task.kind, core::mem::take(&mut task.positions))
+    }
+
+    /// Removes a task. The results of its calls in flight will be ignored.
+    fn remove(&mut self, key: &Key) -> Task {
+        let task = self.tasks.remove(key).expect("task exists");
+        if task.in_flight > 0 {
+            self.calls.retain(|_, (owner, _)| owner != key);
+        }
+        task
+    }
+
+    /// Removes all work of a partition, and returns the waiters of its tasks.
+    fn cancel_partition(&mut self, index: i32) -> Vec<Waiter> {
+        self.written.retain(|(key, _)| key.0 != index);
+        self.uninitialized.retain(|key| key.0 != index);
+
+        let keys: Vec<_> = self.tasks.keys().filter(|key| key.0 == index).cloned().collect();
+        let mut waiters = Vec::new();
+        for key in &keys {
+            waiters.extend(self.remove(key).waiter);
+        }
+        waiters
     }
 }
 
 impl GroupCoordinator {
     /// Returns the partitions for which a share group has state.
     pub fn share_state(&self, index: i32, group: &str) -> Option<&StatePartitions> {
-        Some(&Share::of(&self.entry(index, group)?.group)?.protocol.state)
+        Some(&Share::of(&self.table.entry(index, group)?.group)?.protocol.state)
     }
 
-    /// Sets start offsets of an empty share group, creating it if needed. On `Ok`, a [`Reply::Written`] follows.
+    /// Sets start offsets of an empty share group, creating it if needed. Each of `positions` is a topic id, a partition
+    /// and its start offset. On `Ok`, a [`Reply::Written`] follows.
     pub fn reset_share_offsets(
         &mut self,
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        positions: Vec<Position>,
+        positions: Vec<(TopicId, i32, i64)>,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
-        self.begin_share_task(cx, (index, group.into()), Kind::Reset, Some(waiter), |_, _| positions)
+        let positions = positions.into_iter().map(|(topic_id, partition, start_offset)| Position {
+            topic_id,
+            partition,
+            start_offset,
+        });
+        self.begin_share_task(cx, (index, group.into()), TaskKind::Reset, Some(waiter), |_, _| positions.collect())
     }
 
     /// Deletes an empty share group's state for `topics`, or else all of it and the group. On `Ok`, a [`Reply::Written`]
@@ -123,54 +274,45 @@ impl GroupCoordinator {
         topics: Option<&BTreeSet<TopicId>>,
         waiter: Waiter,
     ) -> Result<(), Rejection> {
-        let kind = if topics.is_some() { Kind::DeleteTopics } else { Kind::DeleteGroup };
+        let kind = if topics.is_some() { TaskKind::DeleteTopics } else { TaskKind::DeleteGroup };
         self.begin_share_task(cx, (index, group.into()), kind, Some(waiter), |group, image| {
-            let ids = group.protocol.state.topics.keys().filter(|id| topics.is_none_or(|topics| topics.contains(id)));
-            let topics = ids.filter_map(|id| image.topic_by_id(*id));
-            topics.flat_map(|topic| topic.partitions().iter().map(|it| (topic.id(), it.index.0, -1))).collect()
+            stored_partitions(group, image, topics)
         })
     }
 
+    /// Stores the intent of a task for the partitions that `select` returns.
     fn begin_share_task(
         &mut self,
         cx: &mut Context<'_>,
         key: Key,
-        kind: Kind,
+        kind: TaskKind,
         waiter: Option<Waiter>,
         select: impl FnOnce(&ShareGroup, &MetadataImage) -> Vec<Position>,
     ) -> Result<(), Rejection> {
+        // A reset creates a missing group, but never replaces one of another type.
+        let never_convert: Convert<Share> = |_, _, _| None;
+        let create = if kind == TaskKind::Reset { Some(never_convert) } else { None };
+
         let is_busy = self.share_tasks.tasks.contains_key(&key);
-        let create = (kind == Kind::Reset).then_some((|_, _, _| None) as Convert<Share>);
         let positions = self.update_group(cx, key.0, &key.1, create, |group: &mut ShareGroup, gx| {
-            if kind != Kind::Initialize && !group.members().is_empty() {
+            if kind != TaskKind::Initialize && !group.members().is_empty() {
                 return Err(ErrorCode::NON_EMPTY_GROUP.into());
-            } else if is_busy {
+            }
+            if is_busy {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.into());
             }
-            let image = gx.cx.metadata.image();
+
             // The share coordinator removes the state of deleted topics by itself.
+            let image = gx.cx.metadata.image();
             group.protocol.state.topics.retain(|id, _| image.topic_by_id(*id).is_some());
+
             let positions = select(group, image);
-            for (topic, partition) in positions.iter().filter_map(|it| Some((image.topic_by_id(it.0)?, it.1))) {
-                let topic = group.protocol.state.entry(topic.id(), topic.name());
-                topic.is_deleting = matches!(kind, Kind::DeleteTopics | Kind::DeleteGroup);
-                if topic.is_deleting {
-                    topic.initializing.clear();
-                    topic.initialized.clear();
-                } else if !topic.initialized.contains(&partition) {
-                    topic.initializing.insert(partition);
-                }
-            }
-            mark_changed(group);
+            record_intent(group, image, kind, &positions);
             Ok(positions)
         })?;
-        let unsent = positions.iter().map(|position| Step { position: *position, is_unloading: false }).collect();
-        let (stage, deadline) = (Stage::StoringIntent, cx.now.monotonic + PROGRESS_TIMEOUT);
-        self.share_tasks.needs_state_topic = true;
+
         self.hold(cx, key.0, &key.1, Held::ShareTask);
-        self.share_tasks
-            .tasks
-            .insert(key, Task { kind, stage, waiter, positions, unsent, in_flight: 0, retry_at: None, deadline });
+        self.share_tasks.begin(cx.now.monotonic, key, kind, waiter, positions);
         Ok(())
     }
 
@@ -184,119 +326,114 @@ impl GroupCoordinator {
     pub(super) fn poll_share_tasks(&mut self, cx: &mut Context<'_>) {
         while let Some(key) = self.share_tasks.uninitialized.pop_first() {
             // After a failure, the next heartbeat asks again.
-            let _ = self.begin_share_task(cx, key, Kind::Initialize, None, uninitialized);
+            let _ = self.begin_share_task(cx, key, TaskKind::Initialize, None, uninitialized);
         }
+
         while let Some((key, result)) = self.share_tasks.written.pop_front() {
             let Some(task) = self.share_tasks.tasks.get_mut(&key) else { continue };
-            if result.is_ok() && task.stage == Stage::StoringIntent {
-                task.stage = Stage::Calling;
+            if result.is_ok() && task.stage == TaskStage::StoringIntent {
+                task.stage = TaskStage::Calling;
                 self.advance_share_task(cx, &key);
             } else {
                 self.finish_share_task(cx, &key, result);
             }
         }
-        let due =
-            self.share_tasks.tasks.iter().filter(|(_, task)| task.retry_at.is_some_and(|at| at <= cx.now.monotonic));
-        for key in due.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+
+        for key in self.share_tasks.due_retries(cx.now.monotonic) {
             self.advance_share_task(cx, &key);
         }
     }
 
+    /// Handles the result of a call to the share coordinator or to the leader of a share partition.
     pub fn handle_share_state_result(&mut self, cx: &mut Context<'_>, call: CallId, code: ErrorCode) {
-        let Some((key, step)) = self.share_tasks.calls.remove(&call) else { return };
-        let task = self.share_tasks.tasks.get_mut(&key).expect("calls are removed with their task");
-        task.in_flight -= 1;
-        // A new leader has nothing loaded, or is fenced by the state epoch.
-        let is_moot = step.is_unloading && code == ErrorCode::NOT_LEADER_OR_FOLLOWER
-            || cx.metadata.image().topic_by_id(step.position.0).is_none();
-        if code.is_none() || is_moot {
-            task.deadline = cx.now.monotonic + PROGRESS_TIMEOUT;
-            let needs_unloading = !is_moot && !step.is_unloading && task.kind != Kind::Initialize;
-            task.unsent.extend(needs_unloading.then_some(Step { is_unloading: true, ..step }));
-        } else {
-            task.unsent.push(step);
-            task.retry_at.get_or_insert(cx.now.monotonic + RETRY_DELAY);
-            self.share_tasks.needs_state_topic = true;
+        if let Some(key) = self.share_tasks.handle_call_result(cx, call, code) {
+            self.advance_share_task(cx, &key);
         }
-        self.advance_share_task(cx, &key);
     }
 
     /// Sends a task's next calls or, after the last one, stores its outcome.
     fn advance_share_task(&mut self, cx: &mut Context<'_>, key: &Key) {
-        let task = self.share_tasks.tasks.get_mut(key).expect("task exists");
-        if task.retry_at.take_if(|at| *at <= cx.now.monotonic).is_some() && task.deadline <= cx.now.monotonic {
-            return self.finish_share_task(cx, key, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-        }
-        while task.retry_at.is_none() && task.in_flight < CALLS_MAX {
-            let Some(step @ Step { position: (topic_id, partition, start_offset), is_unloading }) = task.unsent.pop()
-            else {
-                break;
-            };
-            let operation = match task.kind {
-                Kind::Initialize => StateOperation::Create { start_offset },
-                Kind::Reset => StateOperation::Initialize { state_epoch: UNSET, start_offset },
-                Kind::DeleteTopics | Kind::DeleteGroup => StateOperation::Delete,
-            };
-            let state_key = StateKey::new(&key.1, topic_id, partition);
-            let ((topic_id, partition), call) = match is_unloading {
-                true => ((topic_id, partition), Call::UnloadShare { group: state_key.group }),
-                false => {
-                    let coordinator = state_key.coordinator(cx.metadata.image()).unwrap_or_default();
-                    (coordinator, Call::ShareState { key: state_key, operation })
-                }
-            };
-            let call = cx.calls.send(CallOwner::ShareGroups, topic_id, partition, call);
-            self.share_tasks.calls.insert(call, (key.clone(), step));
-            task.in_flight += 1;
-        }
-        if task.in_flight > 0 || !task.unsent.is_empty() {
-            return;
-        }
-        task.stage = Stage::StoringOutcome;
-        let (kind, positions) = (task.kind, core::mem::take(&mut task.positions));
-        let stored = self.update_group(cx, key.0, &key.1, None, |group: &mut ShareGroup, _| {
-            let topics = &mut group.protocol.state.topics;
-            for (topic_id, partition, _) in positions {
-                match topics.get_mut(&topic_id).filter(|_| matches!(kind, Kind::Initialize | Kind::Reset)) {
-                    Some(topic) => {
-                        topic.initializing.remove(&partition);
-                        topic.initialized.insert(partition);
-                    }
-                    None => drop(topics.remove(&topic_id)),
+        match self.share_tasks.send_calls(cx, key) {
+            TaskProgress::Waiting => {}
+            TaskProgress::TimedOut => self.finish_share_task(cx, key, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
+            TaskProgress::Called(kind, positions) => {
+                let stored = self.update_group(cx, key.0, &key.1, None, |group: &mut ShareGroup, _| {
+                    record_outcome(group, kind, &positions);
+                    Ok(())
+                });
+                match stored {
+                    Ok(()) => self.hold(cx, key.0, &key.1, Held::ShareTask),
+                    Err(rejection) => self.finish_share_task(cx, key, Err(rejection.code)),
                 }
             }
-            mark_changed(group);
-            Ok(())
-        });
-        match stored {
-            Ok(()) => self.hold(cx, key.0, &key.1, Held::ShareTask),
-            Err(rejection) => self.finish_share_task(cx, key, Err(rejection.code)),
         }
     }
 
-    fn finish_share_task(&mut self, cx: &mut Context<'_>, key: &Key, mut result: Result<(), ErrorCode>) {
-        let task = self.share_tasks.tasks.remove(key).expect("task exists");
-        if task.in_flight > 0 {
-            self.share_tasks.calls.retain(|_, (owner, _)| owner != key);
-        }
+    fn finish_share_task(&mut self, cx: &mut Context<'_>, key: &Key, result: Result<(), ErrorCode>) {
+        let task = self.share_tasks.remove(key);
         let Some(waiter) = task.waiter else { return };
-        if task.kind == Kind::DeleteGroup && result.is_ok() {
-            result = self.delete_group(cx, key.0, &key.1, waiter);
-            if result.is_ok() {
-                return;
-            }
+
+        if task.kind != TaskKind::DeleteGroup || result.is_err() {
+            self.replies.push(Reply::Written(waiter, result));
+            return;
         }
-        self.replies.push_back(Reply::Written(waiter, result));
+
+        // The state is gone. The waiter now waits for the group's tombstones.
+        if let Err(error) = self.delete_group(cx, key.0, &key.1, waiter) {
+            self.replies.push(Reply::Written(waiter, Err(error)));
+        }
     }
 
     /// Fails the tasks of a partition that was unloaded. Call this after releasing what its groups hold.
-    pub(super) fn cancel_share_tasks(&mut self, cx: &mut Context<'_>, index: i32) {
-        for key in self.share_tasks.tasks.keys().filter(|key| key.0 == index).cloned().collect::<Vec<_>>() {
-            self.finish_share_task(cx, &key, Err(ErrorCode::NOT_COORDINATOR));
-        }
-        self.share_tasks.written.retain(|(key, _)| key.0 != index);
-        self.share_tasks.uninitialized.retain(|key| key.0 != index);
+    pub(super) fn cancel_share_tasks(&mut self, index: i32) {
+        let waiters = self.share_tasks.cancel_partition(index);
+        self.replies.push_written(&waiters, Err(ErrorCode::NOT_COORDINATOR));
     }
+}
+
+/// Marks partitions as initializing or deleting, before the share coordinator is called.
+fn record_intent(group: &mut ShareGroup, image: &MetadataImage, kind: TaskKind, positions: &[Position]) {
+    for position in positions {
+        let Some(topic) = image.topic_by_id(position.topic_id) else { continue };
+        let state = group.protocol.state.entry(topic.id(), topic.name());
+        state.is_deleting = kind.is_deletion();
+        if state.is_deleting {
+            state.initializing.clear();
+            state.initialized.clear();
+        } else if !state.initialized.contains(&position.partition) {
+            state.initializing.insert(position.partition);
+        }
+    }
+    mark_changed(group);
+}
+
+/// Marks partitions as initialized, or forgets their topics after a deletion.
+fn record_outcome(group: &mut ShareGroup, kind: TaskKind, positions: &[Position]) {
+    let topics = &mut group.protocol.state.topics;
+    for position in positions {
+        if kind.is_deletion() {
+            topics.remove(&position.topic_id);
+        } else if let Some(state) = topics.get_mut(&position.topic_id) {
+            state.initializing.remove(&position.partition);
+            state.initialized.insert(position.partition);
+        }
+    }
+    mark_changed(group);
+}
+
+/// Returns all partitions of the existing topics for which the group has state, restricted to `only` if given.
+fn stored_partitions(group: &ShareGroup, image: &MetadataImage, only: Option<&BTreeSet<TopicId>>) -> Vec<Position> {
+    let mut positions = Vec::new();
+    for &topic_id in group.protocol.state.topics.keys() {
+        if only.is_some_and(|only| !only.contains(&topic_id)) {
+            continue;
+        }
+        let Some(topic) = image.topic_by_id(topic_id) else { continue };
+        for partition in topic.partitions() {
+            positions.push(Position { topic_id, partition: partition.index.0, start_offset: -1 });
+        }
+    }
+    positions
 }
 
 fn mark_changed(group: &mut ShareGroup) {
@@ -310,9 +447,12 @@ fn uninitialized(group: &ShareGroup, image: &MetadataImage) -> Vec<Position> {
     let mut positions = Vec::new();
     for topic in group.protocol.subscriptions.topic_names().filter_map(|name| image.topic_by_name(name)) {
         let known = group.protocol.state.topics.get(&topic.id()).map(|it| &it.initialized).filter(|it| !it.is_empty());
-        let missing =
-            topic.partitions().iter().map(|it| it.index.0).filter(|it| known.is_none_or(|all| !all.contains(it)));
-        positions.extend(missing.map(|partition| (topic.id(), partition, if known.is_some() { 0 } else { -1 })));
+        let start_offset = if known.is_some() { 0 } else { -1 };
+        for partition in topic.partitions().iter().map(|it| it.index.0) {
+            if known.is_none_or(|known| !known.contains(&partition)) {
+                positions.push(Position { topic_id: topic.id(), partition, start_offset });
+            }
+        }
     }
     positions
 }

@@ -26,9 +26,13 @@ const HEARTBEAT_GROUP_BYTES: usize = 2_048;
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most groups are classic")]
 pub enum Group {
+    /// A group whose leader computes the assignment, or one that has only offsets.
     Classic(classic::Group<RequestId>),
+    /// A consumer group (KIP-848).
     Consumer(Box<ConsumerGroup>),
+    /// A share group (KIP-932).
     Share(Box<ShareGroup>),
+    /// A streams group (KIP-1071).
     Streams(Box<StreamsGroup>),
 }
 
@@ -40,8 +44,11 @@ enum View<'a> {
 
 /// A protocol that has a variant in [`Group`].
 pub trait GroupType: Protocol {
+    /// Returns the group if it has this protocol.
     fn of(group: &Group) -> Option<&heartbeat_protocol::Group<Self>>;
+    /// Like [`Self::of`], for a mutable group.
     fn of_mut(group: &mut Group) -> Option<&mut heartbeat_protocol::Group<Self>>;
+    /// Puts a group of this protocol in its variant.
     fn wrap(group: heartbeat_protocol::Group<Self>) -> Group;
 }
 
@@ -70,7 +77,7 @@ macro_rules! heartbeat_group_types {
                 }
             }
 
-            pub(crate) fn modern_mut(&mut self) -> Option<&mut dyn AnyGroup> {
+            pub(crate) fn heartbeat_group_mut(&mut self) -> Option<&mut dyn AnyGroup> {
                 match self {
                     Self::Classic(_) => None,
                     $(Self::$name(group) => Some(&mut **group),)*
@@ -78,8 +85,16 @@ macro_rules! heartbeat_group_types {
             }
 
             /// Rebuilds a group from records of any heartbeat protocol type. See [`heartbeat_protocol::Group::restore`].
-            pub(crate) fn restore(gx: &GroupContext<'_>, id: &Arc<str>, records: &LoadedRecords, malformed: &mut usize) -> Option<Self> {
-                None$(.or_else(|| heartbeat_protocol::Group::restore(gx, id, records, malformed).map($name::wrap)))*
+            pub(crate) fn restore(
+                gx: &GroupContext<'_>,
+                id: &Arc<str>,
+                records: &LoadedRecords,
+                malformed: &mut usize,
+            ) -> Option<Self> {
+                $(if let Some(group) = heartbeat_protocol::Group::restore(gx, id, records, malformed) {
+                    return Some($name::wrap(group));
+                })*
+                None
             }
         }
     };
@@ -88,6 +103,7 @@ macro_rules! heartbeat_group_types {
 heartbeat_group_types!(Consumer, Share, Streams);
 
 impl Group {
+    /// Returns the group if it is a classic one.
     pub fn classic(&self) -> Option<&classic::Group<RequestId>> {
         if let Self::Classic(group) = self { Some(group) } else { None }
     }
@@ -177,9 +193,11 @@ impl Group {
 
     /// Makes an empty group reject requests while its tombstones are written.
     pub(crate) fn mark_deleted(&mut self) {
-        match self.modern_mut() {
-            Some(group) => group.set_deleted(true),
-            None => assert_eq!(self.classic_mut().map(classic::Group::delete), Some(Ok(())), "group is empty"),
+        if let Self::Classic(group) = self {
+            let deleted = group.delete();
+            assert_eq!(deleted, Ok(()), "group is empty");
+        } else if let Some(group) = self.heartbeat_group_mut() {
+            group.set_deleted(true);
         }
     }
 

@@ -51,17 +51,18 @@ impl<'a> GroupStats<'a> {
 
     /// The committed offsets, sorted by topic and partition.
     pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> + use<'a> {
-        let stats = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::OffsetAndMetadata)| {
-            CommittedOffset { topic, partition, offset: it.offset }
-        };
-        self.entry.offsets.iter().map(stats)
+        self.entry.offsets.iter().map(|(topic, partition, committed)| CommittedOffset {
+            topic,
+            partition,
+            offset: committed.offset,
+        })
     }
 }
 
 impl GroupCoordinator {
     /// Returns the groups of all loaded partitions.
     pub fn stats(&self) -> impl Iterator<Item = GroupStats<'_>> {
-        let loaded = self.partitions.values().filter(|partition| partition.is_loaded);
+        let loaded = self.table.partitions.values().filter(|partition| partition.is_loaded);
         let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);
         groups.map(|(group, entry)| GroupStats { group, entry })
     }

@@ -7,6 +7,15 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 
+/// The reason why this shard cannot serve a group or a transactional id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocateError {
+    /// Another shard of this node coordinates it.
+    OtherShard(ShardId),
+    /// The request fails with this error.
+    Rejected(ErrorCode),
+}
+
 /// The location of a key's coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {

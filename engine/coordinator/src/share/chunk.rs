@@ -9,11 +9,15 @@ use corelog_base::types::Offset;
 use corelog_storage::{AbortedTransaction, Slices};
 use corelog_wire::record_batch::{BatchSpan, HEADER_LEN};
 
+/// The first offset of each aborted transaction, by producer id and last offset.
+type AbortedRanges = BTreeMap<(i64, Offset), Offset>;
+
 /// A batch of a chunk, with the offsets `first..end`.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     pub(super) first: Offset,
     pub(super) end: Offset,
+    /// The batch's position in the chunk.
     pub(super) bytes: Range<usize>,
     /// False for markers, empty batches and aborted transactions.
     pub(super) is_deliverable: bool,
@@ -30,37 +34,35 @@ pub(super) struct Chunk {
 impl Chunk {
     /// Indexes the result of reading `requested`. Returns `None` if a batch header is malformed.
     pub(super) fn new(requested: Range<Offset>, slices: Slices, aborted: &[AbortedTransaction]) -> Option<Self> {
-        let aborted: BTreeMap<_, _> =
+        let aborted: AbortedRanges =
             aborted.iter().map(|it| ((it.producer_id, it.last_offset), it.first_offset)).collect();
-        let (mut batches, mut position, mut slice_start) = (Vec::new(), 0, 0);
+
+        // Both are positions in the concatenation of all slices. A batch may span several slices.
+        let mut position = 0;
+        let mut slice_start = 0;
+        let mut batches = Vec::new();
         for (index, slice) in slices.iter().enumerate() {
-            while let Some(rest) = slice.get(position - slice_start..).filter(|rest| !rest.is_empty()) {
-                let span = match rest.len() >= HEADER_LEN {
-                    true => BatchSpan::read(rest),
-                    false => {
-                        let following = slices[index + 1..].iter().flat_map(|slice| slice.iter());
-                        BatchSpan::read(&rest.iter().chain(following).take(HEADER_LEN).copied().collect::<Vec<_>>())
-                    }
-                };
-                let BatchSpan { base_offset, last_offset, record_count, size, attributes, producer_id, .. } =
-                    span.ok()?;
-                let first = Offset(base_offset);
-                let mut next_abort = aborted.range((producer_id, first)..=(producer_id, Offset::MAX));
-                let is_aborted = attributes.is_transactional() && next_abort.next().is_some_and(|(_, at)| *at <= first);
-                let is_deliverable = record_count > 0 && !attributes.is_control() && !is_aborted;
+            while position < slice_start + slice.len() {
+                let span = read_header(&slice[position - slice_start..], &slices[index + 1..])?;
                 batches.push(Batch {
-                    first,
-                    end: Offset(last_offset + 1),
-                    bytes: position..position + size,
-                    is_deliverable,
+                    first: Offset(span.base_offset),
+                    end: Offset(span.last_offset + 1),
+                    bytes: position..position + span.size,
+                    is_deliverable: span.record_count > 0
+                        && !span.attributes.is_control()
+                        && !is_aborted(&aborted, &span),
                 });
-                position += size;
+                position += span.size;
             }
             slice_start += slice.len();
         }
+
         // An empty result means that compaction left no batch in the range.
         let offsets = requested.start..batches.last().map_or(requested.end, |batch: &Batch| batch.end);
-        (position == slice_start && !offsets.is_empty()).then_some(Self { offsets, slices, batches })
+        if position != slice_start || offsets.is_empty() {
+            return None;
+        }
+        Some(Self { offsets, slices, batches })
     }
 
     /// Returns the batches that end after `offset`.
@@ -74,12 +76,36 @@ impl Chunk {
         self.slices.iter().filter_map(move |slice| {
             let start = end;
             end += slice.len();
-            let (from, to) = (bytes.start.max(start), bytes.end.min(end));
+            let from = bytes.start.max(start);
+            let to = bytes.end.min(end);
             (from < to).then(|| slice.slice(from - start..to - start))
         })
     }
 
+    /// Returns the estimated size in bytes.
     pub(super) fn memory(&self) -> usize {
         self.batches.last().map_or(0, |batch| batch.bytes.end) + size_of_val(&*self.batches)
     }
+}
+
+/// Reads the batch header at the start of `rest`, which may continue in the `following` slices.
+fn read_header(rest: &[u8], following: &[Bytes]) -> Option<BatchSpan> {
+    if rest.len() >= HEADER_LEN {
+        return BatchSpan::read(rest).ok();
+    }
+
+    let following = following.iter().flat_map(|slice| slice.iter());
+    let header: Vec<_> = rest.iter().chain(following).take(HEADER_LEN).copied().collect();
+    BatchSpan::read(&header).ok()
+}
+
+fn is_aborted(aborted: &AbortedRanges, batch: &BatchSpan) -> bool {
+    if !batch.attributes.is_transactional() {
+        return false;
+    }
+
+    // A producer's transactions do not overlap, so only the next one to end can contain the batch.
+    let first = Offset(batch.base_offset);
+    let mut later = aborted.range((batch.producer_id, first)..=(batch.producer_id, Offset::MAX));
+    later.next().is_some_and(|(_, start)| *start <= first)
 }

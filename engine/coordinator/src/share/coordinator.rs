@@ -22,7 +22,7 @@ use corelog_base::limits;
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::rpc::{CallOutput, CallTicket};
-use corelog_partition::share_state::{ShareState, StateKey, StateOperation, UNSET};
+use corelog_partition::share_state::{ShareState, StateBatch, StateKey, StateOperation, UNSET};
 use corelog_storage::{Fetched, PartitionId, ReadId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -36,12 +36,16 @@ const QUEUED_MAX: usize = 64;
 /// Estimated memory of an entry, without its group id and batches.
 const ENTRY_BYTES: usize = 400;
 
+/// An operation on one share partition.
 #[derive(Debug)]
 enum Task {
     Call(CallTicket, StateOperation),
     /// Writes a snapshot, or a tombstone if the topic was deleted.
     Sweep,
 }
+
+/// A share partition and its state after a write, which is `None` after a deletion.
+type StateChange = (Arc<StateKey>, Option<Stored>);
 
 /// A share partition.
 #[derive(Debug, Default)]
@@ -59,25 +63,28 @@ struct Entry {
 struct Sweep {
     /// The last key visited, or `None` once all are.
     cursor: Option<Bound<Arc<StateKey>>>,
+    /// The tasks of the sweep that have not finished.
     unwritten: usize,
     /// The log end offset at the start, if the records before it are to be deleted.
     prune_to: Option<Offset>,
 }
 
+/// The share partitions that hash to one partition of the state topic.
 #[derive(Debug, Default)]
 struct Partition {
     is_loaded: bool,
     entries: BTreeMap<Arc<StateKey>, Entry>,
     sweep: Option<Sweep>,
+    /// Whether entries may belong to deleted topics.
     needs_sweep: bool,
 }
 
 /// The share coordinator of one shard.
 #[derive(Debug)]
 pub struct ShareCoordinator {
-    /// A change is the new state of a share partition.
-    runtime: Runtime<(Arc<StateKey>, Option<Stored>)>,
+    runtime: Runtime<StateChange>,
     partitions: BTreeMap<i32, Partition>,
+    /// Estimated bytes used by all entries.
     memory: usize,
     next_pruning: Option<Instant>,
     /// Whether a sweep may be able to continue.
@@ -85,7 +92,14 @@ pub struct ShareCoordinator {
     is_stopping: bool,
 }
 
+impl Default for ShareCoordinator {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl ShareCoordinator {
+    /// Creates a coordinator without partitions.
     pub fn new() -> Self {
         Self {
             runtime: Runtime::new(SHARE_STATE_TOPIC, |config| config.share.load_buffer_bytes),
@@ -110,14 +124,17 @@ impl ShareCoordinator {
         ticket: CallTicket,
     ) -> Result<(), ErrorCode> {
         self.refresh(cx);
-        let partition = self.partitions.get_mut(&index).filter(|_| !self.is_stopping);
-        let partition = partition.ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if self.is_stopping {
+            return Err(ErrorCode::NOT_COORDINATOR);
+        }
+        let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if !partition.is_loaded {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         if operation != StateOperation::Delete && !exists(cx, &key) {
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
+
         let budget = cx.config.memory.total / limits::SHARE_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
         let creates = matches!(operation, StateOperation::Create { .. } | StateOperation::Initialize { .. });
         let key = match partition.entries.get_key_value(&key) {
@@ -126,6 +143,7 @@ impl ShareCoordinator {
             None if creates && self.memory as u64 >= budget => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             None => Arc::new(key),
         };
+
         partition.entries.entry(Arc::clone(&key)).or_default().tasks.push_back(Task::Call(ticket, operation));
         self.advance(cx, index, &key, None);
         Ok(())
@@ -146,7 +164,9 @@ impl ShareCoordinator {
 
     /// Schedules the removal of a deleted topic's state.
     pub fn handle_topic_deleted(&mut self) {
-        self.partitions.values_mut().for_each(|partition| partition.needs_sweep = true);
+        for partition in self.partitions.values_mut() {
+            partition.needs_sweep = true;
+        }
         self.is_sweeping = !self.partitions.is_empty();
     }
 
@@ -168,15 +188,19 @@ impl ShareCoordinator {
         self.runtime.load(cx);
         self.runtime.poll_committed(cx);
         self.handle_events(cx);
+
         let is_pruning = self.next_pruning.is_some_and(|at| at <= cx.now.monotonic);
         if is_pruning || self.next_pruning.is_none() {
             self.next_pruning = Some(cx.now.monotonic + Micros::from_millis(cx.config.share.prune_interval_ms));
         }
-        if core::mem::take(&mut self.is_sweeping) || is_pruning {
+
+        let is_sweeping = core::mem::take(&mut self.is_sweeping);
+        if is_sweeping || is_pruning {
             for index in self.partitions.keys().copied().collect::<Vec<_>>() {
                 self.sweep(cx, index, is_pruning);
             }
         }
+
         // Callers have their own timeouts.
         self.runtime.flush(cx, Instant::MAX);
         self.runtime.poll_committed(cx);
@@ -196,12 +220,20 @@ impl ShareCoordinator {
     /// Starts, continues or ends the sweep of a partition.
     fn sweep(&mut self, cx: &mut Context<'_>, index: i32, is_pruning: bool) {
         let partition = self.partitions.get_mut(&index).expect("listed by the caller");
-        let Some(log) = self.runtime.log(cx, index).filter(|_| partition.is_loaded) else { return };
-        let (start, end) = (cx.logs.log_start_offset(log), cx.logs.log_end_offset(log));
-        let prune_to = (is_pruning && end - start > 2 * partition.entries.len() as i64).then_some(end);
+        if !partition.is_loaded {
+            return;
+        }
+        let Some(log) = self.runtime.log(cx, index) else { return };
+        let start = cx.logs.log_start_offset(log);
+        let end = cx.logs.log_end_offset(log);
+
+        // Pruning writes one record per entry, so it pays only if the log has many more.
+        let prune_to = if is_pruning && end - start > 2 * partition.entries.len() as i64 { Some(end) } else { None };
         if partition.sweep.is_none() && (core::mem::take(&mut partition.needs_sweep) || prune_to.is_some()) {
             partition.sweep = Some(Sweep { cursor: Some(Bound::Unbounded), unwritten: 0, prune_to });
         }
+
+        // The sweep proceeds in steps, each of which waits for the writes of the previous one.
         let Some(sweep) = partition.sweep.as_mut().filter(|sweep| sweep.unwritten == 0) else { return };
         let Some(cursor) = sweep.cursor.take() else {
             // If the journal is full, the next sweep deletes the records.
@@ -210,6 +242,7 @@ impl ShareCoordinator {
             self.is_sweeping |= partition.needs_sweep;
             return;
         };
+
         let mut due = Vec::new();
         for (key, entry) in partition.entries.range_mut((cursor, Bound::Unbounded)).take(limits::SHARE_SWEEP_ENTRIES) {
             sweep.cursor = Some(Bound::Excluded(Arc::clone(key)));
@@ -218,9 +251,12 @@ impl ShareCoordinator {
                 due.push(Arc::clone(key));
             }
         }
+
         sweep.unwritten = due.len();
         self.is_sweeping |= due.is_empty();
-        due.iter().for_each(|key| self.advance(cx, index, key, None));
+        for key in &due {
+            self.advance(cx, index, key, None);
+        }
     }
 
     /// Finishes the task whose write has the result `written`, and runs the following ones until one needs a write.
@@ -233,29 +269,34 @@ impl ShareCoordinator {
     ) {
         let Some(partition) = self.partitions.get_mut(&index) else { return };
         let entry = partition.entries.get_mut(key).expect("an entry with tasks is not removed");
-        let mut result = written.map(|written| written.map(|stored| entry.committed = stored));
-        entry.is_writing &= result.is_none();
-        while let Some(task) = entry.tasks.front().filter(|_| !entry.is_writing) {
-            let result = result.take().unwrap_or_else(|| {
-                let Some((record, stored)) = decide(cx, key, entry.committed.as_ref(), task)? else { return Ok(()) };
-                let mut set = ChangeSet::default();
-                set.push(record, (Arc::clone(key), stored));
-                self.runtime.write(cx, index, set, None).map(|()| entry.is_writing = true)
-            });
-            match (entry.tasks.pop_front_if(|_| !entry.is_writing), result, &entry.committed) {
-                (None, ..) => {}
-                (Some(Task::Call(ticket, StateOperation::Read { .. })), Ok(()), Some(stored)) => {
+        let mut finished = written.map(|written| entry.handle_written(written));
+
+        while !entry.is_writing && !entry.tasks.is_empty() {
+            let result = match finished.take() {
+                Some(result) => result,
+                None => entry.start_task(cx, &mut self.runtime, index, key),
+            };
+            if entry.is_writing {
+                break;
+            }
+
+            match (entry.tasks.pop_front().expect("checked above"), result, &entry.committed) {
+                (Task::Call(ticket, StateOperation::Read { .. }), Ok(()), Some(stored)) => {
                     cx.calls.respond_with(ticket, CallOutput::ShareState(stored.state.clone()));
                 }
-                (Some(Task::Call(ticket, _)), ..) => cx.calls.respond(ticket, result.err().unwrap_or(ErrorCode::NONE)),
-                (Some(Task::Sweep), ..) => {
+                (Task::Call(ticket, _), ..) => cx.calls.respond(ticket, result.err().unwrap_or(ErrorCode::NONE)),
+                (Task::Sweep, ..) => {
                     let sweep = partition.sweep.as_mut().expect("a sweep waits for its tasks");
                     sweep.unwritten -= 1;
-                    sweep.prune_to = sweep.prune_to.filter(|_| result.is_ok());
+                    if result.is_err() {
+                        // Without a new snapshot, the entry still needs its old records.
+                        sweep.prune_to = None;
+                    }
                     self.is_sweeping |= sweep.unwritten == 0;
                 }
             }
         }
+
         entry.account(key, &mut self.memory);
         if entry.memory == 0 {
             partition.entries.remove(key);
@@ -278,8 +319,14 @@ impl ShareCoordinator {
                 Event::Replay(index, records) => self.replay(cx, index, &records),
                 Event::Replayed(index) => {
                     let partition = self.partitions.get_mut(&index).expect("partition is loading");
-                    partition.entries.iter_mut().for_each(|(key, entry)| entry.account(key, &mut self.memory));
-                    (partition.is_loaded, partition.needs_sweep, self.is_sweeping) = (true, true, true);
+                    for (key, entry) in &mut partition.entries {
+                        entry.account(key, &mut self.memory);
+                    }
+                    partition.is_loaded = true;
+
+                    // Topics may have been deleted while the partition had no leader.
+                    partition.needs_sweep = true;
+                    self.is_sweeping = true;
                 }
                 Event::Committed(write) => {
                     for (key, stored) in write.changes {
@@ -308,6 +355,7 @@ impl ShareCoordinator {
             }
             is_valid
         });
+
         if malformed > 0 {
             let message = format!("skipped {malformed} malformed records or batches in {SHARE_STATE_TOPIC}-{index}");
             cx.log(LogLevel::Error, message);
@@ -327,6 +375,32 @@ impl ShareCoordinator {
 }
 
 impl Entry {
+    /// Starts the first task. It has finished, with the returned result, unless `is_writing` is set afterwards.
+    fn start_task(
+        &mut self,
+        cx: &Context<'_>,
+        runtime: &mut Runtime<StateChange>,
+        index: i32,
+        key: &Arc<StateKey>,
+    ) -> Result<(), ErrorCode> {
+        let task = self.tasks.front().expect("the entry has a task");
+        let transition = Transition { cx, key, current: self.committed.as_ref() };
+        let Some(StateWrite { record, state }) = transition.decide(task)? else { return Ok(()) };
+
+        let mut set = ChangeSet::default();
+        set.push(record, (Arc::clone(key), state));
+        runtime.write(cx, index, set, None)?;
+        self.is_writing = true;
+        Ok(())
+    }
+
+    /// Applies the result of the first task's write, which is also the result of the task.
+    fn handle_written(&mut self, written: Result<Option<Stored>, ErrorCode>) -> Result<(), ErrorCode> {
+        self.is_writing = false;
+        self.committed = written?;
+        Ok(())
+    }
+
     /// Updates the entry's part of `total`. An unused entry accounts for nothing.
     fn account(&mut self, key: &StateKey, total: &mut usize) {
         *total -= self.memory;
@@ -338,68 +412,105 @@ impl Entry {
     }
 }
 
+/// Returns whether the share partition's topic and partition exist.
 fn exists(cx: &Context<'_>, key: &StateKey) -> bool {
     cx.metadata.image().partition(TopicId(key.topic_id), PartitionIndex(key.partition)).is_some()
 }
 
-/// Returns the record that a task must write, if any, with the resulting state.
-fn decide(
-    cx: &Context<'_>,
-    key: &StateKey,
-    current: Option<&Stored>,
-    task: &Task,
-) -> Result<Option<(NewRecord, Option<Stored>)>, ErrorCode> {
-    let now_ms = cx.now.wall_ms;
-    let snapshot = |state, changed_ms| {
-        let snapshot_epoch = current.map_or(0, |it| it.snapshot_epoch.wrapping_add(1));
+/// A record to write, and the state once it is committed.
+struct StateWrite {
+    record: NewRecord,
+    state: Option<Stored>,
+}
+
+/// The inputs that decide the effect of a task.
+struct Transition<'a, 'b> {
+    cx: &'a Context<'b>,
+    key: &'a StateKey,
+    current: Option<&'a Stored>,
+}
+
+impl Transition<'_, '_> {
+    /// Returns the write that a task needs, if any.
+    fn decide(&self, task: &Task) -> Result<Option<StateWrite>, ErrorCode> {
+        let operation = match (task, self.current) {
+            (Task::Call(_, operation), _) => operation,
+            (Task::Sweep, Some(current)) if exists(self.cx, self.key) => {
+                return self.snapshot(current.state.clone(), current.changed_ms).map(Some);
+            }
+            (Task::Sweep, _) => &StateOperation::Delete,
+        };
+
+        let write = match (operation, self.current) {
+            (StateOperation::Create { .. } | StateOperation::Read { leader_epoch: UNSET }, Some(_))
+            | (StateOperation::Delete, None) => return Ok(None),
+            (StateOperation::Create { start_offset }, None) => self.initialize(0, *start_offset)?,
+            (StateOperation::Initialize { state_epoch: UNSET, start_offset }, current) => {
+                let next_epoch = current.map_or(0, |it| it.state.state_epoch.saturating_add(1));
+                self.initialize(next_epoch, *start_offset)?
+            }
+            (StateOperation::Initialize { state_epoch, .. }, Some(current))
+                if *state_epoch < current.state.state_epoch =>
+            {
+                return Err(ErrorCode::FENCED_STATE_EPOCH);
+            }
+            (StateOperation::Initialize { state_epoch, start_offset }, _) => {
+                self.initialize(*state_epoch, *start_offset)?
+            }
+            (StateOperation::Read { .. } | StateOperation::Write(_), None) => return Err(ErrorCode::INVALID_REQUEST),
+            // Storing the leader epoch fences the writes of earlier leaders.
+            (StateOperation::Read { leader_epoch }, Some(current)) => {
+                self.update(current, UNSET, *leader_epoch, -1, &[])?
+            }
+            (StateOperation::Write(change), Some(current)) => {
+                self.update(current, change.state_epoch, change.leader_epoch, change.start_offset, &change.batches)?
+            }
+            (StateOperation::Delete, Some(_)) => StateWrite { record: records::tombstone(self.key)?, state: None },
+        };
+        Ok(Some(write))
+    }
+
+    fn snapshot(&self, state: ShareState, changed_ms: i64) -> Result<StateWrite, ErrorCode> {
+        let snapshot_epoch = self.current.map_or(0, |it| it.snapshot_epoch.wrapping_add(1));
         let stored = Stored { state, snapshot_epoch, updates: 0, changed_ms };
-        Ok(Some((records::snapshot(key, &stored, now_ms)?, Some(stored))))
-    };
-    let initialize = |state_epoch, start_offset| {
-        snapshot(ShareState { state_epoch, leader_epoch: UNSET, start_offset, batches: Vec::new() }, now_ms)
-    };
-    let update = |current: &Stored, state_epoch: i32, leader_epoch: i32, start_offset, changed: &[_]| {
+        let record = records::snapshot(self.key, &stored, self.cx.now.wall_ms)?;
+        Ok(StateWrite { record, state: Some(stored) })
+    }
+
+    /// Replaces the state with one in which no record has been delivered.
+    fn initialize(&self, state_epoch: i32, start_offset: i64) -> Result<StateWrite, ErrorCode> {
+        let state = ShareState { state_epoch, leader_epoch: UNSET, start_offset, batches: Vec::new() };
+        self.snapshot(state, self.cx.now.wall_ms)
+    }
+
+    /// Merges a leader's changes into the state, unless one of its epochs is fenced.
+    fn update(
+        &self,
+        current: &Stored,
+        state_epoch: i32,
+        leader_epoch: i32,
+        start_offset: i64,
+        changed: &[StateBatch],
+    ) -> Result<StateWrite, ErrorCode> {
         if leader_epoch != UNSET && leader_epoch < current.state.leader_epoch {
             return Err(ErrorCode::FENCED_LEADER_EPOCH);
         }
         if state_epoch != UNSET && state_epoch < current.state.state_epoch {
             return Err(ErrorCode::FENCED_STATE_EPOCH);
         }
+
         let mut stored = Stored { updates: current.updates + 1, ..current.clone() };
         stored.state.merge(leader_epoch, start_offset, changed);
         if stored.state.batches.len().max(changed.len()) > limits::SHARE_STATE_BATCHES_MAX {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        // An update record has no state epoch.
-        if current.updates >= cx.config.share.updates_per_snapshot || state_epoch > current.state.state_epoch {
-            return snapshot(
-                ShareState { state_epoch: state_epoch.max(stored.state.state_epoch), ..stored.state },
-                now_ms,
-            );
+
+        // An update record has no state epoch, so a new one needs a snapshot.
+        if current.updates >= self.cx.config.share.updates_per_snapshot || state_epoch > current.state.state_epoch {
+            stored.state.state_epoch = state_epoch.max(stored.state.state_epoch);
+            return self.snapshot(stored.state, self.cx.now.wall_ms);
         }
-        Ok(Some((records::update(key, &stored, changed)?, Some(stored))))
-    };
-    let operation = match (task, current) {
-        (Task::Call(_, operation), _) => operation,
-        (Task::Sweep, Some(current)) if exists(cx, key) => return snapshot(current.state.clone(), current.changed_ms),
-        (Task::Sweep, _) => &StateOperation::Delete,
-    };
-    match (operation, current) {
-        (StateOperation::Create { .. } | StateOperation::Read { leader_epoch: UNSET }, Some(_))
-        | (StateOperation::Delete, None) => Ok(None),
-        (StateOperation::Create { start_offset }, None) => initialize(0, *start_offset),
-        (StateOperation::Initialize { state_epoch: UNSET, start_offset }, _) => {
-            initialize(current.map_or(0, |it| it.state.state_epoch.saturating_add(1)), *start_offset)
-        }
-        (StateOperation::Initialize { state_epoch, .. }, Some(it)) if *state_epoch < it.state.state_epoch => {
-            Err(ErrorCode::FENCED_STATE_EPOCH)
-        }
-        (StateOperation::Initialize { state_epoch, start_offset }, _) => initialize(*state_epoch, *start_offset),
-        (StateOperation::Read { .. } | StateOperation::Write(_), None) => Err(ErrorCode::INVALID_REQUEST),
-        (StateOperation::Read { leader_epoch }, Some(current)) => update(current, UNSET, *leader_epoch, -1, &[]),
-        (StateOperation::Write(change), Some(current)) => {
-            update(current, change.state_epoch, change.leader_epoch, change.start_offset, &change.batches)
-        }
-        (StateOperation::Delete, Some(_)) => Ok(Some((records::tombstone(key)?, None))),
+        let record = records::update(self.key, &stored, changed)?;
+        Ok(StateWrite { record, state: Some(stored) })
     }
 }

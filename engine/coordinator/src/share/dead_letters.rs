@@ -33,12 +33,14 @@ pub(super) fn destination(cx: &Context<'_>, name: &str, source_partition: i32) -
     let prefix = &cx.config.share.dead_letter_prefix;
     let topic = cx.metadata.image().topic_by_name(name).ok_or("it does not exist")?;
     let (config, _) = cx.config.topic_defaults.with_stored(topic.configs());
+
     if !name.starts_with(prefix.as_str()) {
         return Err(format!("its name does not start with {prefix}"));
     }
     if !config.accepts_dead_letters {
         return Err("errors.deadletterqueue.group.enable is not set on it".into());
     }
+
     Ok(Destination {
         topic_id: topic.id(),
         partition: source_partition % topic.partitions().len() as i32,
@@ -55,36 +57,49 @@ pub(super) fn build(
     source: Option<&Chunk>,
     destination: Destination,
 ) -> (Vec<u8>, Offset) {
+    // The dead letters of one call come from one source batch, or from one gap between batches.
     let mut bytes = Vec::new();
     if let Some(chunk) = source {
-        match chunk.batches_from(letters.first).first() {
+        let source_end = match chunk.batches_from(letters.first).first() {
             Some(batch) if batch.first <= letters.first => {
-                chunk.slice(batch.bytes.clone()).for_each(|slice| bytes.extend_from_slice(&slice));
-                letters.end = letters.end.min(batch.end);
+                for slice in chunk.slice(batch.bytes.clone()) {
+                    bytes.extend_from_slice(&slice);
+                }
+                batch.end
             }
-            next => letters.end = letters.end.min(next.map_or(chunk.offsets.end, |batch| batch.first)),
-        }
+            Some(batch) => batch.first,
+            None => chunk.offsets.end,
+        };
+        letters.end = letters.end.min(source_end);
     }
+
+    // Records that cannot be decoded become dead letters without a key and value.
     let batch = RecordBatch::split_from(&bytes).ok().map(|(batch, _)| batch);
     let payload = batch.and_then(|batch| batch.decompressed_payload(DECOMPRESSED_BYTES_MAX).ok());
     let records = batch.iter().zip(&payload).flat_map(|(batch, payload)| batch.records(payload));
     let mut records = records.map_while(Result::ok).skip_while(|record| record.offset < letters.first.0).peekable();
 
     let log = cx.logs.partition(log);
-    let (partition, deliveries) = (log.index.to_string(), letters.deliveries.to_string());
-    let message = match letters.is_rejected {
-        true => "Offset rejected by client.",
-        false => "Offset delivery count exceeded the threshold.",
+    let partition = log.index.to_string();
+    let deliveries = letters.deliveries.to_string();
+    let message = if letters.is_rejected {
+        "Offset rejected by client."
+    } else {
+        "Offset delivery count exceeded the threshold."
     };
+
     let mut builder = BatchBuilder::new();
     for offset in letters.first.0..letters.end.0 {
-        let (key, value) = records.next_if(|it| it.offset == offset).map_or((None, None), |it| (it.key, it.value));
+        let record = records.next_if(|record| record.offset == offset);
+        let (key, value) = record.map_or((None, None), |record| (record.key, record.value));
         let contents = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         let size = builder.uncompressed_size() + RECORD_OVERHEAD + log.topic.len() + group.len() + contents;
+
         if builder.record_count() > 0 && size > destination.batch_bytes_max.min(BATCH_BYTES) {
             return (builder.build(), Offset(offset));
         }
         let (key, value) = if size <= destination.batch_bytes_max { (key, value) } else { (None, None) };
+
         let offset = offset.to_string();
         let headers = [
             ("__dlq.errors.topic", &*log.topic),

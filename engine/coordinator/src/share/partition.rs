@@ -44,7 +44,8 @@ const IDLE_TIMEOUT: Micros = Micros::from_secs(300);
 const RUNS_MAX: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum PartitionStage {
+    /// The state is being read from the share coordinator.
     Loading,
     /// The state has no start offset. The reset policy may be waiting for a timestamp lookup.
     Resetting(Option<ReadId>),
@@ -56,28 +57,49 @@ enum Stage {
     Fenced,
 }
 
+/// The start offset that the reset policy has found.
+#[derive(Clone, Copy, Debug)]
+enum ResetPosition {
+    At(Offset),
+    /// The end of the readable records.
+    End,
+    /// It cannot be determined now, so the reset must be repeated.
+    Unknown,
+}
+
+impl ResetPosition {
+    /// A lookup finds nothing if all records are older than its timestamp.
+    fn of_lookup(found: Option<FoundOffset>) -> Self {
+        found.map_or(Self::End, |found| Self::At(found.offset))
+    }
+}
+
 /// A request that waits until `version` is stored.
 #[derive(Debug)]
 struct Confirmation {
     version: u64,
     request: RequestId,
+    /// The partition's position in the request.
     entry: usize,
     write: Write,
     deadline: Instant,
 }
 
+/// The delivery state of one group on one partition, with the calls and requests that depend on it.
 #[derive(Debug)]
 pub(super) struct SharePartition {
     key: Key,
     state_key: StateKey,
+    /// The partition of `__share_group_state` that has the state, cached until the metadata changes.
     coordinator: Option<(TopicId, i32)>,
     leader_epoch: i32,
     state_epoch: i32,
     settings: Settings,
     /// The metadata offset at which the settings were read.
     settings_offset: u64,
-    stage: Stage,
+    stage: PartitionStage,
     window: Window,
+    /// The last version of the window that the share coordinator has committed.
     stored_version: u64,
     /// The read or write in flight, with the version that it stores.
     call: Option<(CallId, u64)>,
@@ -87,12 +109,15 @@ pub(super) struct SharePartition {
     /// Long polls with their `min_bytes`, oldest first.
     pub(super) waiters: VecDeque<(RequestId, u64)>,
     pub(super) reader: Reader,
+    /// The dead letters being written, until the call succeeds.
     dead_letters: Option<DeadLetters>,
     dead_letter_call: Option<CallId>,
     dead_letter_retry_at: Option<Instant>,
+    /// The start of the idle timeout.
     used_at: Instant,
     /// The partition's key in the timer set. It may fire early.
     pub(super) timer: Option<Instant>,
+    /// Whether the partition is queued for [`Self::advance`].
     pub(super) is_queued: bool,
     /// The read-ahead memory that is accounted to the partition.
     pub(super) memory: usize,
@@ -100,7 +125,8 @@ pub(super) struct SharePartition {
 
 impl SharePartition {
     pub(super) fn new(cx: &Context<'_>, key: Key) -> Self {
-        let (log, settings) = (cx.logs.partition(key.0), Settings::of(cx, &key.1));
+        let log = cx.logs.partition(key.0);
+        let settings = Settings::of(cx, &key.1);
         Self {
             state_key: StateKey::new(&key.1, log.topic_id, log.index),
             key,
@@ -110,7 +136,7 @@ impl SharePartition {
             window: Window::new(Offset(0), &[], cx.now.monotonic, &settings),
             settings,
             settings_offset: cx.metadata.image().offset().0,
-            stage: Stage::Loading,
+            stage: PartitionStage::Loading,
             stored_version: 0,
             call: None,
             retry_at: None,
@@ -133,24 +159,35 @@ impl SharePartition {
 
     /// Returns the start offset and the numbers of acquired and of unfinished offsets, once they are known.
     pub(super) fn progress(&self, high_watermark: Offset) -> Option<(Offset, (i64, i64))> {
-        matches!(self.stage, Stage::Active(_)).then(|| (self.window.start(), self.window.count(high_watermark)))
+        if !self.is_active() {
+            return None;
+        }
+        Some((self.window.start(), self.window.count(high_watermark)))
+    }
+
+    fn is_active(&self) -> bool {
+        matches!(self.stage, PartitionStage::Active(_))
     }
 
     /// Applies changes of the configuration and of the log start offset.
     fn refresh(&mut self, cx: &Context<'_>) {
         let offset = cx.metadata.image().offset().0;
-        if core::mem::replace(&mut self.settings_offset, offset) != offset {
+        if self.settings_offset != offset {
+            self.settings_offset = offset;
             let previous = core::mem::replace(&mut self.settings, Settings::of(cx, &self.key.1));
             if previous.is_read_committed != self.settings.is_read_committed {
+                // The chunk was indexed for the other isolation level.
                 self.reader = Reader::default();
             }
             self.coordinator = None;
         }
-        if matches!(self.stage, Stage::Active(_)) {
+
+        if self.is_active() {
             self.window.handle_log_start(cx.logs.log_start_offset(self.key.0));
         }
     }
 
+    /// Returns the offset up to which the group's isolation level allows reading.
     fn readable_end(&self, cx: &Context<'_>) -> Offset {
         let log = cx.logs.partition(self.key.0);
         if self.settings.is_read_committed { replica::last_stable_offset(log) } else { replica::high_watermark(log) }
@@ -158,12 +195,13 @@ impl SharePartition {
 
     /// Returns the offsets that can be acquired now, if they amount to `min_bytes`.
     fn next_run(&self, cx: &Context<'_>, min_bytes: u64) -> Option<Run> {
-        let Stage::Active(first_version) = self.stage else { return None };
+        let PartitionStage::Active(first_version) = self.stage else { return None };
         // After a fail-over, an unstored acknowledgement would let its record follow the next one.
         let required = if self.settings.is_ordered { self.window.version() } else { first_version };
         if self.stored_version < required || self.retry_at.is_some() {
             return None;
         }
+
         let end = self.readable_end(cx);
         let has_enough =
             |run: &Run| min_bytes <= 1 || cx.logs.partition(self.key.0).available_bytes(run.first, end) >= min_bytes;
@@ -179,22 +217,28 @@ impl SharePartition {
         holder: &Arc<ShareMember>,
         budget: &mut Budget,
     ) -> Result<Acquisition, ErrorCode> {
-        if self.stage == Stage::Uninitialized {
+        if self.stage == PartitionStage::Uninitialized {
             // As in Kafka.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         self.used_at = cx.now.monotonic;
         self.refresh(cx);
-        let (mut acquisition, mut sent_end) = (Acquisition::default(), Offset::MIN);
+
+        let mut acquisition = Acquisition::default();
+        let mut sent_end = Offset::MIN;
         let mut last_chunk: Option<Arc<Chunk>> = None;
         for _ in 0..RUNS_MAX {
             let is_empty = acquisition.ranges.is_empty();
-            let run = self.next_run(cx, if is_empty { budget.min_bytes } else { 0 });
-            let Some(mut run) = run.filter(|run| budget.records > 0 && (is_empty || !run.is_isolated)) else { break };
+            let min_bytes = if is_empty { budget.min_bytes } else { 0 };
+            let Some(mut run) = self.next_run(cx, min_bytes) else { break };
+            if budget.records <= 0 || (run.is_isolated && !is_empty) {
+                break;
+            }
             run.soft_end = run.soft_end.min(run.first + budget.records);
             if budget.is_strict {
                 run.end = run.soft_end;
             }
+
             let chunk = match last_chunk.take().filter(|chunk| chunk.offsets.contains(&run.first)) {
                 Some(chunk) => chunk,
                 None => match self.read(cx, shared, run.first, run.soft_end, budget.bytes) {
@@ -203,6 +247,8 @@ impl SharePartition {
                     Ok(None) | Err(_) => break,
                 },
             };
+
+            // Offsets without deliverable records are archived, so that the start offset can pass them.
             match chunk.batches_from(run.first).first() {
                 None => self.window.skip(run.first, chunk.offsets.end),
                 Some(batch) if batch.first > run.first => self.window.skip(run.first, batch.first),
@@ -212,6 +258,7 @@ impl SharePartition {
                     if end == run.first {
                         break;
                     }
+
                     let delivery_count =
                         self.window.acquire(run.first, end, holder, cx.now.monotonic + self.settings.lock_duration);
                     acquisition.ranges.push(AcquiredRecords {
@@ -228,7 +275,9 @@ impl SharePartition {
             }
             last_chunk = Some(chunk);
         }
+
         acquisition.needs_confirmation = !acquisition.ranges.is_empty() && cx.replicas.is_clustered();
+        // The new version forces a write, which fails if another leader has loaded the state since.
         if acquisition.needs_confirmation {
             self.window.raise_version();
             self.confirm(cx, request, entry, Write::Acquisition);
@@ -236,6 +285,7 @@ impl SharePartition {
         Ok(acquisition)
     }
 
+    /// Returns a chunk that includes `first`, or `None` while a disk read is in flight.
     fn read(
         &mut self,
         cx: &mut Context<'_>,
@@ -244,11 +294,18 @@ impl SharePartition {
         soft_end: Offset,
         max_bytes: usize,
     ) -> Result<Option<Arc<Chunk>>, ErrorCode> {
-        let (readable_end, is_read_committed) = (self.readable_end(cx), self.settings.is_read_committed);
-        let read_ahead_bytes = shared.read_ahead_bytes(cx);
-        let wanted = Wanted { first, soft_end, readable_end, max_bytes, read_ahead_bytes, is_read_committed };
+        let wanted = Wanted {
+            first,
+            soft_end,
+            readable_end: self.readable_end(cx),
+            max_bytes,
+            read_ahead_bytes: shared.read_ahead_bytes(cx),
+            is_read_committed: self.settings.is_read_committed,
+        };
         let result = self.reader.read(cx, self.key.0, wanted);
-        shared.reads.extend(self.reader.in_flight().map(|read| (read, self.key.clone())));
+        if let Some(read) = self.reader.in_flight() {
+            shared.reads.insert(read, self.key.clone());
+        }
         result
     }
 
@@ -261,13 +318,15 @@ impl SharePartition {
         holder: &ShareMember,
         acknowledgements: &[Acknowledgement],
     ) -> Result<(), ErrorCode> {
-        if !matches!(self.stage, Stage::Active(_)) {
+        if !self.is_active() {
             return Err(ErrorCode::INVALID_RECORD_STATE);
         }
         self.used_at = cx.now.monotonic;
         self.refresh(cx);
+
         let start = self.window.start();
         self.window.acknowledge(holder, acknowledgements, cx.now.monotonic, &self.settings)?;
+
         for &Acknowledgement { first, end, outcome } in acknowledgements {
             let counter = match outcome {
                 Outcome::Gap => continue,
@@ -276,14 +335,17 @@ impl SharePartition {
                 Outcome::Reject => &mut shared.counts.rejected,
                 Outcome::Renew => &mut shared.counts.renewed,
             };
+            // Offsets below the start offset had no effect.
             *counter += (end.max(start) - first.max(start)) as u64;
         }
         self.confirm(cx, request, entry, Write::Acknowledgement);
         Ok(())
     }
 
+    /// Makes a request wait until the window's current version is stored.
     fn confirm(&mut self, cx: &Context<'_>, request: RequestId, entry: usize, write: Write) {
-        let (version, deadline) = (self.window.version(), cx.now.monotonic + CONFIRMATION_TIMEOUT);
+        let version = self.window.version();
+        let deadline = cx.now.monotonic + CONFIRMATION_TIMEOUT;
         self.confirmations.push_back(Confirmation { version, request, entry, write, deadline });
     }
 
@@ -302,45 +364,57 @@ impl SharePartition {
         output: Option<CallOutput>,
     ) {
         let now = cx.now.monotonic;
-        if self.dead_letter_call.take_if(|expected| *expected == call).is_some() {
-            self.dead_letter_retry_at = (!code.is_none()).then_some(now + RETRY_DELAY);
-            if let Some(DeadLetters { first, end, .. }) = self.dead_letters.take_if(|_| code.is_none()) {
+        let retry_at = if code.is_none() { None } else { Some(now + RETRY_DELAY) };
+
+        if self.dead_letter_call == Some(call) {
+            self.dead_letter_call = None;
+            self.dead_letter_retry_at = retry_at;
+            if code.is_none()
+                && let Some(DeadLetters { first, end, .. }) = self.dead_letters.take()
+            {
                 self.window.finish_dead_letters(first, end);
                 shared.counts.dead_letters += (end - first) as u64;
             }
         }
+
         let Some((_, version)) = self.call.take_if(|(expected, _)| *expected == call) else { return };
-        self.retry_at = (!code.is_none()).then_some(now + RETRY_DELAY);
+        self.retry_at = retry_at;
         match (code, output) {
             (_, Some(CallOutput::ShareState(state))) => {
                 self.state_epoch = state.state_epoch;
-                self.stage = if state.start_offset < 0 { Stage::Resetting(None) } else { Stage::Active(0) };
+                self.stage =
+                    if state.start_offset < 0 { PartitionStage::Resetting(None) } else { PartitionStage::Active(0) };
                 let start = Offset(state.start_offset.clamp(0, limits::SHARE_START_OFFSET_MAX));
                 self.window = Window::new(start, &state.batches, now, &self.settings);
                 self.window.release(now, &self.settings, |_| false);
             }
             (ErrorCode::NONE, _) => self.stored_version = version,
-            (ErrorCode::INVALID_REQUEST, _) if self.stage == Stage::Loading => self.stage = Stage::Uninitialized,
+            (ErrorCode::INVALID_REQUEST, _) if self.stage == PartitionStage::Loading => {
+                self.stage = PartitionStage::Uninitialized
+            }
             (ErrorCode::INVALID_REQUEST | ErrorCode::FENCED_STATE_EPOCH | ErrorCode::FENCED_LEADER_EPOCH, _)
-                if self.stage != Stage::Loading =>
+                if self.stage != PartitionStage::Loading =>
             {
-                self.stage = Stage::Fenced;
+                self.stage = PartitionStage::Fenced;
             }
             _ => {
+                // It is unknown which changes were stored, so the next write has all of them.
                 self.window.mark_all_changed();
                 self.reply(shared, ErrorCode::REQUEST_TIMED_OUT, |it| it.deadline <= now);
             }
         }
     }
 
+    /// Handles the result of the reset policy's timestamp lookup.
     pub(super) fn handle_lookup(
         &mut self,
         cx: &Context<'_>,
         read: ReadId,
         result: Result<Option<FoundOffset>, ErrorCode>,
     ) {
-        if self.stage == Stage::Resetting(Some(read)) {
-            self.finish_reset(cx, result.ok().map(|found| found.map(|found| found.offset)));
+        if self.stage == PartitionStage::Resetting(Some(read)) {
+            let position = result.map_or(ResetPosition::Unknown, ResetPosition::of_lookup);
+            self.finish_reset(cx, position);
         }
     }
 
@@ -348,42 +422,53 @@ impl SharePartition {
     pub(super) fn advance(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> bool {
         let now = cx.now.monotonic;
         self.refresh(cx);
+
         let may_call = self.call.is_none() && self.retry_at.is_none_or(|at| at <= now);
         match self.stage {
-            Stage::Loading if may_call => {
+            PartitionStage::Loading if may_call => {
                 self.send(cx, shared, StateOperation::Read { leader_epoch: self.leader_epoch })
             }
-            Stage::Resetting(None) if may_call => self.reset(cx, shared),
-            Stage::Uninitialized if may_call => return false,
-            Stage::Fenced => return false,
-            Stage::Loading | Stage::Resetting(_) | Stage::Active(_) | Stage::Uninitialized => {}
+            PartitionStage::Resetting(None) if may_call => self.reset(cx, shared),
+            PartitionStage::Uninitialized if may_call => return false,
+            PartitionStage::Fenced => return false,
+            PartitionStage::Loading
+            | PartitionStage::Resetting(_)
+            | PartitionStage::Active(_)
+            | PartitionStage::Uninitialized => {}
         }
-        if matches!(self.stage, Stage::Active(_)) {
+
+        if self.is_active() {
             let stored_version = self.stored_version;
             self.reply(shared, ErrorCode::NONE, |it| it.version <= stored_version);
             self.send_dead_letters(cx, shared);
             if may_call && stored_version < self.window.version() {
-                let (state_epoch, leader_epoch, start_offset) =
-                    (self.state_epoch, self.leader_epoch, self.window.start().0);
-                let change =
-                    ShareState { state_epoch, leader_epoch, start_offset, batches: self.window.take_changes() };
-                self.send(cx, shared, StateOperation::Write(change));
+                self.send_changes(cx, shared);
             }
             self.reader.release_below(self.window.start());
         }
-        // One at a time: the woken request advances the partition again, whether or not it acquires.
-        let is_ready = |min_bytes| self.stage == Stage::Uninitialized || self.next_run(cx, min_bytes).is_some();
-        if !self.waiters.is_empty() && self.reader.in_flight().is_none() && is_ready(0) {
-            let woken = self.waiters.iter().position(|(_, min_bytes)| is_ready(*min_bytes));
-            shared
-                .replies
-                .extend(woken.and_then(|at| self.waiters.remove(at)).map(|(request, _)| (request, Reply::Wake)));
-        }
+        self.wake_one(cx, shared);
+
         let has_work = self.stored_version < self.window.version() || self.dead_letters.is_some();
         if has_work || !self.waiters.is_empty() {
             self.used_at = now;
         }
         now < self.used_at + IDLE_TIMEOUT || self.window.next_deadline().is_some()
+    }
+
+    /// Wakes the oldest long poll that can make progress. One is enough: its request advances the partition again,
+    /// whether or not it acquires.
+    fn wake_one(&mut self, cx: &Context<'_>, shared: &mut Shared) {
+        let is_ready =
+            |min_bytes| self.stage == PartitionStage::Uninitialized || self.next_run(cx, min_bytes).is_some();
+        if self.waiters.is_empty() || self.reader.in_flight().is_some() || !is_ready(0) {
+            return;
+        }
+
+        if let Some(position) = self.waiters.iter().position(|(_, min_bytes)| is_ready(*min_bytes))
+            && let Some((request, _)) = self.waiters.remove(position)
+        {
+            shared.replies.push_back((request, Reply::Wake));
+        }
     }
 
     /// Returns the time at which [`Self::release`] and [`Self::advance`] are due.
@@ -398,13 +483,27 @@ impl SharePartition {
         shared.replies.extend(self.waiters.iter().map(|(request, _)| (*request, Reply::Wake)));
     }
 
+    /// Completes the leading confirmations that are due with `code`.
     fn reply(&mut self, shared: &mut Shared, code: ErrorCode, is_due: impl Fn(&Confirmation) -> bool) {
         while let Some(Confirmation { request, entry, write, .. }) = self.confirmations.pop_front_if(|it| is_due(it)) {
             shared.replies.push_back((request, Reply::Confirmed(entry, write, code)));
         }
     }
 
+    /// Writes the changes of the window since the last write.
+    fn send_changes(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
+        let change = ShareState {
+            state_epoch: self.state_epoch,
+            leader_epoch: self.leader_epoch,
+            start_offset: self.window.start().0,
+            batches: self.window.take_changes(),
+        };
+        self.send(cx, shared, StateOperation::Write(change));
+    }
+
+    /// Calls the share coordinator.
     fn send(&mut self, cx: &mut Context<'_>, shared: &mut Shared, operation: StateOperation) {
+        assert!(self.call.is_none(), "one state operation is in flight at a time");
         self.coordinator = self.coordinator.or_else(|| self.state_key.coordinator(cx.metadata.image()));
         // Without a state topic, the call fails like one for any unknown partition.
         let (topic_id, partition) = self.coordinator.unwrap_or_default();
@@ -417,44 +516,58 @@ impl SharePartition {
     /// Applies `share.auto.offset.reset`.
     fn reset(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
         let log = self.key.0;
-        let found = match self.settings.offset_reset {
-            ShareOffsetReset::Earliest => Some(Some(cx.logs.log_start_offset(log))),
-            _ if cx.replicas.is_high_watermark_stale(cx.logs, log) => None,
-            ShareOffsetReset::Latest => Some(None),
+        let position = match self.settings.offset_reset {
+            ShareOffsetReset::Earliest => ResetPosition::At(cx.logs.log_start_offset(log)),
+            _ if cx.replicas.is_high_watermark_stale(cx.logs, log) => ResetPosition::Unknown,
+            ShareOffsetReset::Latest => ResetPosition::End,
             ShareOffsetReset::ByDuration(ms) => {
                 let target = TimestampTarget::At(cx.now.wall_ms.saturating_sub(ms).max(0));
                 match replica::lookup_timestamp(cx.logs, log, target, cx.actions) {
-                    Lookup::Done(found) => Some(found.map(|found| found.offset)),
-                    Lookup::Failed(_) => None,
+                    Lookup::Done(found) => ResetPosition::of_lookup(found),
+                    Lookup::Failed(_) => ResetPosition::Unknown,
                     Lookup::Pending(read) => {
                         shared.reads.insert(read, self.key.clone());
-                        self.stage = Stage::Resetting(Some(read));
+                        self.stage = PartitionStage::Resetting(Some(read));
                         return;
                     }
                 }
             }
         };
-        self.finish_reset(cx, found);
+        self.finish_reset(cx, position);
     }
 
-    /// `found` is `None` if the reset must be retried, and `Some(None)` for the end of the log.
-    fn finish_reset(&mut self, cx: &Context<'_>, found: Option<Option<Offset>>) {
-        self.retry_at = found.is_none().then_some(cx.now.monotonic + RETRY_DELAY);
-        self.stage = Stage::Resetting(None);
-        if let Some(start) = found {
-            self.window = Window::new(start.unwrap_or(self.readable_end(cx)), &[], cx.now.monotonic, &self.settings);
-            self.window.raise_version();
-            self.stage = Stage::Active(self.window.version());
-        }
+    fn finish_reset(&mut self, cx: &Context<'_>, position: ResetPosition) {
+        let start = match position {
+            ResetPosition::At(offset) => offset,
+            ResetPosition::End => self.readable_end(cx),
+            ResetPosition::Unknown => {
+                self.retry_at = Some(cx.now.monotonic + RETRY_DELAY);
+                self.stage = PartitionStage::Resetting(None);
+                return;
+            }
+        };
+
+        self.retry_at = None;
+        self.window = Window::new(start, &[], cx.now.monotonic, &self.settings);
+        // The start offset must be stored before anything is acquired.
+        self.window.raise_version();
+        self.stage = PartitionStage::Active(self.window.version());
     }
 
+    /// Sends the next dead letters. If the dead-letter topic is unusable, archives them instead.
     fn send_dead_letters(&mut self, cx: &mut Context<'_>, shared: &mut Shared) {
+        // While a write is in flight, the decision to archive a record may not be stored yet.
         if self.dead_letters.is_none() && self.call.is_none() {
             self.dead_letters = self.window.dead_letters();
         }
+
         let is_due =
             self.dead_letter_call.is_none() && self.dead_letter_retry_at.is_none_or(|at| at <= cx.now.monotonic);
-        let Some(mut letters) = self.dead_letters.filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(mut letters) = self.dead_letters else { return };
+
         let name = self.settings.dead_letter_topic.as_deref().unwrap_or_default();
         let destination = match dead_letters::destination(cx, name, self.state_key.partition) {
             Ok(destination) => destination,
@@ -470,8 +583,11 @@ impl SharePartition {
                 return self.window.finish_dead_letters(letters.first, letters.end);
             }
         };
-        let (log_start, mut source) = (cx.logs.log_start_offset(self.key.0), None);
+
+        let log_start = cx.logs.log_start_offset(self.key.0);
+        let mut source = None;
         if letters.first < log_start {
+            // These records are deleted, so there is nothing to copy.
             letters.end = letters.end.min(log_start);
         } else if self.settings.copies_dead_letters {
             if letters.first >= self.readable_end(cx) {
@@ -484,10 +600,12 @@ impl SharePartition {
                 chunk => source = chunk.ok().flatten(),
             }
         }
+
         let (batch, end) = dead_letters::build(cx, (self.key.0, &self.key.1), letters, source.as_deref(), destination);
         let call = Call::AppendDeadLetters { batch };
         let call = cx.calls.send(CallOwner::SharePartitions, destination.topic_id, destination.partition, call);
-        (self.dead_letters, self.dead_letter_call) = (Some(DeadLetters { end, ..letters }), Some(call));
+        self.dead_letters = Some(DeadLetters { end, ..letters });
+        self.dead_letter_call = Some(call);
         shared.calls.insert(call, self.key.clone());
     }
 }
@@ -501,16 +619,19 @@ fn take_batches(
     sent_end: &mut Offset,
     acquisition: &mut Acquisition,
 ) -> Offset {
-    let (mut end, mut bytes) = (run.first, None);
+    let mut end = run.first;
+    let mut bytes = None;
     for batch in chunk.batches_from(run.first) {
         if batch.first > end || !batch.is_deliverable || end >= run.soft_end {
             break;
         }
+
         if batch.end > *sent_end {
             if batch.bytes.len() > budget.bytes && !budget.is_untouched {
                 break;
             }
-            (budget.bytes, budget.is_untouched) = (budget.bytes.saturating_sub(batch.bytes.len()), false);
+            budget.bytes = budget.bytes.saturating_sub(batch.bytes.len());
+            budget.is_untouched = false;
             bytes.get_or_insert(batch.bytes.clone()).end = batch.bytes.end;
             *sent_end = batch.end;
         }

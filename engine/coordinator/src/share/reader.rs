@@ -26,9 +26,11 @@ pub(super) struct Wanted {
     pub(super) is_read_committed: bool,
 }
 
+/// The read-ahead state of one share partition.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     read_ahead: Option<Arc<Chunk>>,
+    /// The disk read in flight, with the offsets that it requested.
     in_flight: Option<(ReadId, Range<Offset>)>,
     /// The failure of the last disk read, until it is reported.
     error: Option<ErrorCode>,
@@ -51,6 +53,8 @@ impl Reader {
         if self.in_flight.is_some() {
             return Ok(None);
         }
+
+        // From the cache, read only what this request needs. From disk, read ahead for the following ones.
         self.read_ahead = None;
         let (end, max_bytes) = match cx.logs.partition(log).cached_batch_end(wanted.first, wanted.soft_end - 1) {
             Some(end) => (end.min(wanted.readable_end), wanted.max_bytes),
@@ -58,13 +62,16 @@ impl Reader {
         };
         let from = wanted.first;
         let request = ReadRequest { from, end, max_bytes, min_one_batch: true, zero_copy: false, is_follower: false };
-        let (read, aborted) = match wanted.is_read_committed {
-            true => cx.logs.read_committed(log, request, cx.actions),
-            false => (cx.logs.read(log, request, cx.actions), [].into()),
+        let (read, aborted) = if wanted.is_read_committed {
+            cx.logs.read_committed(log, request, cx.actions)
+        } else {
+            (cx.logs.read(log, request, cx.actions), [].into())
         };
+
         match read {
             Read::Records { segments, .. } => {
-                Chunk::new(from..end, segments, &aborted).map(|it| Some(Arc::new(it))).ok_or(ErrorCode::CORRUPT_MESSAGE)
+                let chunk = Chunk::new(from..end, segments, &aborted).ok_or(ErrorCode::CORRUPT_MESSAGE)?;
+                Ok(Some(Arc::new(chunk)))
             }
             Read::Pending(read) => {
                 self.in_flight = Some((read, from..end));
@@ -79,6 +86,7 @@ impl Reader {
         self.in_flight.as_ref().map(|(read, _)| *read)
     }
 
+    /// Handles a finished disk read. Ignores one that an earlier reader of the share partition started.
     pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         let Some((_, requested)) = self.in_flight.take_if(|(expected, _)| *expected == read) else { return };
         match result {

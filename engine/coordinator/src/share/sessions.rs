@@ -22,12 +22,19 @@ pub type TopicPartition = (TopicId, i32);
 /// The session fields of a request.
 #[derive(Debug)]
 pub struct SessionRequest<'a> {
+    /// The group id.
     pub group: &'a str,
+    /// The member id.
     pub member: &'a str,
+    /// The connection of the request.
     pub connection: ConnectionId,
+    /// The authenticated sender.
     pub principal: &'a Principal,
+    /// The share session epoch: 0 opens a session, and -1 closes it.
     pub epoch: i32,
+    /// The partitions to add to the session.
     pub added: &'a [TopicPartition],
+    /// The partitions to remove from the session.
     pub forgotten: &'a [TopicPartition],
 }
 
@@ -38,11 +45,14 @@ struct Session {
     partitions: BTreeSet<TopicPartition>,
 }
 
+/// The share sessions of one shard.
 #[derive(Debug, Default)]
 pub struct ShareSessions {
     /// By member id. The same id may be used in several groups.
     sessions: BTreeMap<Arc<str>, Vec<Session>>,
+    /// The number of sessions.
     count: usize,
+    /// The total number of partitions in all sessions.
     partitions: usize,
 }
 
@@ -58,25 +68,27 @@ impl ShareSessions {
     ) -> Result<(Arc<ShareMember>, Vec<TopicPartition>), ErrorCode> {
         let SessionRequest { group, member, connection, principal, epoch, added, forgotten } = *request;
         let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
-        let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
-        match (epoch, known) {
-            (_, Some(known)) if known.holder.principal != *principal => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
-            (OPEN_EPOCH, None) if self.count >= sessions_max => return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
-            (OPEN_EPOCH, _) | (CLOSE_EPOCH, Some(_)) => {}
-            (_, None) => return Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
-            (_, Some(known)) if known.next_epoch != epoch => return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH),
-            (_, Some(_)) => {}
+        self.check_epoch(request, known, sessions_max)?;
+
+        if epoch != CLOSE_EPOCH {
+            let new = added.iter().filter(|it| known.is_none_or(|known| !known.partitions.contains(it))).count();
+            let kept = match known {
+                Some(known) if epoch != OPEN_EPOCH => known.partitions.len(),
+                _ => 0,
+            };
+            if kept + new > limits::REQUEST_ENTRIES_MAX || !self.make_room(new, kept + new) {
+                return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
+            }
         }
-        let kept = known.filter(|_| epoch != OPEN_EPOCH).map_or(0, |known| known.partitions.len());
-        let is_too_large = kept + new > limits::REQUEST_ENTRIES_MAX;
-        if epoch != CLOSE_EPOCH && (is_too_large || !self.make_room(new, kept + new)) {
-            return Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED);
-        }
+
         if epoch == OPEN_EPOCH || epoch == CLOSE_EPOCH {
             let closed = self.remove(|holder| *holder.member == *member && *holder.group == *group).pop();
-            if let Some(holder) = closed.filter(|_| epoch == CLOSE_EPOCH) {
+            if epoch == CLOSE_EPOCH
+                && let Some(holder) = closed
+            {
                 return Ok((holder, Vec::new()));
             }
+
             let holder = Arc::new(ShareMember {
                 group: group.into(),
                 member: member.into(),
@@ -87,15 +99,43 @@ impl ShareSessions {
             of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
             self.count += 1;
         }
+
         let session =
             self.sessions.get_mut(member).and_then(|all| all.iter_mut().find(|it| *it.holder.group == *group));
         let session = session.expect("found or opened above");
         session.next_epoch = epoch.checked_add(1).unwrap_or(1);
+
         self.partitions -= session.partitions.len();
         session.partitions.extend(added);
-        forgotten.iter().for_each(|partition| _ = session.partitions.remove(partition));
+        for partition in forgotten {
+            session.partitions.remove(partition);
+        }
         self.partitions += session.partitions.len();
         Ok((Arc::clone(&session.holder), session.partitions.iter().copied().collect()))
+    }
+
+    /// Checks that a request may open a session, or may use the member's `known` one.
+    fn check_epoch(
+        &self,
+        request: &SessionRequest<'_>,
+        known: Option<&Session>,
+        sessions_max: usize,
+    ) -> Result<(), ErrorCode> {
+        let Some(known) = known else {
+            return match request.epoch {
+                OPEN_EPOCH if self.count >= sessions_max => Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED),
+                OPEN_EPOCH => Ok(()),
+                _ => Err(ErrorCode::SHARE_SESSION_NOT_FOUND),
+            };
+        };
+
+        if known.holder.principal != *request.principal {
+            return Err(ErrorCode::SHARE_SESSION_NOT_FOUND);
+        }
+        if ![OPEN_EPOCH, CLOSE_EPOCH, known.next_epoch].contains(&request.epoch) {
+            return Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH);
+        }
+        Ok(())
     }
 
     /// Returns whether `new` partitions fit, if necessary after dropping a session that has more than `size`.
@@ -103,9 +143,12 @@ impl ShareSessions {
         if self.partitions + new <= limits::FETCH_SESSIONS_PARTITIONS_MAX {
             return true;
         }
+
         let largest = self.sessions.values().flatten().max_by_key(|it| it.partitions.len());
-        let victim = largest.filter(|it| it.partitions.len() > size).map(|it| Arc::clone(&it.holder));
-        victim.map(|victim| self.remove(|holder| *holder == *victim)).is_some()
+        let Some(largest) = largest.filter(|it| it.partitions.len() > size) else { return false };
+        let victim = Arc::clone(&largest.holder);
+        self.remove(|holder| *holder == *victim);
+        true
     }
 
     /// Ends the sessions whose holder matches, and returns the holders.
@@ -122,8 +165,16 @@ impl ShareSessions {
         removed
     }
 
+    /// Returns the number of sessions.
+    #[inline]
     pub fn len(&self) -> usize {
         self.count
+    }
+
+    /// Returns whether there are no sessions.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
     }
 }
 
@@ -136,11 +187,15 @@ mod tests {
         let partitions: Vec<_> = (0..100_000).map(|index| (TopicId::ZERO, index)).collect();
         let mut sessions = ShareSessions::default();
         let mut update = |member, epoch, count: usize| {
-            let (connection, principal, added) = (ConnectionId(1), &Principal::Anonymous, &partitions[..count]);
+            let connection = ConnectionId(1);
+            let principal = &Principal::Anonymous;
+            let added = &partitions[..count];
             let request = SessionRequest { group: "g", member, connection, principal, epoch, added, forgotten: &[] };
             sessions.update(&request, 100).map(|(_, partitions)| partitions.len())
         };
-        ["a", "b", "c", "d", "e"].into_iter().for_each(|member| assert_eq!(update(member, 0, 100_000), Ok(100_000)));
+        for member in ["a", "b", "c", "d", "e"] {
+            assert_eq!(update(member, 0, 100_000), Ok(100_000));
+        }
         assert_eq!(update("f", 0, 100_000), Err(ErrorCode::SHARE_SESSION_LIMIT_REACHED));
         assert_eq!(update("small", 0, 10), Ok(10));
         assert_eq!(update("e", 1, 0), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));

@@ -19,43 +19,57 @@ use corelog_wire::error_code::ErrorCode;
 use super::{Acknowledgement, Outcome, Settings, ShareMember};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum State {
+enum SpanState {
+    /// Can be acquired once the retry back-off is over.
     Available { not_before: Instant },
+    /// Locked by a member until `deadline`.
     Acquired { holder: Arc<ShareMember>, deadline: Instant },
+    /// Finished: processed by a member.
     Acknowledged,
+    /// Waiting for the dead-letter topic.
     Archiving { is_rejected: bool },
+    /// Finished without being processed.
     Archived,
 }
 
-const AVAILABLE: State = State::Available { not_before: Instant::ZERO };
+/// Available without a back-off. [`Window::release`] turns a back-off that is over into this value.
+const AVAILABLE: SpanState = SpanState::Available { not_before: Instant::ZERO };
 
 /// The offsets `first..end`.
 #[derive(Clone, Debug)]
 struct Span {
     first: Offset,
     end: Offset,
-    state: State,
+    state: SpanState,
     deliveries: i16,
+    /// Whether the span has changed since the last [`Window::take_changes`].
     is_dirty: bool,
 }
 
 impl Span {
-    fn set(&mut self, state: State) {
-        (self.state, self.is_dirty) = (state, true);
+    fn set(&mut self, state: SpanState) {
+        self.state = state;
+        self.is_dirty = true;
     }
 
     /// Ends a delivery that did not succeed.
     fn fail(&mut self, now: Instant, settings: &Settings, is_rejected: bool) {
-        self.set(match is_rejected || self.deliveries >= settings.delivery_limit {
-            false if settings.retry_backoff.0 == 0 => AVAILABLE,
-            false => State::Available { not_before: now + settings.retry_backoff },
-            true if settings.dead_letter_topic.is_some() => State::Archiving { is_rejected },
-            true => State::Archived,
-        });
+        let state = if is_rejected || self.deliveries >= settings.delivery_limit {
+            if settings.dead_letter_topic.is_some() {
+                SpanState::Archiving { is_rejected }
+            } else {
+                SpanState::Archived
+            }
+        } else if settings.retry_backoff.0 == 0 {
+            AVAILABLE
+        } else {
+            SpanState::Available { not_before: now + settings.retry_backoff }
+        };
+        self.set(state);
     }
 
     fn is_finished(&self) -> bool {
-        matches!(self.state, State::Acknowledged | State::Archived)
+        matches!(self.state, SpanState::Acknowledged | SpanState::Archived)
     }
 }
 
@@ -79,10 +93,13 @@ pub(super) struct DeadLetters {
     pub(super) is_rejected: bool,
 }
 
+/// The in-flight records of one share partition.
 #[derive(Debug)]
 pub(super) struct Window {
+    /// The share-partition start offset: everything below it is finished.
     start: Offset,
     spans: Vec<Span>,
+    /// Counts the changes that must be stored.
     version: u64,
 }
 
@@ -92,15 +109,17 @@ impl Window {
         let mut window = Self { start, spans: Vec::new(), version: 0 };
         for batch in batches.iter().filter(|batch| batch.last >= start.0) {
             let state = match batch.state {
-                DeliveryState::Available => State::Available { not_before: now + settings.retry_backoff },
-                DeliveryState::Acknowledged => State::Acknowledged,
+                DeliveryState::Available => SpanState::Available { not_before: now + settings.retry_backoff },
+                DeliveryState::Acknowledged => SpanState::Acknowledged,
                 DeliveryState::Archiving => {
-                    State::Archiving { is_rejected: batch.deliveries < settings.delivery_limit }
+                    // The reason is not stored, but only a rejection comes before the delivery limit.
+                    SpanState::Archiving { is_rejected: batch.deliveries < settings.delivery_limit }
                 }
-                DeliveryState::Archived => State::Archived,
+                DeliveryState::Archived => SpanState::Archived,
             };
             for span in window.select(start.max(Offset(batch.first)), Offset(batch.last + 1)) {
-                (span.state, span.deliveries) = (state.clone(), batch.deliveries);
+                span.state = state.clone();
+                span.deliveries = batch.deliveries;
             }
         }
         window.normalize();
@@ -129,32 +148,51 @@ impl Window {
         let sum = |wanted: fn(&Span) -> bool| -> i64 {
             self.spans.iter().filter(|span| wanted(span)).map(|span| span.end - span.first).sum()
         };
-        (sum(|span| matches!(span.state, State::Acquired { .. })), (end - self.start - sum(Span::is_finished)).max(0))
+        let acquired = sum(|span| matches!(span.state, SpanState::Acquired { .. }));
+        let unfinished = end - self.start - sum(Span::is_finished);
+        (acquired, unfinished.max(0))
     }
 
     /// Returns the lowest offsets below `readable_end` that can be acquired.
     pub(super) fn next_run(&self, readable_end: Offset, settings: &Settings) -> Option<Run> {
-        let candidates = if settings.is_ordered { self.spans.len().min(1) } else { self.spans.len() };
-        let (first, soft_end, end, is_isolated) = match self.spans[..candidates].iter().find(|it| it.state == AVAILABLE)
-        {
-            Some(span) if settings.is_ordered => (span.first, span.first + 1, span.first + 1, true),
-            None if settings.is_ordered => (self.end(), self.start + 1, self.start + 1, true),
-            Some(span) => {
-                let shrunk = shrink(span.end - span.first, span.deliveries, settings.delivery_limit);
-                let end = shrunk.map_or(span.end, |len| span.first + len);
-                (span.first, end, end, shrunk.is_some())
-            }
-            None => (self.end(), self.start + settings.locks_max, self.start + limits::SHARE_WINDOW_MAX, false),
+        let mut run = if settings.is_ordered { self.next_ordered_run()? } else { self.next_unordered_run(settings) };
+        run.end = run.end.min(readable_end);
+        run.soft_end = run.soft_end.min(run.end);
+        if run.first < run.soft_end { Some(run) } else { None }
+    }
+
+    /// In an ordered group, only the record at the start offset can be in flight.
+    fn next_ordered_run(&self) -> Option<Run> {
+        let first = match self.spans.first() {
+            Some(span) if span.state != AVAILABLE => return None,
+            _ => self.start,
         };
-        let end = end.min(readable_end);
-        (first < soft_end.min(end)).then_some(Run { first, soft_end: soft_end.min(end), end, is_isolated })
+        Some(Run { first, soft_end: first + 1, end: first + 1, is_isolated: true })
+    }
+
+    /// Prefers offsets within the window to those that were never acquired.
+    fn next_unordered_run(&self, settings: &Settings) -> Run {
+        let Some(span) = self.spans.iter().find(|span| span.state == AVAILABLE) else {
+            // The last batch may exceed the limit on locks, but not that on the window.
+            return Run {
+                first: self.end(),
+                soft_end: self.start + settings.locks_max,
+                end: self.start + limits::SHARE_WINDOW_MAX,
+                is_isolated: false,
+            };
+        };
+
+        let shrunk = shrink(span.end - span.first, span.deliveries, settings.delivery_limit);
+        let end = shrunk.map_or(span.end, |len| span.first + len);
+        Run { first: span.first, soft_end: end, end, is_isolated: shrunk.is_some() }
     }
 
     /// Locks a prefix of the last run. Returns its delivery count.
     pub(super) fn acquire(&mut self, first: Offset, end: Offset, holder: &Arc<ShareMember>, deadline: Instant) -> i16 {
         let [span] = self.select(first, end) else { panic!("a run is within one span") };
         assert_eq!(span.state, AVAILABLE, "only available records are acquired");
-        span.state = State::Acquired { holder: Arc::clone(holder), deadline };
+
+        span.state = SpanState::Acquired { holder: Arc::clone(holder), deadline };
         span.deliveries = span.deliveries.saturating_add(1);
         let deliveries = span.deliveries;
         self.normalize();
@@ -163,15 +201,14 @@ impl Window {
 
     /// Archives the available offsets in `first..end`, which have no records to deliver.
     pub(super) fn skip(&mut self, first: Offset, end: Offset) {
-        self.archive(first, end, |state| matches!(state, State::Available { .. }));
+        self.archive(first, end, |state| matches!(state, SpanState::Available { .. }));
     }
 
     /// Archives the offsets below the log start offset, except pending dead letters.
     pub(super) fn handle_log_start(&mut self, log_start: Offset) {
-        let is_lost = |state: &State| matches!(state, State::Available { .. } | State::Acquired { .. });
-        if self.end() < log_start
-            || self.spans.iter().take_while(|it| it.first < log_start).any(|it| is_lost(&it.state))
-        {
+        let is_lost = |state: &SpanState| matches!(state, SpanState::Available { .. } | SpanState::Acquired { .. });
+        let mut deleted = self.spans.iter().take_while(|span| span.first < log_start);
+        if self.end() < log_start || deleted.any(|span| is_lost(&span.state)) {
             self.archive(self.start, log_start, is_lost);
         }
     }
@@ -190,26 +227,21 @@ impl Window {
     ) -> Result<(), ErrorCode> {
         let start = self.start;
         let current = acknowledgements.iter().filter(|it| it.end > start);
-        for &Acknowledgement { first, end, outcome } in current.clone() {
-            if first < self.end() && end > self.end() {
-                return Err(ErrorCode::INVALID_REQUEST);
-            }
-            let from = self.spans.partition_point(|span| span.end <= first);
-            let mut spans = self.spans[from..].iter().take_while(|span| span.first < end);
-            let is_held =
-                |it: &Span| matches!(&it.state, State::Acquired { holder, .. } if holder.is_same_member(member));
-            if end > self.end() || !spans.all(is_held) || outcome == Outcome::Renew && !settings.may_renew {
-                return Err(ErrorCode::INVALID_RECORD_STATE);
-            }
+        for acknowledgement in current.clone() {
+            self.check_acknowledgement(member, acknowledgement, settings)?;
         }
+
         for &Acknowledgement { first, end, outcome } in current {
-            self.version += u64::from(outcome != Outcome::Renew);
+            // Locks are not stored.
+            if outcome != Outcome::Renew {
+                self.version += 1;
+            }
             for span in self.select(first.max(start), end) {
                 match (outcome, &mut span.state) {
-                    (Outcome::Gap, _) => span.set(State::Archived),
-                    (Outcome::Accept, _) => span.set(State::Acknowledged),
+                    (Outcome::Gap, _) => span.set(SpanState::Archived),
+                    (Outcome::Accept, _) => span.set(SpanState::Acknowledged),
                     (Outcome::Release | Outcome::Reject, _) => span.fail(now, settings, outcome == Outcome::Reject),
-                    (Outcome::Renew, State::Acquired { deadline, .. }) => *deadline = now + settings.lock_duration,
+                    (Outcome::Renew, SpanState::Acquired { deadline, .. }) => *deadline = now + settings.lock_duration,
                     (Outcome::Renew, _) => unreachable!("checked above"),
                 }
             }
@@ -218,15 +250,37 @@ impl Window {
         Ok(())
     }
 
+    fn check_acknowledgement(
+        &self,
+        member: &ShareMember,
+        acknowledgement: &Acknowledgement,
+        settings: &Settings,
+    ) -> Result<(), ErrorCode> {
+        let Acknowledgement { first, end, outcome } = *acknowledgement;
+        if end > self.end() {
+            let overlaps_window = first < self.end();
+            return Err(if overlaps_window { ErrorCode::INVALID_REQUEST } else { ErrorCode::INVALID_RECORD_STATE });
+        }
+
+        let from = self.spans.partition_point(|span| span.end <= first);
+        let mut spans = self.spans[from..].iter().take_while(|span| span.first < end);
+        let is_held =
+            |span: &Span| matches!(&span.state, SpanState::Acquired { holder, .. } if holder.is_same_member(member));
+        if !spans.all(is_held) || (outcome == Outcome::Renew && !settings.may_renew) {
+            return Err(ErrorCode::INVALID_RECORD_STATE);
+        }
+        Ok(())
+    }
+
     /// Releases the locks that have expired or whose holder `has_left`, and ends the back-offs that are over.
     pub(super) fn release(&mut self, now: Instant, settings: &Settings, has_left: impl Fn(&ShareMember) -> bool) {
         for span in &mut self.spans {
             match &span.state {
-                State::Acquired { holder, deadline } if *deadline <= now || has_left(holder) => {
+                SpanState::Acquired { holder, deadline } if *deadline <= now || has_left(holder) => {
                     span.fail(now, settings, false);
                     self.version += 1;
                 }
-                State::Available { not_before } if *not_before <= now => span.state = AVAILABLE,
+                SpanState::Available { not_before } if *not_before <= now => span.state = AVAILABLE,
                 _ => {}
             }
         }
@@ -236,8 +290,8 @@ impl Window {
     /// Returns the time at which [`Self::release`] is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let deadline = |span: &Span| match span.state {
-            State::Acquired { deadline, .. } => Some(deadline),
-            State::Available { not_before } if span.state != AVAILABLE => Some(not_before),
+            SpanState::Acquired { deadline, .. } => Some(deadline),
+            SpanState::Available { not_before } if span.state != AVAILABLE => Some(not_before),
             _ => None,
         };
         self.spans.iter().filter_map(deadline).min()
@@ -245,43 +299,57 @@ impl Window {
 
     /// Returns the first dead letters that are not waiting for [`Self::take_changes`].
     pub(super) fn dead_letters(&self) -> Option<DeadLetters> {
-        self.spans.iter().find_map(|&Span { first, end, ref state, deliveries, is_dirty }| match *state {
-            State::Archiving { is_rejected } if !is_dirty => Some(DeadLetters { first, end, deliveries, is_rejected }),
-            _ => None,
-        })
+        for span in &self.spans {
+            if let SpanState::Archiving { is_rejected } = span.state
+                && !span.is_dirty
+            {
+                return Some(DeadLetters {
+                    first: span.first,
+                    end: span.end,
+                    deliveries: span.deliveries,
+                    is_rejected,
+                });
+            }
+        }
+        None
     }
 
+    /// Archives dead letters that were written or cannot be written.
     pub(super) fn finish_dead_letters(&mut self, first: Offset, end: Offset) {
-        self.archive(first, end, |state| matches!(state, State::Archiving { .. }));
+        self.archive(first, end, |state| matches!(state, SpanState::Archiving { .. }));
     }
 
     /// Returns the spans that changed since the last call.
     pub(super) fn take_changes(&mut self) -> Vec<StateBatch> {
-        let stored = |span: &mut Span| {
+        let mut changes = Vec::new();
+        for span in self.spans.iter_mut().filter(|span| span.is_dirty) {
             let (state, deliveries) = match span.state {
-                State::Available { .. } => (DeliveryState::Available, span.deliveries),
-                State::Acquired { .. } => (DeliveryState::Available, span.deliveries - 1),
-                State::Acknowledged => (DeliveryState::Acknowledged, span.deliveries),
-                State::Archiving { .. } => (DeliveryState::Archiving, span.deliveries),
-                State::Archived => (DeliveryState::Archived, span.deliveries),
+                SpanState::Available { .. } => (DeliveryState::Available, span.deliveries),
+                // An acquisition is not stored, so neither is its delivery.
+                SpanState::Acquired { .. } => (DeliveryState::Available, span.deliveries - 1),
+                SpanState::Acknowledged => (DeliveryState::Acknowledged, span.deliveries),
+                SpanState::Archiving { .. } => (DeliveryState::Archiving, span.deliveries),
+                SpanState::Archived => (DeliveryState::Archived, span.deliveries),
             };
-            core::mem::take(&mut span.is_dirty).then_some(StateBatch {
-                first: span.first.0,
-                last: span.end.0 - 1,
-                state,
-                deliveries,
-            })
-        };
-        self.spans.iter_mut().filter_map(stored).collect()
+            changes.push(StateBatch { first: span.first.0, last: span.end.0 - 1, state, deliveries });
+            span.is_dirty = false;
+        }
+        changes
     }
 
     /// Includes every span in the next changes, after a write failed.
     pub(super) fn mark_all_changed(&mut self) {
-        self.spans.iter_mut().for_each(|span| span.is_dirty = true);
+        for span in &mut self.spans {
+            span.is_dirty = true;
+        }
     }
 
-    fn archive(&mut self, first: Offset, end: Offset, is_affected: impl Fn(&State) -> bool) {
-        self.select(first, end).iter_mut().filter(|it| is_affected(&it.state)).for_each(|it| it.set(State::Archived));
+    fn archive(&mut self, first: Offset, end: Offset, is_affected: impl Fn(&SpanState) -> bool) {
+        for span in self.select(first, end) {
+            if is_affected(&span.state) {
+                span.set(SpanState::Archived);
+            }
+        }
         self.version += 1;
         self.normalize();
     }
@@ -292,25 +360,35 @@ impl Window {
         if end > self.end() {
             self.spans.push(Span { first: self.end(), end, state: AVAILABLE, deliveries: 0, is_dirty: false });
         }
-        let [from, to] = [first, end].map(|offset| {
-            let at = self.spans.partition_point(|span| span.end <= offset);
-            let Some(span) = self.spans.get_mut(at).filter(|span| span.first < offset) else { return at };
-            let rest = Span { first: offset, ..span.clone() };
-            span.end = offset;
-            self.spans.insert(at + 1, rest);
-            at + 1
-        });
+
+        let from = self.split_at(first);
+        let to = self.split_at(end);
         &mut self.spans[from..to]
+    }
+
+    /// Makes `offset` a boundary between spans, and returns the number of spans below it.
+    fn split_at(&mut self, offset: Offset) -> usize {
+        let at = self.spans.partition_point(|span| span.end <= offset);
+        let Some(span) = self.spans.get_mut(at).filter(|span| span.first < offset) else { return at };
+
+        let rest = Span { first: offset, ..span.clone() };
+        span.end = offset;
+        self.spans.insert(at + 1, rest);
+        at + 1
     }
 
     /// Advances the start offset and joins equal neighbours.
     fn normalize(&mut self) {
         let finished = self.spans.iter().take_while(|span| span.is_finished()).count();
-        self.start = self.spans.drain(..finished).next_back().map_or(self.start, |span| span.end);
+        if let Some(last) = self.spans.drain(..finished).next_back() {
+            self.start = last.end;
+        }
+
         self.spans.dedup_by(|next, span| {
             let is_equal = next.deliveries == span.deliveries && next.state == span.state;
             if is_equal {
-                (span.end, span.is_dirty) = (next.end, span.is_dirty || next.is_dirty);
+                span.end = next.end;
+                span.is_dirty |= next.is_dirty;
             }
             is_equal
         });
@@ -320,5 +398,12 @@ impl Window {
 /// Returns how many of `len` records to deliver together if they have failed repeatedly, so that one bad record does not
 /// use up the deliveries of its neighbours. As in Kafka, the number halves from half the limit on, and is 1 at the end.
 fn shrink(len: i64, deliveries: i16, limit: i16) -> Option<i64> {
-    (deliveries >= (limit - limit / 2).max(2)).then(|| if deliveries >= limit - 1 { 1 } else { (len / 2).max(1) })
+    let half_limit = (limit - limit / 2).max(2);
+    if deliveries < half_limit {
+        None
+    } else if deliveries >= limit - 1 {
+        Some(1)
+    } else {
+        Some((len / 2).max(1))
+    }
 }

@@ -35,6 +35,8 @@ const BACKOFF_MAX: Micros = Micros::from_millis(500);
 const ROUNDS_BEFORE_WARNING: u32 = 60;
 /// An upper bound on the size of a batch with one record, excluding the transactional id and the partitions.
 const RECORD_OVERHEAD: usize = 256;
+/// Estimated fixed memory per entry: map nodes, the timer and the queues' buffers.
+const ENTRY_OVERHEAD: usize = 1024;
 
 /// A partition of `__transaction_state` and a transactional id.
 pub(super) type Key = (i32, Arc<str>);
@@ -53,7 +55,9 @@ pub(super) struct Shared {
     pub(super) staged: VecDeque<Key>,
     /// Markers in flight.
     pub(super) calls: BTreeMap<CallId, (Key, Destination)>,
+    /// Unused producer ids.
     pub(super) producer_ids: Vec<i64>,
+    /// Entries that need a producer id while there is none.
     pub(super) awaiting_ids: BTreeSet<Key>,
     /// Estimated bytes used by all entries.
     pub(super) memory: usize,
@@ -96,7 +100,9 @@ impl Scope<'_, '_> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriteStage {
+    /// Not passed to the runtime yet, so a later change replaces its state.
     Staged,
+    /// Passed to the runtime.
     Queued,
     /// Not committed in time. Its waiters have failed, and it accepts no more.
     Overdue,
@@ -128,6 +134,7 @@ struct Markers {
     marker: Marker,
     unsent: Vec<Destination>,
     in_flight: usize,
+    /// The time at which `unsent` is sent.
     send_at: Instant,
     failed_rounds: u32,
 }
@@ -137,8 +144,11 @@ struct Markers {
 pub(super) struct Entry {
     /// Includes a completion whose record is uncommitted: without it, the next leader only repeats the markers.
     pub(super) committed: Option<Transaction>,
+    /// The entry's key in the timer set.
     pub(super) timer: Option<Instant>,
+    /// Oldest first.
     writes: VecDeque<Write>,
+    /// The number of the last write.
     last_write: u64,
     held: VecDeque<Held>,
     markers: Option<Markers>,
@@ -148,11 +158,13 @@ pub(super) struct Entry {
     timeout_at: Option<Instant>,
     /// Delays a timeout or expiration after a failure.
     retry_at: Instant,
+    /// The entry's parts of the totals in [`Shared`].
     memory: usize,
     reserve_weight: usize,
 }
 
 impl Entry {
+    /// Returns the state once all writes are committed.
     fn latest(&self) -> Option<&Transaction> {
         self.writes.back().map_or(&self.committed, |write| &write.state).as_ref()
     }
@@ -162,14 +174,16 @@ impl Entry {
     }
 
     pub(super) fn submit(&mut self, scope: &mut Scope<'_, '_>, operation: Operation, requester: Requester) {
-        let (deadline, error) = (scope.cx.now.monotonic + HOLD_TIMEOUT, ErrorCode::CONCURRENT_TRANSACTIONS);
-        self.run(scope, Held { operation, requester, deadline, error });
+        let deadline = scope.cx.now.monotonic + HOLD_TIMEOUT;
+        self.run(scope, Held { operation, requester, deadline, error: ErrorCode::CONCURRENT_TRANSACTIONS });
     }
 
+    /// Decides an operation, and responds to it, attaches it to a write or holds it.
     fn run(&mut self, scope: &mut Scope<'_, '_>, held: Held) {
         if self.writes.front().is_some_and(|write| write.stage == WriteStage::Overdue) {
             return scope.reply(held.requester, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
         }
+
         let outcome = match decide(self.latest(), &held.operation, &mut scope.inputs()) {
             Err(error) => Err(error),
             Ok(Decision::Unchanged(producer)) => Ok(producer),
@@ -188,23 +202,28 @@ impl Entry {
                 return self.hold(scope, held, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
         };
+
         // The addition of other partitions does not delay a partition whose own addition is committed.
         let is_committed = outcome.is_ok() && self.committed.as_ref().is_some_and(|it| it.includes(&held.operation));
+        // Otherwise even an error waits for the last write, since it was decided against that write's state.
         match self.writes.back_mut().filter(|write| !is_committed && write.state != self.committed) {
             Some(write) => write.waiters.push((held.requester, outcome)),
             None => scope.reply(held.requester, outcome),
         }
     }
 
+    /// Makes an operation wait. It fails with `error` at its deadline, or at once if too many are waiting.
     fn hold(&mut self, scope: &mut Scope<'_, '_>, held: Held, error: ErrorCode) {
-        match self.held.len() < limits::HELD_TRANSACTION_OPERATIONS_MAX {
-            true => self.held.push_back(Held { error, ..held }),
-            false => scope.reply(held.requester, Err(error)),
+        if self.held.len() < limits::HELD_TRANSACTION_OPERATIONS_MAX {
+            self.held.push_back(Held { error, ..held });
+        } else {
+            scope.reply(held.requester, Err(error));
         }
     }
 
     /// Makes `state` the latest state and returns its write.
     fn stage(&mut self, scope: &mut Scope<'_, '_>, state: Option<Transaction>) -> &mut Write {
+        // Any record replaces the completion that is waiting to be written.
         self.completion_due = None;
         if self.writes.back().is_none_or(|write| write.stage != WriteStage::Staged) {
             self.last_write += 1;
@@ -216,6 +235,7 @@ impl Entry {
             });
             scope.shared.staged.push_back(scope.key.clone());
         }
+
         let write = self.writes.back_mut().expect("pushed above");
         write.state = state;
         write
@@ -228,23 +248,27 @@ impl Entry {
         Some((write.number, write.record(id).map_err(|_| ErrorCode::INVALID_REQUEST)))
     }
 
+    /// Handles the result of write `number`.
     pub(super) fn handle_written(&mut self, scope: &mut Scope<'_, '_>, number: u64, result: Result<(), ErrorCode>) {
         let position = self.writes.iter().position(|write| write.number == number);
         let write = position.and_then(|position| self.writes.remove(position)).expect("each write is reported once");
-        write.waiters.into_iter().for_each(|(requester, outcome)| scope.reply(requester, result.and(outcome)));
+
+        for (requester, outcome) in write.waiters {
+            scope.reply(requester, result.and(outcome));
+        }
         match result {
             Ok(()) => self.committed = write.state,
             Err(error) => self.back_off(scope, error),
         }
     }
 
+    /// Fails the operations that wait for write `number`. The write may still be committed.
     pub(super) fn handle_overdue(&mut self, scope: &mut Scope<'_, '_>, number: u64) {
         let write = self.writes.iter_mut().find(|write| write.number == number).expect("an overdue write is pending");
         write.stage = WriteStage::Overdue;
-        write
-            .waiters
-            .drain(..)
-            .for_each(|(requester, _)| scope.reply(requester, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)));
+        for (requester, _) in write.waiters.drain(..) {
+            scope.reply(requester, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+        }
     }
 
     /// Fails the held operations and delays the expiration, which would otherwise repeat a failed step at once.
@@ -254,7 +278,9 @@ impl Entry {
     }
 
     pub(super) fn fail_held(&mut self, cx: &mut Context<'_>, shared: &mut Shared, error: ErrorCode) {
-        self.held.drain(..).for_each(|held| shared.reply(cx, held.requester, Err(error)));
+        for held in self.held.drain(..) {
+            shared.reply(cx, held.requester, Err(error));
+        }
     }
 
     /// Fails all operations with `NOT_COORDINATOR` and releases the timer and the memory.
@@ -263,6 +289,7 @@ impl Entry {
         for (requester, _) in self.writes.into_iter().flat_map(|write| write.waiters) {
             shared.reply(cx, requester, Err(ErrorCode::NOT_COORDINATOR));
         }
+
         if let Some(timer) = self.timer {
             shared.timers.remove(&(timer, key.clone()));
         }
@@ -278,16 +305,20 @@ impl Entry {
     ) {
         let markers = self.markers.as_mut().expect("a marker is in flight");
         markers.in_flight -= 1;
+
         // A higher epoch in the partition means that the transaction is not open there.
         if matches!(code, ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH) {
             return;
         }
+
+        // The first failure of a round starts the back-off. Later ones are sent again together with it.
         if markers.unsent.is_empty() {
             let delay = Micros(BACKOFF_MIN.0 << markers.failed_rounds.min(16)).min(BACKOFF_MAX);
             markers.send_at = scope.cx.now.monotonic + delay;
             markers.failed_rounds = markers.failed_rounds.saturating_add(1);
             if markers.failed_rounds == ROUNDS_BEFORE_WARNING {
-                let (id, (topic, partition)) = (&scope.key.1, &destination);
+                let id = &scope.key.1;
+                let (topic, partition) = &destination;
                 let message = format!(
                     "cannot write the marker of transactional id {id:?} to {topic}-{partition}, retrying: {code}"
                 );
@@ -302,38 +333,72 @@ impl Entry {
         if scope.shared.is_stopping {
             return;
         }
+
         self.send_markers(scope);
-        if self.latest().is_none_or(|state| !matches!(state.status, Status::Prepare { .. })) {
-            core::mem::take(&mut self.held).into_iter().for_each(|held| self.run(scope, held));
-        }
-        while let Some(held) = self.held.pop_front_if(|held| held.deadline <= scope.cx.now.monotonic) {
-            scope.reply(held.requester, Err(held.error));
-        }
+        self.run_held(scope);
         if self.completion_due.is_some_and(|at| at <= scope.cx.now.monotonic) {
             self.record_completion(scope);
         }
-        self.timeout_at = self.latest().filter(|state| state.status == Status::Ongoing).map(|open| {
-            let timeout = Micros::from_millis(open.timeout_ms.unsigned_abs().into());
-            self.timeout_at.unwrap_or(scope.cx.now.monotonic + timeout)
-        });
+
+        self.update_timeout(scope.cx.now.monotonic);
         if self.expiration(scope.cx).is_some_and(|at| at <= scope.cx.now.monotonic) {
             self.expire(scope);
         }
-        let resend = self.markers.as_ref().filter(|markers| !markers.unsent.is_empty()).map(|markers| markers.send_at);
-        let held = self.held.front().map(|held| held.deadline);
-        let deadlines = [resend, held, self.completion_due, self.expiration(scope.cx)];
-        if let Some(at) = deadlines.into_iter().flatten().min() {
+
+        if let Some(at) = self.next_deadline(scope.cx) {
             self.set_timer(scope.shared, scope.key, at);
         }
-        // Map nodes, the timer and the queues' buffers.
-        const ENTRY_OVERHEAD: usize = 1024;
+        self.update_totals(scope);
+    }
+
+    /// Returns the latest state if it has an open transaction.
+    fn ongoing(&self) -> Option<&Transaction> {
+        self.latest().filter(|state| state.status == Status::Ongoing)
+    }
+
+    /// Decides the held operations again unless markers are still being written, and fails those past their deadline.
+    fn run_held(&mut self, scope: &mut Scope<'_, '_>) {
+        let is_ending = self.latest().is_some_and(|state| matches!(state.status, Status::Prepare { .. }));
+        if !is_ending {
+            for held in core::mem::take(&mut self.held) {
+                self.run(scope, held);
+            }
+        }
+
+        while let Some(held) = self.held.pop_front_if(|held| held.deadline <= scope.cx.now.monotonic) {
+            scope.reply(held.requester, Err(held.error));
+        }
+    }
+
+    /// Starts the monotonic timeout when a transaction is first seen open, and cancels it when that has ended.
+    fn update_timeout(&mut self, now: Instant) {
+        let Some(open) = self.ongoing() else {
+            self.timeout_at = None;
+            return;
+        };
+        let timeout = Micros::from_millis(open.timeout_ms.unsigned_abs().into());
+        self.timeout_at.get_or_insert(now + timeout);
+    }
+
+    fn next_deadline(&self, cx: &Context<'_>) -> Option<Instant> {
+        let resend = self.markers.as_ref().filter(|markers| !markers.unsent.is_empty()).map(|markers| markers.send_at);
+        let held = self.held.front().map(|held| held.deadline);
+        [resend, held, self.completion_due, self.expiration(cx)].into_iter().flatten().min()
+    }
+
+    /// Updates the entry's parts of the coordinator's memory usage and reserve weight.
+    fn update_totals(&mut self, scope: &mut Scope<'_, '_>) {
         let states = self.committed.iter().chain(self.writes.iter().flat_map(|write| &write.state));
         let memory = ENTRY_OVERHEAD + scope.key.1.len() + states.map(|it| it.partitions.memory()).sum::<usize>();
-        scope.shared.memory = scope.shared.memory + memory - core::mem::replace(&mut self.memory, memory);
-        let ongoing = self.latest().filter(|state| state.status == Status::Ongoing);
-        let weight = ongoing.map_or(0, |it| reserve_weight(it.partitions.topics().map(|topic| topic.1.len()).sum()));
-        scope.shared.reserve_weight += weight;
-        scope.shared.reserve_weight -= core::mem::replace(&mut self.reserve_weight, weight);
+        scope.shared.memory = scope.shared.memory + memory - self.memory;
+        self.memory = memory;
+
+        let weight = match self.ongoing() {
+            Some(open) => reserve_weight(open.partitions.topics().map(|(_, indexes)| indexes.len()).sum()),
+            None => 0,
+        };
+        scope.shared.reserve_weight = scope.shared.reserve_weight + weight - self.reserve_weight;
+        self.reserve_weight = weight;
     }
 
     /// Sends the due markers of a committed prepare record, and completes the transaction after the last one.
@@ -354,6 +419,7 @@ impl Entry {
             send_at: Instant::ZERO,
             failed_rounds: 0,
         });
+
         if markers.send_at <= scope.cx.now.monotonic {
             for (name, partition) in markers.unsent.drain(..) {
                 let topic = scope.cx.metadata.image().topic_by_name(&name);
@@ -367,9 +433,11 @@ impl Entry {
                 markers.in_flight += 1;
             }
         }
+
         if markers.unsent.is_empty() && markers.in_flight == 0 {
             assert!(self.writes.is_empty(), "nothing is written between a prepare record and its completion");
-            (self.committed, self.markers) = (Some(state.completed(scope.cx.now.wall_ms)), None);
+            self.committed = Some(state.completed(scope.cx.now.wall_ms));
+            self.markers = None;
             self.completion_due = Some(scope.cx.now.monotonic + COMPLETION_DELAY);
         }
     }
@@ -389,8 +457,9 @@ impl Entry {
         Some(self.timeout_at.map_or(at, |latest| latest.min(at)).max(self.retry_at))
     }
 
+    /// Aborts the open transaction, or else deletes the idle transactional id.
     fn expire(&mut self, scope: &mut Scope<'_, '_>) {
-        let Some(open) = self.latest().filter(|state| state.status == Status::Ongoing) else {
+        let Some(open) = self.ongoing() else {
             self.stage(scope, None);
             return;
         };
@@ -399,6 +468,7 @@ impl Entry {
             self.retry_at = scope.cx.now.monotonic + BACKOFF_MIN;
             return;
         };
+
         let message =
             format!("aborting the transaction of {:?} after its timeout of {} ms", scope.key.1, aborted.timeout_ms);
         scope.cx.log(LogLevel::Info, message);
@@ -421,16 +491,20 @@ impl Entry {
 impl Write {
     fn record(&self, id: &Arc<str>) -> Result<Record, EncodeError> {
         let is_bump = self.state.as_ref().is_some_and(|state| state.producer.epoch > ProducerEpoch(0));
-        let mut set = Record::new(match self.state.as_ref().map(|state| (state.status, state.partitions.is_empty())) {
+        let status = self.state.as_ref().map(|state| (state.status, state.partitions.is_empty()));
+        let kind = match status {
+            // An open transaction must be able to end even if the disk is full.
             Some((Status::Prepare { .. }, false)) => BatchKind::Reserved,
             // Producers can repeat the abort of an empty transaction without limit, and a completion is optional.
             Some((Status::Prepare { .. } | Status::Complete { .. }, _)) => BatchKind::Preferred,
             // After a failed produce, librdkafka's abort completes only once the epoch is bumped.
             Some((Status::Empty, _)) if is_bump => BatchKind::Preferred,
             Some((Status::Empty | Status::Ongoing, _)) | None => BatchKind::Plain,
-        });
+        };
+
         let key = TransactionLogKey { transactional_id: id }.to_bytes()?;
         let value = self.state.as_ref().map(Transaction::to_bytes).transpose()?;
+        let mut set = Record::new(kind);
         set.push(NewRecord { key, value }, (Arc::clone(id), self.number));
         Ok(set)
     }

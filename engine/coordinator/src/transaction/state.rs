@@ -24,7 +24,9 @@ const EPOCH_BUMP_VERSION: i16 = 2;
 /// A producer id with an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
+    /// The producer id.
     pub id: i64,
+    /// A higher epoch fences the earlier producers with this id.
     pub epoch: ProducerEpoch,
 }
 
@@ -32,6 +34,7 @@ impl Producer {
     /// The value in requests and responses that have no producer.
     pub const NONE: Self = Self::new(-1, -1);
 
+    /// Creates a value from the fields of a request.
     pub const fn new(id: i64, epoch: i16) -> Self {
         Self { id, epoch: ProducerEpoch(epoch) }
     }
@@ -44,13 +47,18 @@ impl Producer {
 /// The stage of a transactional id's latest transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
+    /// No transaction has started since the producer was initialized.
     Empty,
+    /// A transaction is open.
     Ongoing,
     /// The outcome is decided and markers are being written.
     Prepare {
+        /// False for an abort.
         is_commit: bool,
     },
+    /// All markers are written.
     Complete {
+        /// False for an abort.
         is_commit: bool,
     },
 }
@@ -66,6 +74,7 @@ impl Status {
         (Self::Complete { is_commit: false }, "CompleteAbort"),
     ];
 
+    /// Returns the name in DescribeTransactions and ListTransactions.
     pub fn name(self) -> &'static str {
         Self::ALL[self.number()].1
     }
@@ -121,31 +130,46 @@ impl Partitions {
 impl<'a> FromIterator<(&'a str, i32)> for Partitions {
     fn from_iter<I: IntoIterator<Item = (&'a str, i32)>>(partitions: I) -> Self {
         let mut set = Self::default();
-        partitions.into_iter().for_each(|(topic, partition)| set.insert(topic, partition));
+        for (topic, partition) in partitions {
+            set.insert(topic, partition);
+        }
         set
     }
 }
 
-/// A request for one transactional id. `is_v2` means that the client uses transaction version 2.
+/// A request for one transactional id.
 #[derive(Clone, Debug)]
 pub enum Operation {
-    /// `current` is set if a running producer asks for a new epoch, and unset if a new producer takes over.
+    /// InitProducerId.
     Init {
+        /// The transaction timeout in milliseconds.
         timeout_ms: i32,
+        /// Set if a running producer asks for a new epoch, and unset if a new producer takes over.
         current: Option<Producer>,
     },
+    /// Adds partitions to the open transaction, or starts one with them.
     Add {
+        /// The sender.
         producer: Producer,
+        /// The partitions that the producer is about to write to.
         partitions: Partitions,
+        /// Whether the client uses transaction version 2 (KIP-890).
         is_v2: bool,
     },
+    /// Checks that the open transaction includes partitions (KIP-890).
     Verify {
+        /// The sender.
         producer: Producer,
+        /// The partitions that the producer is about to write to.
         partitions: Partitions,
     },
+    /// EndTxn.
     End {
+        /// The sender.
         producer: Producer,
+        /// False for an abort.
         is_commit: bool,
+        /// Whether the client uses transaction version 2, in which ending a transaction bumps the epoch.
         is_v2: bool,
     },
 }
@@ -184,8 +208,11 @@ pub struct Transaction {
     previous: Option<Producer>,
     /// Replaces an exhausted producer id on completion.
     next_producer_id: Option<i64>,
+    /// The time after which an open transaction is aborted, in milliseconds.
     pub timeout_ms: i32,
+    /// The stage of the latest transaction.
     pub status: Status,
+    /// The partitions of the latest transaction, until it is complete.
     pub partitions: Partitions,
     /// The start of the latest transaction in Unix milliseconds, or -1.
     pub start_ms: i64,
@@ -235,6 +262,8 @@ fn init(
             }
         }
     };
+
+    // A new transactional id, or one whose epochs are used up, gets a new producer id.
     let kept = kept.filter(|producer| producer.epoch <= LAST_EPOCH);
     let Some(producer) = kept.or_else(|| inputs.producer_ids.pop().map(|id| Producer::new(id, 0))) else {
         return Ok(Decision::AwaitProducerId);
@@ -286,20 +315,32 @@ impl Transaction {
         /// An upper bound on the length prefixes and the tag count of a topic.
         const TOPIC_OVERHEAD: usize = 8;
         self.check(producer)?;
+
         let start_ms = match self.status {
             Status::Prepare { .. } => return Ok(Decision::AwaitMarkers),
             Status::Ongoing if self.partitions.is_superset(added) => return Ok(Decision::Unchanged(producer)),
             Status::Ongoing => self.start_ms,
             Status::Empty | Status::Complete { .. } => inputs.now_ms,
         };
+
         let mut partitions = self.partitions.clone();
-        added.iter().for_each(|(topic, index)| partitions.insert(topic, index));
+        for (topic, index) in added.iter() {
+            partitions.insert(topic, index);
+        }
         // The transaction could not be ended if its prepare record were too large.
         if partitions.bytes(TOPIC_OVERHEAD) > inputs.partition_bytes_max {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        let (status, update_ms, version) = (Status::Ongoing, inputs.now_ms, version(is_v2));
-        Ok(Decision::Write(Self { previous: None, status, partitions, start_ms, update_ms, version, ..*self }))
+
+        Ok(Decision::Write(Self {
+            previous: None,
+            status: Status::Ongoing,
+            partitions,
+            start_ms,
+            update_ms: inputs.now_ms,
+            version: version(is_v2),
+            ..*self
+        }))
     }
 
     fn verify(&self, producer: Producer, partitions: &Partitions) -> Result<Decision, ErrorCode> {
@@ -318,12 +359,15 @@ impl Transaction {
         is_v2: bool,
         inputs: &mut Inputs<'_>,
     ) -> Result<Decision, ErrorCode> {
+        // With version 2, a retry has the epoch from before the bump.
+        let retrying = if is_v2 { self.previous } else { Some(self.current_producer()) };
         if let Status::Prepare { is_commit: outcome } | Status::Complete { is_commit: outcome } = self.status
-            && Some(producer) == if is_v2 { self.previous } else { Some(self.current_producer()) }
+            && Some(producer) == retrying
         {
             let retried = Decision::Unchanged(self.current_producer());
             return if outcome == is_commit { Ok(retried) } else { Err(ErrorCode::INVALID_TXN_STATE) };
         }
+
         self.check(producer)?;
         match self.status {
             Status::Ongoing => {}
@@ -406,10 +450,13 @@ impl Transaction {
         // The format lacks the previous epoch. It can be derived only where ending a transaction bumped it.
         let is_bumped = value.client_transaction_version >= EPOCH_BUMP_VERSION
             && matches!(status, Status::Prepare { .. } | Status::Complete { .. });
-        let previous = is_bumped.then(|| match producer.epoch.0 {
-            ..=0 => Producer { id: value.previous_producer_id, epoch: LAST_EPOCH },
-            epoch => Producer::new(producer.id, epoch - 1),
-        });
+        let previous = match producer.epoch.0 {
+            _ if !is_bumped => None,
+            // The bump exhausted the previous producer id.
+            ..=0 => Some(Producer { id: value.previous_producer_id, epoch: LAST_EPOCH }),
+            epoch => Some(Producer::new(producer.id, epoch - 1)),
+        };
+
         let topics = value.transaction_partitions.into_iter().flatten();
         Some(Self {
             producer,

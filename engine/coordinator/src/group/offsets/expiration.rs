@@ -10,14 +10,19 @@ use alloc::vec::Vec;
 use corelog_base::limits;
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::MetadataImage;
+use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
-use crate::group::GroupCoordinator;
 use crate::group::changes::{Change, ChangeSet};
 use crate::group::offsets::OffsetAndMetadata;
 use crate::group::partition::GroupEntry;
 use crate::group::state::classic::OffsetExpiry;
+use crate::group::table::GroupTable;
+use crate::runtime::Runtime;
+
+/// The number of offsets or changes that may be examined for one unit of the scan budget.
+const ENTRIES_PER_UNIT: usize = 16;
 
 /// Schedule and progress of expiration scans.
 #[derive(Debug, Default)]
@@ -33,8 +38,10 @@ pub(crate) struct Expiration {
 #[derive(Debug)]
 struct ExpirationScan {
     kind: ExpirationKind,
-    /// Cursor: the last partition and group visited.
-    after: Option<(i32, Option<Arc<str>>)>,
+    /// The partition being scanned. It need not be assigned, in which case the scan continues with the next one.
+    index: i32,
+    /// The last group visited in that partition.
+    after: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -49,6 +56,7 @@ enum ExpirationKind {
 type DeletedTopics = BTreeMap<Arc<str>, Vec<TopicId>>;
 
 impl Expiration {
+    /// Queues a scan for the offsets of a deleted topic.
     pub(crate) fn topic_deleted(&mut self, name: Arc<str>, id: TopicId) {
         // Merge into a scan that has not started.
         match self.queue.back_mut() {
@@ -57,7 +65,7 @@ impl Expiration {
             }
             _ => {
                 let kind = ExpirationKind::DeletedTopics { topics: [(name, [id].into())].into(), before_ms: None };
-                self.queue.push_back(ExpirationScan { kind, after: None });
+                self.queue.push_back(ExpirationScan::new(kind));
             }
         }
     }
@@ -65,138 +73,204 @@ impl Expiration {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         if self.queue.is_empty() || self.is_blocked { self.due_at } else { Some(Instant::ZERO) }
     }
-}
 
-impl GroupCoordinator {
-    /// Performs a bounded amount of expiration work.
-    pub(crate) fn expire_offsets(&mut self, cx: &mut Context<'_>) {
-        if self.is_stopping {
-            self.expiration = Expiration::default();
-            return;
-        }
-        if self.groups == 0 && self.partitions.values().all(|partition| partition.is_loaded) {
+    /// Performs a bounded amount of expiration work, and queues the tombstones in `runtime`.
+    pub(in crate::group) fn poll(&mut self, cx: &Context<'_>, table: &mut GroupTable, runtime: &mut Runtime<Change>) {
+        if table.usage.groups() == 0 && !table.is_loading() {
             // Nothing can expire. The next group restarts the timer.
-            self.expiration = Expiration::default();
+            *self = Self::default();
             return;
         }
-        let interval = Micros::from_millis(cx.config.groups.offsets_check_interval_ms);
-        let due_at = *self.expiration.due_at.get_or_insert(cx.now.monotonic.saturating_add(interval));
-        if due_at <= cx.now.monotonic {
-            self.expiration.due_at = Some(cx.now.monotonic.saturating_add(interval));
-            if !self.expiration.queue.iter().any(|scan| matches!(scan.kind, ExpirationKind::Retention)) {
-                self.expiration.queue.push_back(ExpirationScan { kind: ExpirationKind::Retention, after: None });
-            }
-        }
-        let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
-        self.expiration.is_blocked = false;
-        while budget > 0 && !self.runtime.is_busy() {
-            let Some(mut scan) = self.expiration.queue.pop_front() else { break };
+        self.schedule_retention_scan(cx);
+
+        self.is_blocked = false;
+        let mut scanner = Scanner { cx, table, runtime, budget: limits::GROUPS_SCANNED_PER_ITERATION };
+        while scanner.can_continue() {
+            let Some(scan) = self.queue.front_mut() else { break };
             if let ExpirationKind::DeletedTopics { before_ms, .. } = &mut scan.kind {
                 before_ms.get_or_insert(cx.now.wall_ms);
             }
-            if self.continue_scan(cx, &mut scan, &mut budget) {
-                continue;
+
+            match scanner.continue_scan(scan) {
+                ScanProgress::Finished => drop(self.queue.pop_front()),
+                ScanProgress::Paused => break,
+                ScanProgress::AwaitingLoad => {
+                    self.is_blocked = true;
+                    break;
+                }
             }
-            self.expiration.queue.push_front(scan);
         }
-        self.expiration.is_blocked |= self.runtime.is_busy();
+        self.is_blocked |= runtime.is_busy();
     }
 
-    /// Returns whether the scan has finished. A group costs one unit of `budget`, plus one per 16 entries examined.
-    fn continue_scan(&mut self, cx: &mut Context<'_>, scan: &mut ExpirationScan, budget: &mut usize) -> bool {
-        while *budget > 0 && !self.runtime.is_busy() {
-            *budget -= 1;
-            let (index, name) = match &scan.after {
-                None => (i32::MIN, None),
-                Some((index, name)) => (*index, name.as_deref()),
+    /// Queues a retention scan if one is due, unless the last one has not finished.
+    fn schedule_retention_scan(&mut self, cx: &Context<'_>) {
+        let interval = Micros::from_millis(cx.config.groups.offsets_check_interval_ms);
+        let next = cx.now.monotonic.saturating_add(interval);
+        if *self.due_at.get_or_insert(next) > cx.now.monotonic {
+            return;
+        }
+
+        self.due_at = Some(next);
+        if !self.queue.iter().any(|scan| matches!(scan.kind, ExpirationKind::Retention)) {
+            self.queue.push_back(ExpirationScan::new(ExpirationKind::Retention));
+        }
+    }
+}
+
+impl ExpirationScan {
+    fn new(kind: ExpirationKind) -> Self {
+        Self { kind, index: 0, after: None }
+    }
+
+    fn start_partition(&mut self, index: i32) {
+        self.index = index;
+        self.after = None;
+    }
+}
+
+/// The reason why a scan stopped.
+enum ScanProgress {
+    Finished,
+    /// The budget is used up, or the write queue is full.
+    Paused,
+    /// The next partition is still loading.
+    AwaitingLoad,
+}
+
+/// The state that scans borrow for one event loop iteration.
+struct Scanner<'a, 'b> {
+    cx: &'a Context<'b>,
+    table: &'a mut GroupTable,
+    runtime: &'a mut Runtime<Change>,
+    /// A group costs one unit, plus one per [`ENTRIES_PER_UNIT`] entries examined.
+    budget: usize,
+}
+
+impl Scanner<'_, '_> {
+    fn can_continue(&self) -> bool {
+        self.budget > 0 && !self.runtime.is_busy()
+    }
+
+    fn continue_scan(&mut self, scan: &mut ExpirationScan) -> ScanProgress {
+        while self.can_continue() {
+            self.budget -= 1;
+            let Some((&index, partition)) = self.table.partitions.range(scan.index..).next() else {
+                return ScanProgress::Finished;
             };
-            let Some((&index, partition)) = self.partitions.range(index..).next() else { return true };
-            let is_same_partition = scan.after.as_ref().is_some_and(|(at, _)| *at == index);
+
             if !partition.is_loaded {
                 // A topic deletion must wait for the load; a retention scan can skip the partition.
                 if matches!(scan.kind, ExpirationKind::DeletedTopics { .. }) {
-                    *budget = 0;
-                    self.expiration.is_blocked = true;
-                    return false;
+                    return ScanProgress::AwaitingLoad;
                 }
-                scan.after = Some((index + 1, None));
+                scan.start_partition(index + 1);
                 continue;
             }
-            let Some(name) = partition.next_after(name.filter(|_| is_same_partition)) else {
-                scan.after = Some((index + 1, None));
-                continue;
-            };
-            self.expire_group(cx, index, &name, &scan.kind, budget);
-            scan.after = Some((index, Some(name)));
+
+            if index != scan.index {
+                scan.start_partition(index);
+            }
+            match partition.next_after(scan.after.as_deref()) {
+                Some(name) => {
+                    self.expire_group(index, &name, &scan.kind);
+                    scan.after = Some(name);
+                }
+                None => scan.start_partition(index + 1),
+            }
         }
-        false
+        ScanProgress::Paused
     }
 
-    fn expire_group(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: i32,
-        name: &Arc<str>,
-        kind: &ExpirationKind,
-        budget: &mut usize,
-    ) {
-        let Some(entry) = self.partitions.get(&index).and_then(|it| it.entry(name)) else { return };
+    /// Deletes a group's expired offsets, and the group if nothing else is left of it.
+    fn expire_group(&mut self, index: i32, name: &Arc<str>, kind: &ExpirationKind) {
+        let Some(entry) = self.table.entry(index, name) else { return };
         if entry.group.is_deleted() || !entry.group.has_offsets() {
             return;
         }
+
+        let mut charge = |entries: usize| self.budget = self.budget.saturating_sub(entries / ENTRIES_PER_UNIT);
         let mut expired = match kind {
             ExpirationKind::Retention => {
-                let retention_ms = cx.config.groups.offsets_retention_ms;
-                let mut expired = expired(entry, cx.metadata.image(), cx.now.wall_ms, retention_ms);
-                let mut visited = 0;
+                let retention_ms = self.cx.config.groups.offsets_retention_ms;
+                let mut expired = expired(entry, self.cx.metadata.image(), self.cx.now.wall_ms, retention_ms);
                 if entry.pending > 0 && !expired.is_empty() {
-                    // Skip offsets with a pending commit.
-                    let all = self.runtime.pending(index).inspect(|_| visited += 1);
-                    let pending: BTreeSet<_> = all.filter_map(|it| it.offset_of(name)).collect();
-                    *budget = budget.saturating_sub(visited / 16);
-                    expired.retain(|(topic, partition)| !pending.contains(&(topic, *partition)));
+                    charge(remove_pending(&mut expired, name, self.runtime.pending(index)));
                 }
                 expired
             }
             ExpirationKind::DeletedTopics { topics, before_ms } => {
-                *budget = budget.saturating_sub(topics.len().min(entry.offsets.topics().len()) / 16);
+                charge(topics.len().min(entry.offsets.topics().len()));
                 let mut orphaned = DeletedTopicOffsets::new(entry, topics, before_ms.unwrap_or(i64::MAX));
                 if entry.pending > 0 {
-                    let pending = self.runtime.pending(index);
-                    *budget = budget.saturating_sub(orphaned.apply_pending(name, pending) / 16);
+                    charge(orphaned.apply_pending(name, self.runtime.pending(index)));
                 }
                 orphaned.keys.into_iter().collect()
             }
         };
         // A tombstone would also erase the offset of an open transaction.
         expired.retain(|(topic, partition)| !entry.offsets.is_pending(topic, *partition));
-        *budget = budget.saturating_sub(entry.offsets.len() / 16);
-        let should_delete = matches!(kind, ExpirationKind::Retention)
+        charge(entry.offsets.len());
+
+        let deletes_group = matches!(kind, ExpirationKind::Retention)
             && expired.len() == entry.offsets.len()
             && entry.group.is_empty_and_idle()
-            && !entry.is_writing();
-        let should_delete = should_delete && entry.pending == 0 && entry.offsets.pending_partitions().next().is_none();
-        let mut set = ChangeSet::default();
-        for (topic, partition) in expired {
-            if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
-                let full = core::mem::take(&mut set);
-                if self.write(cx, index, full, None).is_err() {
-                    return;
-                }
-            }
-            if set.offset(name, topic, partition, None).is_err() {
-                return;
-            }
-        }
-        if should_delete && self.entry(index, name).is_none_or(|entry| set.removed(name, &entry.group).is_err()) {
-            return;
-        }
-        if set.is_empty() || self.write(cx, index, set, None).is_err() || !should_delete {
-            return;
-        }
-        // Block joins and commits. The group is restored if the tombstone write fails.
-        self.entry_mut(index, name).expect("checked above").group.mark_deleted();
+            && !entry.is_writing()
+            && entry.pending == 0
+            && entry.offsets.pending_partitions().next().is_none();
+
+        // After a failure, the next retention scan finds the same offsets.
+        let _ = self.write_tombstones(index, name, expired, deletes_group);
     }
+
+    fn write_tombstones(
+        &mut self,
+        index: i32,
+        name: &Arc<str>,
+        offsets: Vec<(Arc<str>, i32)>,
+        deletes_group: bool,
+    ) -> Result<(), ErrorCode> {
+        let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
+        let mut set = ChangeSet::default();
+        for (topic, partition) in offsets {
+            if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
+                self.table.write(self.runtime, self.cx, index, core::mem::take(&mut set), None)?;
+            }
+            set.offset(name, topic, partition, None).map_err(failed)?;
+        }
+
+        if deletes_group {
+            let entry = self.table.entry(index, name).expect("found by the caller");
+            set.removed(name, &entry.group).map_err(failed)?;
+        }
+        if set.is_empty() {
+            return Ok(());
+        }
+        self.table.write(self.runtime, self.cx, index, set, None)?;
+
+        if deletes_group {
+            // Block joins and commits. The group is restored if the tombstone write fails.
+            self.table.entry_mut(index, name).expect("found by the caller").group.mark_deleted();
+        }
+        Ok(())
+    }
+}
+
+/// Removes from `expired` the offsets that have an uncommitted change. Returns the number of changes visited.
+fn remove_pending<'c>(
+    expired: &mut Vec<(Arc<str>, i32)>,
+    group: &str,
+    pending: impl Iterator<Item = &'c Change>,
+) -> usize {
+    let mut visited = 0;
+    let mut changed = BTreeSet::new();
+    for change in pending {
+        visited += 1;
+        changed.extend(change.offset_of(group));
+    }
+
+    expired.retain(|(topic, partition)| !changed.contains(&(topic, *partition)));
+    visited
 }
 
 /// Returns the offsets that are past retention or whose topic no longer exists.
@@ -208,19 +282,19 @@ fn expired(entry: &GroupEntry, image: &MetadataImage, now_ms: i64, retention_ms:
             OffsetExpiry::SinceEmpty(at_ms) => at_ms,
             OffsetExpiry::SinceCommit => it.commit_ms,
         };
-        match it.expire_ms {
-            expire_ms if expire_ms >= 0 => now_ms >= expire_ms,
-            _ => now_ms.saturating_sub(since_ms) >= retention_ms,
-        }
+        if it.expire_ms >= 0 { now_ms >= it.expire_ms } else { now_ms.saturating_sub(since_ms) >= retention_ms }
     };
+
     let mut expired = Vec::new();
     for (topic, offsets) in entry.offsets.topics() {
         let id = image.topic_by_name(topic).map_or(TopicId::ZERO, |topic| topic.id());
         let is_in_use = entry.group.is_subscribed_to(topic);
-        let should_delete =
-            |it: &OffsetAndMetadata| !it.topic_id.is_zero() && it.topic_id != id || !is_in_use && is_expired(it);
-        expired
-            .extend(offsets.iter().filter(|(_, it)| should_delete(it)).map(|(index, _)| (Arc::clone(topic), *index)));
+        for (partition, committed) in offsets {
+            let is_topic_deleted = !committed.topic_id.is_zero() && committed.topic_id != id;
+            if is_topic_deleted || (!is_in_use && is_expired(committed)) {
+                expired.push((Arc::clone(topic), *partition));
+            }
+        }
     }
     expired
 }
@@ -236,12 +310,15 @@ impl<'a> DeletedTopicOffsets<'a> {
     /// Starts with the durable offsets.
     fn new(entry: &GroupEntry, topics: &'a DeletedTopics, before_ms: i64) -> Self {
         let mut found = Self { topics, before_ms, keys: BTreeSet::new() };
-        let group_topics = entry.offsets.topics();
-        match group_topics.len() < topics.len() {
-            true => group_topics.for_each(|(topic, offsets)| found.add_topic(topic, offsets)),
-            false => {
-                let common = topics.keys().filter_map(|topic| entry.offsets.of_topic(topic));
-                common.for_each(|(topic, offsets)| found.add_topic(topic, offsets));
+
+        // Iterate over the smaller of the two sets of topics.
+        if entry.offsets.topics().len() < topics.len() {
+            for (topic, offsets) in entry.offsets.topics() {
+                found.add_topic(topic, offsets);
+            }
+        } else {
+            for (topic, offsets) in topics.keys().filter_map(|topic| entry.offsets.of_topic(topic)) {
+                found.add_topic(topic, offsets);
             }
         }
         found
@@ -259,10 +336,12 @@ impl<'a> DeletedTopicOffsets<'a> {
     }
 
     fn is_deleted(&self, topic: &str, committed: &OffsetAndMetadata) -> bool {
-        self.topics.get(topic).is_some_and(|ids| match committed.topic_id.is_zero() {
-            true => committed.commit_ms <= self.before_ms,
-            false => ids.contains(&committed.topic_id),
-        })
+        let Some(ids) = self.topics.get(topic) else { return false };
+        if committed.topic_id.is_zero() {
+            committed.commit_ms <= self.before_ms
+        } else {
+            ids.contains(&committed.topic_id)
+        }
     }
 
     /// Accounts for pending changes. Tombstones are appended after them and must not erase a commit for a recreated

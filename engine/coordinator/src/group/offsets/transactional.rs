@@ -6,7 +6,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
@@ -21,7 +20,8 @@ use crate::context::Context;
 use crate::group::GroupCoordinator;
 use crate::group::changes::{Change, ChangeSet};
 use crate::group::offsets::OffsetAndMetadata;
-use crate::group::requests::{Committer, LocateError, WriteStatus};
+use crate::group::requests::{Committer, WriteStatus};
+use crate::runtime::routing::LocateError;
 use crate::runtime::{BatchKind, Waiter};
 use crate::transaction::state::Producer;
 
@@ -31,16 +31,25 @@ const RETRY: ErrorCode = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
 /// A TxnOffsetCommit request.
 #[derive(Debug)]
 pub struct TransactionalCommit {
+    /// Selects the transaction coordinator that verifies the commit.
     pub transactional_id: String,
+    /// The producer in whose transaction the offsets are written.
     pub producer: Producer,
     /// False if the request also adds the partition to the transaction.
     pub verify_only: bool,
+    /// The group id.
     pub group: String,
+    /// Empty for a non-member.
     pub member_id: String,
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<String>,
+    /// The generation or member epoch; negative for a non-member.
     pub generation: i32,
+    /// The error for an unknown group, which depends on the request version.
     pub unknown_group_error: ErrorCode,
+    /// The offset of each topic and partition.
     pub offsets: Vec<(String, i32, OffsetAndMetadata)>,
+    /// Receives the result.
     pub waiter: Waiter,
     /// The time at which the request fails.
     pub deadline: Instant,
@@ -57,20 +66,64 @@ impl TransactionalCommit {
 /// The commits that wait for the transaction coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct Verifications {
+    /// Each commit with its partition of `__consumer_offsets`.
     commits: BTreeMap<CallId, (i32, TransactionalCommit)>,
-    /// The partition, producer id and call of the commits that no marker or change of leadership has overtaken.
-    guards: BTreeSet<(i32, i64, CallId)>,
+    /// The verifications that no marker or change of leadership has overtaken.
+    guards: BTreeSet<Guard>,
     memory: usize,
 }
 
+/// Shows that a verification is still valid. Ordered so that the guards of one producer are adjacent.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Guard {
+    index: i32,
+    producer_id: i64,
+    call: CallId,
+}
+
+/// A commit whose verification has returned.
+struct Verified {
+    index: i32,
+    commit: TransactionalCommit,
+    /// False if the transaction may have ended since the transaction coordinator responded.
+    is_intact: bool,
+}
+
 impl Verifications {
+    fn is_full(&self) -> bool {
+        self.memory >= limits::UNWRITTEN_GROUP_BYTES_MAX
+    }
+
+    fn begin(&mut self, call: CallId, index: i32, commit: TransactionalCommit) {
+        self.memory += commit.memory();
+        self.guards.insert(Guard { index, producer_id: commit.producer.id, call });
+        self.commits.insert(call, (index, commit));
+    }
+
+    fn finish(&mut self, call: CallId) -> Verified {
+        let (index, commit) = self.commits.remove(&call).expect("every call has one result");
+        self.memory -= commit.memory();
+        let is_intact = self.guards.remove(&Guard { index, producer_id: commit.producer.id, call });
+        Verified { index, commit, is_intact }
+    }
+
+    /// Invalidates a producer's verifications in a partition.
+    fn handle_marker(&mut self, index: i32, producer_id: i64) {
+        let guard = |call| Guard { index, producer_id, call: CallId(call) };
+        self.guards.extract_if(guard(0)..=guard(u64::MAX), |_| true).for_each(drop);
+    }
+
+    /// Invalidates all verifications in a partition.
     pub(crate) fn handle_unload(&mut self, index: i32) {
-        self.guards.retain(|(partition, ..)| *partition != index);
+        self.guards.retain(|guard| guard.index != index);
     }
 }
 
 impl GroupCoordinator {
     /// Handles TxnOffsetCommit. On `Ok`, a [`crate::group::Reply::Written`] follows.
+    ///
+    /// # Errors
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, which clients retry, if the commit cannot be verified now.
     pub fn commit_transactional(
         &mut self,
         cx: &mut Context<'_>,
@@ -88,12 +141,12 @@ impl GroupCoordinator {
             )
         });
         // A queued marker is not in the log yet, and may be from such a later coordinator.
-        let is_ending = commit.verify_only
-            && (self.runtime.pending(index))
-                .any(|it| matches!(it, Change::Marker { marker, .. } if marker.producer_id == commit.producer.id));
-        if is_deposed || is_ending || self.verifications.memory >= limits::UNWRITTEN_GROUP_BYTES_MAX {
+        let is_own_marker = |change: &Change| matches!(change, Change::Marker { marker, .. } if marker.producer_id == commit.producer.id);
+        let is_ending = commit.verify_only && self.runtime.pending(index).any(is_own_marker);
+        if is_deposed || is_ending || self.verifications.is_full() {
             return Err(RETRY);
         }
+
         let call = Call::AddPartitions(AddPartitions {
             transactional_id: commit.transactional_id.clone(),
             producer_id: commit.producer.id,
@@ -102,18 +155,17 @@ impl GroupCoordinator {
             verify_only: commit.verify_only,
         });
         let call = cx.calls.send(CallOwner::Groups, topic_id, partition, call);
-        self.verifications.memory += commit.memory();
-        self.verifications.guards.insert((index, commit.producer.id, call));
-        self.verifications.commits.insert(call, (index, commit));
+        self.verifications.begin(call, index, commit);
         Ok(WriteStatus::Pending)
     }
 
     /// Handles the result of a verification.
     pub fn handle_call_result(&mut self, cx: &mut Context<'_>, call: CallId, code: ErrorCode) {
-        let (index, commit) = self.verifications.commits.remove(&call).expect("every call has one result");
-        self.verifications.memory -= commit.memory();
-        let (waiter, located) = (commit.waiter, self.locate(cx, &commit.group));
-        let is_intact = self.verifications.guards.remove(&(index, commit.producer.id, call));
+        let Verified { index, commit, is_intact } = self.verifications.finish(call);
+        let waiter = commit.waiter;
+
+        // The group may have moved to another coordinator during the call.
+        let located = self.locate(cx, &commit.group);
         let result = match (code, located) {
             (_, Err(LocateError::Rejected(error))) => Err(error),
             _ if located != Ok(index) => Err(ErrorCode::NOT_COORDINATOR),
@@ -127,8 +179,9 @@ impl GroupCoordinator {
             ) => Err(code),
             _ => Err(RETRY),
         };
+
         if result != Ok(WriteStatus::Pending) {
-            self.reply_to(&[waiter], result.map(drop));
+            self.replies.push_written(&[waiter], result.map(drop));
         }
     }
 
@@ -154,7 +207,7 @@ impl GroupCoordinator {
         self.refresh(cx);
         let index = cx.logs.partition(log).index;
         let Some(partition) =
-            self.partitions.get_mut(&index).filter(|partition| partition.is_loaded && !self.is_stopping)
+            self.table.partitions.get_mut(&index).filter(|partition| partition.is_loaded && !self.is_stopping)
         else {
             return cx.calls.respond(ticket, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         };
@@ -163,8 +216,7 @@ impl GroupCoordinator {
             return cx.calls.respond(ticket, error);
         }
         partition.marker_tickets.push(ticket);
-        let overtaken = (index, marker.producer_id, CallId(0))..=(index, marker.producer_id, CallId(u64::MAX));
-        self.verifications.guards.extract_if(overtaken, |_| true).for_each(drop);
+        self.verifications.handle_marker(index, marker.producer_id);
     }
 
     /// Responds to the call of a marker that was committed or failed.
@@ -175,31 +227,9 @@ impl GroupCoordinator {
         ticket: CallTicket,
         code: ErrorCode,
     ) {
-        if let Some(partition) = self.partitions.get_mut(&index) {
+        if let Some(partition) = self.table.partitions.get_mut(&index) {
             partition.marker_tickets.retain(|pending| *pending != ticket);
             cx.calls.respond(ticket, code);
-        }
-    }
-
-    /// Makes an offset pending until the producer's next marker.
-    pub(in crate::group) fn apply_pending_offset(
-        &mut self,
-        index: i32,
-        producer_id: i64,
-        (group, topic, partition): (&str, &Arc<str>, i32),
-        offset: OffsetAndMetadata,
-    ) {
-        let Some(state) = self.partitions.get_mut(&index) else { return };
-        let name = state.name_of(group).expect("created by the caller");
-        state.open_transactions.entry(producer_id).or_default().insert(name);
-        self.update_offsets(index, group, |offsets| offsets.set_pending(producer_id, topic, partition, offset));
-    }
-
-    /// Commits or discards a producer's pending offsets.
-    pub(in crate::group) fn apply_marker(&mut self, index: i32, producer_id: i64, is_commit: bool) {
-        let groups = self.partitions.get_mut(&index).and_then(|it| it.open_transactions.remove(&producer_id));
-        for group in groups.unwrap_or_default() {
-            self.update_offsets(index, &group, |offsets| offsets.end_transaction(producer_id, is_commit));
         }
     }
 }

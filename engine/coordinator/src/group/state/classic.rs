@@ -83,7 +83,9 @@ pub(crate) enum OffsetExpiry {
 /// A group in a DescribeGroups response.
 #[derive(Clone, Debug)]
 pub struct GroupSummary<'a> {
+    /// The client-visible state.
     pub state: GroupState,
+    /// `None` until a member has joined.
     pub protocol_type: Option<&'a str>,
     /// The selected protocol; `None` unless the group is Stable.
     pub protocol_name: Option<&'a str>,
@@ -94,12 +96,17 @@ pub struct GroupSummary<'a> {
 /// A member in a DescribeGroups response.
 #[derive(Clone, Debug)]
 pub struct MemberDescription<'a> {
+    /// The id that the coordinator assigned.
     pub member_id: &'a str,
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<&'a str>,
+    /// The client id in the member's JoinGroup request.
     pub client_id: &'a str,
+    /// The address from which the member joined.
     pub client_host: &'a str,
     /// Metadata for the selected protocol; empty unless the group is Stable.
     pub metadata: Bytes,
+    /// The leader's assignment for the member.
     pub assignment: Bytes,
 }
 
@@ -170,10 +177,12 @@ impl<T> Group<T> {
         group.protocol_type = stored.protocol_type.filter(|protocol_type| !protocol_type.is_empty());
         group.protocol_name = stored.protocol_name;
         group.assigned_bytes = stored.members.iter().map(|member| member.assignment.len()).sum();
+
         let protocol: Arc<str> = group.protocol_name.clone().unwrap_or_default();
         for member in stored.members {
             group.restore_member(now, &protocol, member);
         }
+
         if !group.members.is_empty() {
             group.state = GroupState::Stable;
             group.protocol_name = Some(protocol);
@@ -189,9 +198,12 @@ impl<T> Group<T> {
     /// If member or instance ids are duplicated, the last member wins.
     fn restore_member(&mut self, now: Now, protocol: &Arc<str>, stored: StoredMember) {
         let same_instance = stored.instance_id.as_deref().and_then(|instance_id| self.members.static_id(instance_id));
-        for id in [Some(stored.member_id.clone()), same_instance.cloned()].into_iter().flatten() {
+        let same_instance = same_instance.cloned();
+        self.members.remove(&stored.member_id);
+        if let Some(id) = same_instance {
             self.members.remove(&id);
         }
+
         let profile = Profile {
             client_id: stored.client_id,
             client_host: stored.client_host,
@@ -202,6 +214,7 @@ impl<T> Group<T> {
             },
             protocols: [Protocol { name: Arc::clone(protocol), metadata: stored.subscription }].into(),
         };
+
         self.members.insert(&stored.member_id, Member::new(stored.instance_id, profile, stored.assignment));
         self.members.begin_session(now.monotonic, &stored.member_id);
         self.members.get_mut(&stored.member_id).expect("just added").is_unconfirmed = true;
@@ -236,6 +249,7 @@ impl<T> Group<T> {
         [join_deadline, self.sync_deadline, self.members.next_timer()].into_iter().flatten().min()
     }
 
+    /// Returns the current state.
     pub fn state(&self) -> GroupState {
         self.state
     }
@@ -288,7 +302,7 @@ impl<T> Group<T> {
     }
 
     pub(crate) fn describe(&self) -> GroupSummary<'_> {
-        let protocol_name = self.protocol_name.as_deref().filter(|_| self.state == GroupState::Stable);
+        let protocol_name = if self.state == GroupState::Stable { self.protocol_name() } else { None };
         let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id,
             instance_id: member.instance_id.as_deref(),

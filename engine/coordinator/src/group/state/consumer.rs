@@ -1,7 +1,7 @@
 //! Consumer groups (KIP-848). Each partition has at most one owner.
 //!
-//! A group may also have members that use the classic protocol ([`classic_members`]), and can be converted from and to
-//! a classic group ([`migration`]).
+//! A group may also have members that use the classic protocol (module `classic_members`), and can be converted from and
+//! to a classic group (module `migration`).
 
 mod classic_members;
 mod migration;
@@ -37,7 +37,9 @@ pub(crate) type ConsumerGroup = heartbeat_protocol::Group<Consumer>;
 /// The attributes that are specific to a member of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConsumerDetails {
+    /// The member's topics and regular expression.
     pub subscription: Arc<Subscription>,
+    /// The server-side assignor that the member prefers.
     pub assignor: Option<ConsumerAssignor>,
     /// Set if the member uses the classic protocol.
     pub classic: Option<Arc<ClassicDetails>>,
@@ -58,16 +60,26 @@ pub struct ConsumerHeartbeat<'a> {
     pub topics: Option<&'a [&'a str]>,
     /// Valid; empty for none.
     pub regex: Option<&'a str>,
+    /// The server-side assignor that the member prefers.
     pub assignor: Option<ConsumerAssignor>,
+    /// The sender. The regular expression matches only topics that it may describe.
     pub session: &'a Session,
+}
+
+/// The number of members that may be using each partition of a topic.
+#[derive(Debug, Default)]
+struct TopicClaims {
+    /// The sum of `by_partition`.
+    total: usize,
+    by_partition: Vec<u32>,
 }
 
 /// The state that is specific to a consumer group.
 #[derive(Debug, Default)]
 pub struct Consumer {
     subscriptions: Subscriptions,
-    /// By topic, the total number of claims and the number for each partition.
-    claims: BTreeMap<TopicId, (usize, Vec<u32>)>,
+    /// Only topics that have claims are listed.
+    claims: BTreeMap<TopicId, TopicClaims>,
     claims_memory: usize,
     /// The number of members that prefer each assignor.
     votes: BTreeMap<ConsumerAssignor, usize>,
@@ -81,6 +93,7 @@ pub struct Consumer {
 impl Consumer {
     /// Returns the assignor that most members prefer. Ties go to the first that the broker lists.
     pub fn preferred_assignor(&self, config: &BrokerConfig) -> ConsumerAssignor {
+        // Of equal elements, `max_by_key` returns the last.
         let assignors = config.groups.consumer_assignors.iter().rev().copied();
         assignors.max_by_key(|assignor| self.votes.get(assignor)).expect("the broker has an assignor")
     }
@@ -137,46 +150,55 @@ impl Protocol for Consumer {
 
     fn add_member(&mut self, details: &mut ConsumerDetails) {
         self.subscriptions.add(&mut details.subscription);
-        details.assignor.iter().for_each(|assignor| *self.votes.entry(*assignor).or_default() += 1);
+        if let Some(assignor) = details.assignor {
+            *self.votes.entry(assignor).or_default() += 1;
+        }
         if let Some(classic) = &details.classic {
             self.classic_members += 1;
-            classic
-                .protocols
-                .iter()
-                .for_each(|(name, _)| *self.classic_protocols.entry(Arc::clone(name)).or_default() += 1);
+            for (name, _) in &classic.protocols {
+                *self.classic_protocols.entry(Arc::clone(name)).or_default() += 1;
+            }
         }
     }
 
     fn remove_member(&mut self, details: &ConsumerDetails) -> Option<Arc<str>> {
-        details.assignor.iter().for_each(|assignor| decrement(&mut self.votes, assignor));
+        if let Some(assignor) = &details.assignor {
+            decrement(&mut self.votes, assignor);
+        }
         if let Some(classic) = &details.classic {
             self.classic_members -= 1;
-            classic.protocols.iter().for_each(|(name, _)| decrement(&mut self.classic_protocols, name));
+            for (name, _) in &classic.protocols {
+                decrement(&mut self.classic_protocols, name);
+            }
         }
         self.subscriptions.remove(&details.subscription)
     }
 
     fn is_available(&self, partition: &TopicPartition, _: &ConsumerDetails) -> bool {
-        let claims = self.claims.get(&partition.topic).and_then(|(_, it)| it.get(partition.index as usize));
+        let claims =
+            self.claims.get(&partition.topic).and_then(|topic| topic.by_partition.get(partition.index as usize));
         claims.is_none_or(|claims| *claims == 0)
     }
 
     fn claim(&mut self, partition: &TopicPartition, _: &ConsumerDetails) {
-        let ((total, claims), index) = (self.claims.entry(partition.topic).or_default(), partition.index as usize);
-        if index >= claims.len() {
-            self.claims_memory += (index + 1 - claims.len()) * size_of::<u32>();
-            claims.resize(index + 1, 0);
+        let claims = self.claims.entry(partition.topic).or_default();
+        let index = partition.index as usize;
+        if index >= claims.by_partition.len() {
+            self.claims_memory += (index + 1 - claims.by_partition.len()) * size_of::<u32>();
+            claims.by_partition.resize(index + 1, 0);
         }
-        claims[index] += 1;
-        *total += 1;
+
+        claims.by_partition[index] += 1;
+        claims.total += 1;
     }
 
     fn release(&mut self, partition: &TopicPartition, _: &ConsumerDetails) {
-        let (total, claims) = self.claims.get_mut(&partition.topic).expect("the partition was claimed");
-        claims[partition.index as usize] -= 1;
-        *total -= 1;
-        if *total == 0 {
-            self.claims_memory -= claims.len() * size_of::<u32>();
+        let claims = self.claims.get_mut(&partition.topic).expect("the partition was claimed");
+        claims.by_partition[partition.index as usize] -= 1;
+        claims.total -= 1;
+
+        if claims.total == 0 {
+            self.claims_memory -= claims.by_partition.len() * size_of::<u32>();
             self.claims.remove(&partition.topic);
         }
     }
@@ -191,18 +213,23 @@ impl Protocol for Consumer {
         id: &MemberId,
         previous: Option<&ConsumerDetails>,
     ) -> bool {
-        let (member, subscriptions) = (&group.members()[id], &group.protocol.subscriptions);
+        let member = &group.members()[id];
+        let subscriptions = &group.protocol.subscriptions;
         let new = &member.profile.details.subscription;
         let mut is_resubscribed = false;
         if let Some(old) = previous.map(|previous| &previous.subscription).filter(|old| *old != new) {
             // A new regular expression raises the epoch once it is resolved.
             is_resubscribed =
                 old.names != new.names || new.regex.as_ref().is_none_or(|it| subscriptions.resolution(it).is_some());
+
+            // The member gives up unsubscribed topics at once, without waiting for the next assignment.
             let target = subscriptions.subscribed(gx, new, &member.target);
             group.set_target(id, target);
         }
+
         let assignor = group.protocol.preferred_assignor(gx.cx.config);
         let has_new_assignor = group.protocol.assignor.replace(assignor).is_some_and(|old| old != assignor);
+
         let has_new_topics = group.protocol.subscriptions.refresh(gx.cx.metadata.image(), partition_count);
         (has_new_topics && group.handle_metadata_change()) || is_resubscribed || has_new_assignor
     }
@@ -213,8 +240,9 @@ impl Protocol for Consumer {
             instance_id: member.profile.instance_id.as_deref(),
             previous: &member.target,
         });
-        let (consumer, assigned) = (&group.protocol, group.target_units());
-        let problem = Problem::of_group(gx, &consumer.subscriptions, members.collect(), assigned, partition_count)?;
+        let consumer = &group.protocol;
+        let problem =
+            Problem::of_group(gx, &consumer.subscriptions, members.collect(), group.target_units(), partition_count)?;
         Some(match consumer.preferred_assignor(gx.cx.config) {
             ConsumerAssignor::Uniform => problem.uniform(),
             ConsumerAssignor::Range => problem.range(),
@@ -224,10 +252,14 @@ impl Protocol for Consumer {
     fn poll(group: &mut ConsumerGroup, gx: &mut GroupContext<'_>) {
         let changed = group.protocol.subscriptions.continue_searches(gx);
         if !changed.is_empty() {
-            changed.into_iter().for_each(|regex| group.mark_dirty(RecordKey::Other(regex)));
+            for regex in changed {
+                group.mark_dirty(RecordKey::Other(regex));
+            }
             group.bump_epoch();
         }
-        group.poll_at = group.protocol.subscriptions.is_searching().then(|| gx.cx.now.monotonic + SEARCH_PAUSE);
+
+        let is_searching = group.protocol.subscriptions.is_searching();
+        group.poll_at = if is_searching { Some(gx.cx.now.monotonic + SEARCH_PAUSE) } else { None };
     }
 
     fn keys(&self) -> Vec<Arc<str>> {
@@ -260,7 +292,12 @@ impl ConsumerGroup {
             details.assignor = fields.assignor.or(details.assignor);
             details.classic = None;
         })?;
-        let member = self.members().get(&result.member_id).filter(|_| request.epoch >= 0);
+        let is_leaving = request.epoch < 0;
+        if is_leaving {
+            return Ok(result);
+        }
+
+        let member = self.members().get(&result.member_id);
         if let Some(regex) = member.and_then(|member| member.profile.details.subscription.regex.clone()) {
             if self.protocol.subscriptions.start_search(gx, &regex, fields.session) {
                 self.poll_at = Some(gx.cx.now.monotonic);

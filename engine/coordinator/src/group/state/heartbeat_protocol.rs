@@ -1,7 +1,7 @@
 //! Membership of the groups whose assignment the coordinator computes: consumer, share and streams groups.
 //!
 //! A change of members, subscriptions or topics raises the *group epoch*. An assignor then computes the *target
-//! assignment* for that epoch, and each member converges to its target in its own heartbeats ([`reconcile`]). A
+//! assignment* for that epoch, and each member converges to its target in its own heartbeats (module `reconcile`). A
 //! [`Protocol`] supplies the unit of assignment, the assignor and the record formats.
 //!
 //! A group changes in memory and notes the [`records`] that are out of date. The coordinator writes them and holds
@@ -58,12 +58,15 @@ pub trait Protocol: Debug + Default + Sized {
 
     /// The group type and protocol type in ListGroups.
     const NAME: &'static str;
+    /// The numbers of the protocol's record types in `__consumer_offsets`.
     const RECORD_TYPES: RecordTypes;
     /// Whether a member must confirm that it has given up a unit.
     const REVOKES: bool;
 
+    /// Returns the session timeout, heartbeat interval and assignment interval.
     fn timing(config: &GroupConfig) -> MembershipConfig;
 
+    /// Returns the maximum size of a group.
     fn members_max(config: &BrokerConfig) -> usize;
 
     /// Returns the session timeout in milliseconds of a member that does not use the group's.
@@ -100,10 +103,13 @@ pub trait Protocol: Debug + Default + Sized {
         true
     }
 
+    /// Notes that a member may be using a unit.
     fn claim(&mut self, _: &Self::Unit, _: &Self::Details) {}
 
+    /// Undoes one [`Self::claim`].
     fn release(&mut self, _: &Self::Unit, _: &Self::Details) {}
 
+    /// Returns whether a member reads the topic, so that its offsets must be kept.
     fn is_subscribed_to(&self, topic: &str) -> bool;
 
     /// Called in each heartbeat of member `id`, with its former details if they changed. Returns whether the group
@@ -115,7 +121,7 @@ pub trait Protocol: Debug + Default + Sized {
     /// the assignment.
     fn assign(group: &Group<Self>, gx: &mut GroupContext<'_>) -> Option<Vec<Vec<Self::Unit>>>;
 
-    /// Does background work once [`Group::poll_at`] has passed.
+    /// Does background work, at the time that the protocol has set in the group's `poll_at`.
     fn poll(_: &mut Group<Self>, _: &mut GroupContext<'_>) {}
 
     /// Returns the protocol's own records that exist.
@@ -134,6 +140,7 @@ pub trait Protocol: Debug + Default + Sized {
 
 /// The inputs of one operation on a group.
 pub struct GroupContext<'a> {
+    /// The shard's state.
     pub cx: &'a Context<'a>,
     pub(crate) config: &'a GroupConfig,
     /// Members, partitions and topics that may still be processed in this event loop iteration.
@@ -147,11 +154,14 @@ pub struct GroupContext<'a> {
 /// A failed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
+    /// The code in the response.
     pub code: ErrorCode,
+    /// The message in the response, if it has that field.
     pub message: Option<String>,
 }
 
 impl Rejection {
+    /// Creates a rejection with a message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: Some(message.into()) }
     }
@@ -172,11 +182,17 @@ impl From<Rejection> for ErrorCode {
 /// The attributes that a member reports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Profile<D> {
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<Arc<str>>,
+    /// The client's rack, if it has reported one.
     pub rack_id: Option<Arc<str>>,
+    /// The client id in the member's last request.
     pub client_id: Arc<str>,
+    /// The address from which that request came.
     pub client_host: Arc<str>,
+    /// The time that the member may take to revoke units.
     pub rebalance_timeout_ms: i32,
+    /// The attributes that depend on the protocol.
     pub details: D,
 }
 
@@ -195,11 +211,13 @@ pub(crate) enum MemberState {
 /// sorted.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Current<U> {
+    /// The member epoch, or -2 while a static member has left.
     pub epoch: i32,
     /// The epoch that the member still has if it missed the last response.
     pub(crate) previous_epoch: i32,
     pub(crate) state: MemberState,
     pub(crate) assigned: Vec<(U, i32)>,
+    /// The units that the member must give up, until it confirms that it has.
     pub(crate) revoking: Vec<(U, i32)>,
 }
 
@@ -221,6 +239,7 @@ impl<U: Ord> Current<U> {
     }
 }
 
+/// Returns the epoch that a sorted list has for `unit`.
 fn epoch_of<U: Ord>(units: &[(U, i32)], unit: &U) -> Option<i32> {
     units.binary_search_by(|(it, _)| it.cmp(unit)).ok().map(|position| units[position].1)
 }
@@ -228,9 +247,11 @@ fn epoch_of<U: Ord>(units: &[(U, i32)], unit: &U) -> Option<i32> {
 /// A member. Change it through the group's methods, which keep the indexes and records in step.
 #[derive(Debug)]
 pub struct Member<P: Protocol> {
+    /// The attributes in the member's heartbeats.
     pub profile: Profile<P::Details>,
+    /// The member's epoch and the units that it has now.
     pub current: Current<P::Unit>,
-    /// Sorted.
+    /// The member's part of the target assignment, sorted.
     pub target: Vec<P::Unit>,
     /// Whether the target changed without a new assignment epoch.
     is_target_trimmed: bool,
@@ -258,6 +279,11 @@ impl<P: Protocol> Member<P> {
         MEMBER_BYTES + strings + P::details_memory(details) + claimed * size_of::<(P::Unit, i64)>()
     }
 
+    /// Returns the time at which the member is removed.
+    fn deadline(&self) -> Instant {
+        self.session_deadline.min(self.rebalance_deadline.unwrap_or(Instant::MAX))
+    }
+
     fn is_reconciled(&self, assignment_epoch: i32) -> bool {
         self.current.state == MemberState::Stable && self.current.epoch == assignment_epoch && !self.is_target_trimmed
     }
@@ -267,13 +293,16 @@ impl<P: Protocol> Member<P> {
 #[derive(Debug)]
 pub struct Group<P: Protocol> {
     pub(crate) id: Arc<str>,
+    /// The group epoch.
     pub epoch: i32,
     /// The group epoch of the target assignment.
     pub assignment_epoch: i32,
+    /// The state that depends on the protocol.
     pub protocol: P,
     /// The deadline for [`Protocol::poll`].
     pub(crate) poll_at: Option<Instant>,
     members: BTreeMap<MemberId, Member<P>>,
+    /// The member id of each instance id.
     instances: BTreeMap<Arc<str>, MemberId>,
     /// The time of the last target assignment in Unix milliseconds, or 0.
     assigned_at_ms: i64,
@@ -288,6 +317,7 @@ pub struct Group<P: Protocol> {
     dirty: BTreeSet<RecordKey<P::Key>>,
     /// Whether the group's tombstones are being written.
     is_deleted: bool,
+    /// Lines for the broker's log, until the coordinator takes them.
     log: Vec<String>,
 }
 
@@ -338,6 +368,7 @@ impl<P: Protocol> Group<P> {
                 return Err(Rejection::new(ErrorCode::FENCED_INSTANCE_ID, message));
             }
         }
+
         let found = self.members.get_key_value(id);
         found.ok_or_else(|| unknown(format!("Member {id} is not a member of group {}.", self.id)))
     }
@@ -357,7 +388,9 @@ impl<P: Protocol> Group<P> {
         self.dirty.insert(RecordKey::Group);
         if self.members.is_empty() {
             // The empty target needs no assignor, and does not delay the next one.
-            (self.assignment_epoch, self.assigned_at_ms, self.last_assignment) = (self.epoch, 0, None);
+            self.assignment_epoch = self.epoch;
+            self.assigned_at_ms = 0;
+            self.last_assignment = None;
             self.dirty.insert(RecordKey::TargetEpoch);
         }
     }
@@ -373,10 +406,19 @@ impl<P: Protocol> Group<P> {
     pub(crate) fn insert(&mut self, id: &MemberId, mut member: Member<P>) {
         // Index it first, so that the state that it has in common with a replaced member is kept.
         self.protocol.add_member(&mut member.profile.details);
-        let same_instance = member.profile.instance_id.as_ref().and_then(|it| self.instances.get(it)).cloned();
-        same_instance.iter().chain([id]).for_each(|replaced| drop(self.remove(replaced)));
-        self.instances.extend(member.profile.instance_id.clone().map(|instance_id| (instance_id, Arc::clone(id))));
-        member.current.claimed().for_each(|unit| self.protocol.claim(unit, &member.profile.details));
+
+        let instance_id = member.profile.instance_id.as_ref();
+        if let Some(predecessor) = instance_id.and_then(|it| self.instances.get(it)).cloned() {
+            self.remove(&predecessor);
+        }
+        self.remove(id);
+
+        if let Some(instance_id) = instance_id {
+            self.instances.insert(Arc::clone(instance_id), Arc::clone(id));
+        }
+        for unit in member.current.claimed() {
+            self.protocol.claim(unit, &member.profile.details);
+        }
         self.members_memory += 2 * id.len() + member.memory();
         self.target_units += member.target.len();
         self.dirty.extend(RecordKey::of_member(id));
@@ -386,9 +428,16 @@ impl<P: Protocol> Group<P> {
     /// Removes a member and releases its units. Does not raise the group epoch.
     pub(crate) fn remove(&mut self, id: &str) -> Option<Member<P>> {
         let (id, member) = self.members.remove_entry(id)?;
-        member.profile.instance_id.iter().for_each(|instance_id| drop(self.instances.remove(instance_id)));
-        member.current.claimed().for_each(|unit| self.protocol.release(unit, &member.profile.details));
-        self.dirty.extend(self.protocol.remove_member(&member.profile.details).map(RecordKey::Other));
+        if let Some(instance_id) = &member.profile.instance_id {
+            self.instances.remove(instance_id);
+        }
+        for unit in member.current.claimed() {
+            self.protocol.release(unit, &member.profile.details);
+        }
+        if let Some(obsolete) = self.protocol.remove_member(&member.profile.details) {
+            self.dirty.insert(RecordKey::Other(obsolete));
+        }
+
         self.members_memory -= 2 * id.len() + member.memory();
         self.target_units -= member.target.len();
         self.dirty.extend(RecordKey::of_member(&id));
@@ -398,11 +447,17 @@ impl<P: Protocol> Group<P> {
     /// Changes a member's profile or current assignment, while its claims are released.
     pub(crate) fn update<R>(&mut self, id: &str, change: impl FnOnce(&mut P, &mut Member<P>) -> R) -> R {
         let member = self.members.get_mut(id).expect("member exists");
-        member.current.claimed().for_each(|unit| self.protocol.release(unit, &member.profile.details));
+        for unit in member.current.claimed() {
+            self.protocol.release(unit, &member.profile.details);
+        }
         self.members_memory -= member.memory();
+
         let result = change(&mut self.protocol, member);
+
         self.members_memory += member.memory();
-        member.current.claimed().for_each(|unit| self.protocol.claim(unit, &member.profile.details));
+        for unit in member.current.claimed() {
+            self.protocol.claim(unit, &member.profile.details);
+        }
         result
     }
 
@@ -411,7 +466,8 @@ impl<P: Protocol> Group<P> {
         let member = self.members.get_mut(id).expect("member exists");
         if member.target != target {
             self.target_units = self.target_units + target.len() - member.target.len();
-            (member.target, member.is_target_trimmed) = (target, true);
+            member.target = target;
+            member.is_target_trimmed = true;
             self.dirty.insert(RecordKey::Target(Arc::clone(id)));
         }
     }
@@ -427,16 +483,17 @@ impl<P: Protocol> Group<P> {
     /// Starts a member's rebalance timeout unless it is running, or cancels it.
     pub(crate) fn set_rebalancing(&mut self, gx: &GroupContext<'_>, id: &str, is_rebalancing: bool) {
         let member = self.members.get_mut(id).expect("member exists");
-        let deadline = member.rebalance_deadline.unwrap_or_else(|| after(gx, member.profile.rebalance_timeout_ms));
-        member.rebalance_deadline = is_rebalancing.then_some(deadline);
+        if !is_rebalancing {
+            member.rebalance_deadline = None;
+        } else if member.rebalance_deadline.is_none() {
+            member.rebalance_deadline = Some(after(gx, member.profile.rebalance_timeout_ms));
+        }
         self.next_expiry = earliest(self.next_expiry, member.rebalance_deadline);
     }
 
     /// Removes the members whose deadline has passed.
     fn expire(&mut self, now: Instant) {
-        let deadline =
-            |member: &Member<P>| member.session_deadline.min(member.rebalance_deadline.unwrap_or(Instant::MAX));
-        let expired = self.members.iter().filter(|(_, member)| deadline(member) <= now);
+        let expired = self.members.iter().filter(|(_, member)| member.deadline() <= now);
         let expired: Vec<_> = expired.map(|(id, member)| (Arc::clone(id), member.session_deadline <= now)).collect();
         for (id, is_session) in &expired {
             let timeout = if *is_session { "session" } else { "rebalance" };
@@ -446,9 +503,10 @@ impl<P: Protocol> Group<P> {
         if !expired.is_empty() {
             self.bump_epoch();
         }
+
         // The scan is linear, so a large group repeats it less often.
         let not_before = now.saturating_add(Micros(10 * self.members.len() as u64));
-        self.next_expiry = self.members.values().map(deadline).min().map(|at| at.max(not_before));
+        self.next_expiry = self.members.values().map(Member::deadline).min().map(|at| at.max(not_before));
     }
 
     pub(crate) fn log(&mut self, message: fmt::Arguments<'_>) {
@@ -456,6 +514,7 @@ impl<P: Protocol> Group<P> {
     }
 }
 
+/// Returns the time `millis` from now. A negative timeout counts as zero.
 fn after(gx: &GroupContext<'_>, millis: i32) -> Instant {
     gx.cx.now.monotonic.saturating_add(Micros::from_millis(u64::try_from(millis).unwrap_or(0)))
 }
@@ -470,17 +529,23 @@ pub trait AnyGroup {
     fn type_name(&self) -> &'static str;
     /// Returns the state as named by Kafka. Linear in the number of members.
     fn state(&self) -> &'static str;
+    /// Returns the group epoch.
     fn epoch(&self) -> i32;
+    /// Returns the number of members.
     fn size(&self) -> usize;
     /// Returns the estimated bytes used by members and assignments.
     fn members_memory(&self) -> usize;
+    /// See [`Protocol::is_subscribed_to`].
     fn is_subscribed_to(&self, topic: &str) -> bool;
+    /// Returns whether the group's tombstones are being written.
     fn is_deleted(&self) -> bool;
+    /// Starts the deletion of an empty group, or undoes it after a failed write.
     fn set_deleted(&mut self, is_deleted: bool);
     /// Returns the deadline for [`Self::poll`]. It may be early.
     fn next_deadline(&self) -> Option<Instant>;
     /// Expires members and does background work.
     fn poll(&mut self, gx: &mut GroupContext<'_>);
+    /// Returns the lines for the broker's log since the last call.
     fn take_log(&mut self) -> Vec<String>;
     /// Returns whether any record is out of date.
     fn is_dirty(&self) -> bool;
@@ -554,7 +619,10 @@ impl<P: Protocol> AnyGroup for Group<P> {
     }
 
     fn take_records(&mut self, bytes_max: usize) -> Option<Vec<NewRecord>> {
-        let records = self.encode_dirty().ok().filter(|records| records.iter().all(|it| it.size_max() <= bytes_max))?;
+        let records = self.encode_dirty().ok()?;
+        if records.iter().any(|record| record.size_max() > bytes_max) {
+            return None;
+        }
         self.dirty.clear();
         Some(records)
     }

@@ -6,7 +6,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::config::{BrokerConfig, GroupConfig, MembershipConfig};
-use corelog_metadata::TopicImage;
 use corelog_wire::consumer_offsets::heartbeat_protocol::{
     HeartbeatGroupKey, RecordTypes, SHARE_GROUP, SHARE_GROUP_STATE_PARTITIONS, ShareGroupCurrentMemberAssignmentValue,
     ShareGroupMemberMetadataValue, ShareGroupMetadataValue, read_value, write_value,
@@ -28,6 +27,7 @@ pub(crate) type ShareGroup = heartbeat_protocol::Group<Share>;
 #[derive(Debug, Default)]
 pub struct Share {
     pub(crate) subscriptions: Subscriptions,
+    /// Only initialized partitions are assigned, so call [`Subscriptions::invalidate`] after changing this.
     pub(crate) state: StatePartitions,
     /// The last heartbeat found subscribed partitions without state.
     pub(crate) needs_initialization: bool,
@@ -36,15 +36,8 @@ pub struct Share {
 /// The records of a share group beyond those of its membership.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShareKey {
+    /// The partitions that have state in the share coordinator.
     StatePartitions,
-}
-
-impl Share {
-    /// Returns a function that gives the number of a topic's leading partitions that may be assigned. Call
-    /// [`Subscriptions::invalidate`] when its result changes for any reason but the metadata.
-    fn initialized_partitions(&self) -> impl Fn(&TopicImage) -> usize {
-        |topic| self.state.initialized(topic)
-    }
 }
 
 impl Protocol for Share {
@@ -93,13 +86,14 @@ impl Protocol for Share {
             let target = group.protocol.subscriptions.subscribed(gx, &subscription, &group.members()[id].target);
             group.set_target(id, target);
         }
-        let mut subscriptions = core::mem::take(&mut group.protocol.subscriptions);
-        let has_new_topics = subscriptions.refresh(gx.cx.metadata.image(), group.protocol.initialized_partitions());
-        let mut topics = subscriptions.topic_names().filter_map(|name| gx.cx.metadata.image().topic_by_name(name));
-        group.protocol.needs_initialization =
-            topics.any(|it| group.protocol.state.initialized(it) < it.partitions().len());
-        drop(topics);
-        group.protocol.subscriptions = subscriptions;
+
+        let image = gx.cx.metadata.image();
+        let Share { subscriptions, state, needs_initialization } = &mut group.protocol;
+        let has_new_topics = subscriptions.refresh(image, |topic| state.initialized(topic));
+        *needs_initialization = subscriptions
+            .topic_names()
+            .filter_map(|name| image.topic_by_name(name))
+            .any(|topic| state.initialized(topic) < topic.partitions().len());
         (has_new_topics && group.handle_metadata_change()) || is_resubscribed
     }
 
@@ -107,11 +101,11 @@ impl Protocol for Share {
         let members = group.members().values();
         let members =
             members.map(|it| Assignee { subscription: &it.profile.details, instance_id: None, previous: &it.target });
-        let (share, assigned) = (&group.protocol, group.target_units());
-        Some(
-            Problem::of_group(gx, &share.subscriptions, members.collect(), assigned, share.initialized_partitions())?
-                .simple(),
-        )
+        let Share { subscriptions, state, .. } = &group.protocol;
+        let problem = Problem::of_group(gx, subscriptions, members.collect(), group.target_units(), |topic| {
+            state.initialized(topic)
+        })?;
+        Some(problem.simple())
     }
 
     fn keys(&self) -> Vec<ShareKey> {
@@ -159,7 +153,8 @@ impl Protocol for Share {
         match key.record_type {
             it if it == SHARE_GROUP.group => {
                 let value: ShareGroupMetadataValue = read_value(value)?;
-                (group.epoch, group.protocol.subscriptions.metadata_hash) = (value.epoch, value.metadata_hash);
+                group.epoch = value.epoch;
+                group.protocol.subscriptions.metadata_hash = value.metadata_hash;
             }
             it if it == SHARE_GROUP.member => {
                 let value: ShareGroupMemberMetadataValue<'_> = read_value(value)?;
@@ -176,7 +171,8 @@ impl Protocol for Share {
             it if it == SHARE_GROUP.target => group.restore_target(key.name, partitions::decode_target(value)?),
             it if it == SHARE_GROUP.current => {
                 let value: ShareGroupCurrentMemberAssignmentValue<'_> = read_value(value)?;
-                let (epoch, previous_epoch) = (value.member_epoch, value.previous_member_epoch);
+                let epoch = value.member_epoch;
+                let previous_epoch = value.previous_member_epoch;
                 let assigned =
                     partitions::from_wire(value.assigned_partitions).into_iter().map(|it| (it, epoch)).collect();
                 group.restore_current(key.name, Current { epoch, previous_epoch, assigned, ..Current::default() });

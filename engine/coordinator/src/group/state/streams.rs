@@ -33,12 +33,13 @@ use self::tasks::{Role, Task, TaskId};
 use self::topology::{TaskSet, Topology};
 use super::classic::MemberId;
 use super::heartbeat_protocol::records::RecordKey;
-use super::heartbeat_protocol::subscriptions::{Subscription, Subscriptions};
+use super::heartbeat_protocol::subscriptions::{Subscription, Subscriptions, mix};
 use super::heartbeat_protocol::{self, GroupContext, Protocol};
 
 /// Estimated memory per claim, tag or task offset, excluding its strings.
 const ENTRY_BYTES: usize = 128;
 
+/// A streams group.
 pub type StreamsGroup = heartbeat_protocol::Group<Streams>;
 
 /// A status code of StreamsGroupHeartbeat and its detail.
@@ -53,9 +54,11 @@ pub struct TopologyKey;
 pub struct StreamsDetails {
     /// `None` until the member's join has been applied.
     pub topology_epoch: Option<i32>,
+    /// Identifies the application instance. Its members are threads that share a state directory.
     pub process_id: Arc<str>,
     /// The host and port for interactive queries.
     endpoint: Option<(Arc<str>, u16)>,
+    /// The client tags for rack-aware standby assignment.
     tags: Arc<BTreeMap<String, String>>,
     /// The last reported changelog offsets and end offsets. They are not stored.
     pub offsets: [Arc<Vec<(TaskId, i64)>>; 2],
@@ -69,17 +72,23 @@ impl StreamsDetails {
         endpoint: Option<Endpoint<'_>>,
         tags: Option<Array<'a, KeyValue<'a>>>,
     ) {
-        process_id.into_iter().for_each(|it| self.process_id = it.into());
-        endpoint.into_iter().for_each(|it| self.endpoint = Some((it.host.into(), it.port)));
+        if let Some(process_id) = process_id {
+            self.process_id = process_id.into();
+        }
+        if let Some(endpoint) = endpoint {
+            self.endpoint = Some((endpoint.host.into(), endpoint.port));
+        }
         if let Some(tags) = tags {
             self.tags = Arc::new(tags.iter().map(|tag| (tag.key.into(), tag.value.into())).collect());
         }
     }
 
+    /// Returns the endpoint in the form of responses and records.
     pub fn wire_endpoint(&self) -> Option<Endpoint<'_>> {
         self.endpoint.as_ref().map(|(host, port)| Endpoint { host, port: *port })
     }
 
+    /// Returns the client tags in the form of responses and records.
     pub fn wire_tags(&self) -> Vec<KeyValue<'_>> {
         self.tags.iter().map(|(key, value)| KeyValue { key, value }).collect()
     }
@@ -87,10 +96,13 @@ impl StreamsDetails {
     /// Returns the term of [`Streams::endpoints_hash`] for the member itself or for one of its tasks.
     fn endpoint_hash(&self, task: Option<&Task>) -> u64 {
         let Some((host, port)) = &self.endpoint else { return 0 };
-        let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        let text = host.bytes().chain(task.into_iter().flat_map(|it| it.id.subtopology.bytes())).map(u64::from);
-        let numbers = task.into_iter().flat_map(|it| [it.role as u64, it.id.partition.cast_unsigned().into()]);
-        text.chain(numbers).chain([u64::from(*port), 1, 2]).fold(1, mix)
+        let mut hash = host.bytes().map(u64::from).fold(1, mix);
+        if let Some(task) = task {
+            hash = task.id.subtopology.bytes().map(u64::from).fold(hash, mix);
+            hash = mix(hash, task.role as u64);
+            hash = mix(hash, task.id.partition.cast_unsigned().into());
+        }
+        [u64::from(*port), 1, 2].into_iter().fold(hash, mix)
     }
 }
 
@@ -112,7 +124,7 @@ pub struct Streams {
     claims: BTreeMap<TaskId, Vec<(Role, Arc<str>)>>,
     claim_count: usize,
     members: usize,
-    /// A sum of hashes over the members that have endpoints and over their claims.
+    /// A sum of hashes over the members that have endpoints and over their claims. A sum can be updated term by term.
     endpoints_hash: u64,
     /// The end of the initial rebalance delay.
     assign_from: Instant,
@@ -181,9 +193,11 @@ impl Protocol for Streams {
     }
 
     fn is_available(&self, task: &Task, details: &StreamsDetails) -> bool {
-        let mut claims = self.claims.get(&task.id).into_iter().flatten();
-        !claims
-            .any(|(role, process)| *role == Role::Active && task.role == Role::Active || *process == details.process_id)
+        let Some(claims) = self.claims.get(&task.id) else { return true };
+        claims.iter().all(|(role, process)| {
+            let is_second_active = *role == Role::Active && task.role == Role::Active;
+            !is_second_active && *process != details.process_id
+        })
     }
 
     fn claim(&mut self, task: &Task, details: &StreamsDetails) {
@@ -199,6 +213,7 @@ impl Protocol for Streams {
         if claims.is_empty() {
             self.claims.remove(&task.id);
         }
+
         self.claim_count -= 1;
         self.endpoints_hash = self.endpoints_hash.wrapping_sub(details.endpoint_hash(Some(task)));
     }
@@ -215,16 +230,21 @@ impl Protocol for Streams {
     ) -> bool {
         let new = &group.members()[id].profile.details;
         let is_member_changed = previous.is_some_and(|old| {
-            (old.topology_epoch, &old.process_id, &old.tags) != (new.topology_epoch, &new.process_id, &new.tags)
+            old.topology_epoch != new.topology_epoch || old.process_id != new.process_id || old.tags != new.tags
         });
-        let (streams, image, config) = (&mut group.protocol, gx.cx.metadata.image(), gx.config);
+
+        let streams = &mut group.protocol;
+        let image = gx.cx.metadata.image();
+        let config = gx.config;
         let mut is_changed = streams.topics.refresh(image, |topic| topic.partitions().len());
         if is_changed || streams.tasks.is_none() {
             streams.tasks = streams.topology.as_ref().map(|topology| topology.tasks(image));
             let is_validated = matches!(streams.tasks, Some(Ok(_)));
-            is_changed |= core::mem::replace(&mut streams.is_validated, is_validated) != is_validated;
+            is_changed |= streams.is_validated != is_validated;
+            streams.is_validated = is_validated;
         }
-        if (streams.standby_replicas, &streams.rack_aware_tags) != (config.standby_replicas, &config.rack_aware_tags) {
+
+        if streams.standby_replicas != config.standby_replicas || streams.rack_aware_tags != config.rack_aware_tags {
             streams.standby_replicas = config.standby_replicas;
             streams.rack_aware_tags.clone_from(&config.rack_aware_tags);
             is_changed = true;
@@ -234,18 +254,22 @@ impl Protocol for Streams {
 
     fn assign(group: &StreamsGroup, gx: &mut GroupContext<'_>) -> Option<Vec<Vec<Task>>> {
         let Streams { tasks, standby_replicas, rack_aware_tags, assign_from, .. } = &group.protocol;
+        // A group that is not ready gets an empty assignment.
         let sets = tasks.as_ref()?.as_deref().unwrap_or_default();
         let standbys = (*standby_replicas).min(group.members().len().saturating_sub(1));
         let units: usize = sets.iter().map(|set| set.count * if set.is_stateful { 1 + standbys } else { 1 }).sum();
-        if gx.cx.now.monotonic < *assign_from || !gx.may_grow && units > group.target_units() {
+        let exceeds_memory = !gx.may_grow && units > group.target_units();
+        if gx.cx.now.monotonic < *assign_from || exceeds_memory {
             return None;
         }
+
         let members = group.members().values().map(|member| {
             let details = &member.profile.details;
             let tags = rack_aware_tags.iter().map(|key| details.tags.get(key).map(String::as_str)).collect();
             Assignee { process: &details.process_id, tags, previous: &member.target, offsets: &details.offsets[0] }
         });
         let members: Vec<_> = members.collect();
+
         let per_unit = if rack_aware_tags.is_empty() { 4 } else { 4 + TAG_CANDIDATES_MAX / 8 };
         let cost = members.iter().map(|it| 1 + it.offsets.len()).sum::<usize>() + per_unit * units;
         *gx.budget = gx.budget.saturating_sub(cost);

@@ -24,6 +24,7 @@ pub(super) struct Stored {
     pub(super) changed_ms: i64,
 }
 
+/// Encodes the whole state.
 pub(super) fn snapshot(key: &StateKey, stored: &Stored, now_ms: i64) -> Result<NewRecord, ErrorCode> {
     let batches: Vec<_> = stored.state.batches.iter().map(|batch| batch.to_wire()).collect();
     let value = ShareSnapshotValue {
@@ -39,7 +40,7 @@ pub(super) fn snapshot(key: &StateKey, stored: &Stored, now_ms: i64) -> Result<N
     record(key, SNAPSHOT, value.to_bytes().map(Some))
 }
 
-/// `stored` already includes the `changed` batches.
+/// Encodes the `changed` batches, which `stored` already includes.
 pub(super) fn update(key: &StateKey, stored: &Stored, changed: &[StateBatch]) -> Result<NewRecord, ErrorCode> {
     let batches: Vec<_> = changed.iter().map(|batch| batch.to_wire()).collect();
     let value = ShareUpdateValue {
@@ -52,6 +53,7 @@ pub(super) fn update(key: &StateKey, stored: &Stored, changed: &[StateBatch]) ->
     record(key, UPDATE, value.to_bytes().map(Some))
 }
 
+/// Encodes the deletion of the state.
 pub(super) fn tombstone(key: &StateKey) -> Result<NewRecord, ErrorCode> {
     record(key, SNAPSHOT, Ok(None))
 }

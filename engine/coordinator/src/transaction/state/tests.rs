@@ -176,7 +176,8 @@ fn a_timed_out_producer_can_recover() {
 
 #[test]
 fn the_last_epoch_ends_with_a_new_producer_id() {
-    let (last, next) = (at(32_766), Producer::new(8, 0));
+    let last = at(32_766);
+    let next = Producer::new(8, 0);
     let mut id = Id::open(32_766);
     let spare = core::mem::take(&mut id.producer_ids);
     assert_eq!((id.end(last, COMMIT, V2), id.state().status), (HELD, Status::Ongoing));

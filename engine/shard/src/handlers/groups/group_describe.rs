@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_coordinator::group::GroupCoordinator;
-use corelog_coordinator::group::requests::LocateError;
 use corelog_coordinator::group::state::consumer::{Consumer, ConsumerDetails};
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::{ByTopic, TopicPartition, sorted};
 use corelog_coordinator::group::state::heartbeat_protocol::{AnyGroup, Group, Profile, Protocol, Rejection};
 use corelog_coordinator::group::state::share::Share;
 use corelog_coordinator::group::state::streams::Streams;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_metadata::MetadataImage;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::consumer_group_describe::{

@@ -10,7 +10,7 @@ use corelog_base::pattern::Pattern;
 use corelog_base::types::ShardId;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::membership::{Convert, UPGRADE};
-use corelog_coordinator::group::requests::{LocateError, WriteStatus};
+use corelog_coordinator::group::requests::WriteStatus;
 use corelog_coordinator::group::state::GroupType;
 use corelog_coordinator::group::state::consumer::{Consumer, ConsumerHeartbeat};
 use corelog_coordinator::group::state::heartbeat_protocol::partitions::{self, ByTopic, TopicPartition, sorted};
@@ -20,6 +20,7 @@ use corelog_coordinator::group::state::heartbeat_protocol::{
 };
 use corelog_coordinator::group::state::share::Share;
 use corelog_coordinator::runtime::Waiter;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::consumer_group_heartbeat::{
     Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, JOIN_EPOCH,

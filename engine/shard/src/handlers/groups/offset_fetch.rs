@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use corelog_base::limits;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::offsets::{OffsetAndMetadata, Offsets};
-use corelog_coordinator::group::requests::LocateError;
 use corelog_coordinator::runtime::Waiter;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::ShardId;
 use corelog_coordinator::group::GroupCoordinator;
-use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_wire::acl::ResourceType;
 use corelog_wire::error_code::ErrorCode;
 

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::types::Session;
-use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_coordinator::transaction::state::Transaction;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_transactions::{

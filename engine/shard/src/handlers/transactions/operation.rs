@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_coordinator::transaction::state::{Operation, Producer};
 use corelog_coordinator::transaction::{Outcome, Requester};
 use corelog_wire::acl::AclOperation;

@@ -24,15 +24,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "order-ignored",
         breaks: "an ordered group delivers the next record while one is in flight",
         file: WINDOW,
-        original: "(self.end(), self.start + 1, self.start + 1, true)",
-        mutated: "{ let end = if MUTANT { self.end() } else { self.start } + 1; (self.end(), end, end, true) }",
+        original: "Some(span) if span.state != AVAILABLE => return None,",
+        mutated: "Some(span) if span.state != AVAILABLE => if MUTANT { self.end() } else { return None },",
     },
     Mutant {
         name: "expired-lock-archived",
         breaks: "a record whose lock expires is skipped instead of delivered again",
         file: WINDOW,
         original: "span.fail(now, settings, false);",
-        mutated: "if MUTANT { span.set(State::Archived) } else { span.fail(now, settings, false) }",
+        mutated: "if MUTANT { span.set(SpanState::Archived) } else { span.fail(now, settings, false) }",
     },
     Mutant {
         name: "share-update-lost",

@@ -86,7 +86,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "aborted-offset-committed",
         breaks: "the offsets of an aborted transaction take effect",
-        file: OFFSETS,
+        file: "engine/coordinator/src/group/table.rs",
         original: "offsets.end_transaction(producer_id, is_commit)",
         mutated: "offsets.end_transaction(producer_id, MUTANT || is_commit)",
     },

@@ -14,11 +14,26 @@ use super::{MemberId, StoredGroup};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<T> {
     /// Respond to a JoinGroup request.
-    Join { waiter: T, response: JoinResponse },
+    Join {
+        /// The request.
+        waiter: T,
+        /// Its response.
+        response: JoinResponse,
+    },
     /// Respond to a SyncGroup request.
-    Sync { waiter: T, response: SyncResponse },
-    /// Append the group's metadata, and call [`super::Group::persisted`] once it is durable or has failed.
-    Persist { ticket: PersistTicket, stored: StoredGroup },
+    Sync {
+        /// The request.
+        waiter: T,
+        /// Its response.
+        response: SyncResponse,
+    },
+    /// Append the group's metadata, and report the result to the group once it is durable or has failed.
+    Persist {
+        /// Identifies the write in that report.
+        ticket: PersistTicket,
+        /// The metadata.
+        stored: StoredGroup,
+    },
     /// Log a message.
     Log(LogLevel, String),
 }
@@ -30,15 +45,19 @@ pub struct PersistTicket(pub u64);
 /// Version-independent JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinResponse {
+    /// `NONE` on success.
     pub error: ErrorCode,
     /// -1 on error.
     pub generation: i32,
+    /// The group's protocol type, such as `consumer`; `None` on error.
     pub protocol_type: Option<Arc<str>>,
+    /// The assignor selected for the generation; `None` on error.
     pub protocol_name: Option<Arc<str>>,
     /// The leader's member id; empty with an error.
     pub leader: MemberId,
     /// Tells the leader to keep the current assignment (KIP-814).
     pub skip_assignment: bool,
+    /// The id that the member must use from now on.
     pub member_id: MemberId,
     /// All members for the leader; empty for followers.
     pub members: Vec<JoinedMember>,
@@ -62,7 +81,9 @@ impl JoinResponse {
 /// A member in the leader's JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
+    /// The id that the coordinator assigned.
     pub member_id: MemberId,
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<Arc<str>>,
     /// Metadata for the selected protocol.
     pub metadata: Bytes,
@@ -71,8 +92,11 @@ pub struct JoinedMember {
 /// Version-independent SyncGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncResponse {
+    /// `NONE` on success.
     pub error: ErrorCode,
+    /// The group's protocol type; `None` on error (KIP-559).
     pub protocol_type: Option<Arc<str>>,
+    /// The assignor of the generation; `None` on error (KIP-559).
     pub protocol_name: Option<Arc<str>>,
     /// Empty on error.
     pub assignment: Bytes,

@@ -8,7 +8,7 @@ use corelog_base::limits;
 use corelog_base::types::{Micros, Now};
 use corelog_wire::error_code::ErrorCode;
 
-use super::members::{Member, Profile, Protocol, timeout_from_millis};
+use super::members::{Member, Profile, Protocol, RemovedMember, timeout_from_millis};
 use super::requests::{GroupSettings, JoinParams, Sanitized};
 use super::{Effect, Group, GroupState, JoinResponse, JoinedMember, MemberId, SyncResponse};
 
@@ -29,9 +29,10 @@ pub(super) struct Replacement {
 enum Admission {
     /// Respond immediately.
     Respond(JoinResponse),
+    /// A new member joins with this id.
     Add(MemberId),
-    /// Replace a static member's old id (first) with a new one (second).
-    Replace(MemberId, MemberId),
+    /// A static member gets a new id.
+    Replace { old_id: MemberId, new_id: MemberId },
     /// An existing member joins the next generation.
     Rejoin(MemberId),
 }
@@ -47,12 +48,14 @@ impl<T> Group<T> {
         waiter: T,
         out: &mut Vec<Effect<T>>,
     ) {
+        // Of several protocols with the same name, the first is kept.
         let mut names = BTreeSet::new();
         joining.protocols.retain(|(name, _)| names.insert(*name));
+
         match self.admit(now, settings, &joining, out) {
             Admission::Respond(response) => out.push(Effect::Join { waiter, response }),
             Admission::Add(id) => self.add(now, settings, &id, &joining, waiter, out),
-            Admission::Replace(old_id, new_id) => self.replace_static(now, &old_id, &new_id, &joining, waiter, out),
+            Admission::Replace { old_id, new_id } => self.replace_static(now, &old_id, &new_id, &joining, waiter, out),
             Admission::Rejoin(id) => self.rejoin(now, &id, &joining, waiter, out),
         }
     }
@@ -78,6 +81,7 @@ impl<T> Group<T> {
         if !self.supports_protocols(joining) {
             return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
+
         if joining.member_id.is_empty() { self.admit_new(now, joining) } else { self.admit_known(joining) }
     }
 
@@ -114,19 +118,26 @@ impl<T> Group<T> {
         }
     }
 
+    /// Admits a client that has no member id.
     fn admit_new(&mut self, now: Now, joining: &JoinParams<'_>) -> Admission {
         let new_id = joining.new_member_id.with_prefix(joining.instance_id.unwrap_or(joining.client_id));
-        match joining.instance_id.map(|instance_id| self.members.static_id(instance_id)) {
-            Some(Some(old_id)) => Admission::Replace(MemberId::clone(old_id), new_id),
-            None if joining.requires_known_member_id => {
-                let until = now.monotonic.saturating_add(timeout_from_millis(joining.session_timeout_ms));
-                self.members.add_pending(&new_id, until, limits::GROUP_PENDING_MEMBERS_MAX);
-                Admission::Respond(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &new_id))
-            }
-            _ => Admission::Add(new_id),
+        if let Some(instance_id) = joining.instance_id {
+            return match self.members.static_id(instance_id) {
+                Some(old_id) => Admission::Replace { old_id: MemberId::clone(old_id), new_id },
+                None => Admission::Add(new_id),
+            };
         }
+        if !joining.requires_known_member_id {
+            return Admission::Add(new_id);
+        }
+
+        // The member is added only when it returns with this id, so that retries do not fill the group (KIP-394).
+        let until = now.monotonic.saturating_add(timeout_from_millis(joining.session_timeout_ms));
+        self.members.add_pending(&new_id, until, limits::GROUP_PENDING_MEMBERS_MAX);
+        Admission::Respond(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &new_id))
     }
 
+    /// Admits a client that has a member id.
     fn admit_known(&self, joining: &JoinParams<'_>) -> Admission {
         // Only dynamic members can be pending.
         if joining.instance_id.is_none()
@@ -137,6 +148,7 @@ impl<T> Group<T> {
         if let Err(error) = self.members.validate(joining.member_id, joining.instance_id, true) {
             return Admission::Respond(JoinResponse::rejected(error, joining.member_id));
         }
+
         let id = self.members.id(joining.member_id).expect("just validated");
         let is_unchanged = || {
             let member = self.members.get(&id).expect("just validated");
@@ -163,16 +175,19 @@ impl<T> Group<T> {
         if self.members.is_empty() {
             self.protocol_type = Some(joining.protocol_type.into());
         }
+
         let mut member = Member::new(joining.instance_id.map(Into::into), member_profile(joining), Bytes::new());
         member.is_new = true;
         self.members.insert(id, member);
         self.members.wait_to_join(id, waiter);
         self.members.set_session_deadline(now.monotonic.saturating_add(NEW_MEMBER_JOIN_TIMEOUT), id);
         self.leader.get_or_insert_with(|| MemberId::clone(id));
+
         if self.state == GroupState::Empty {
             self.begin_first_rebalance(now, settings.initial_rebalance_delay_ms, out);
             return;
         }
+
         if let Some(initial) = self.join_phase.as_mut().and_then(|phase| phase.initial.as_mut()) {
             initial.has_grown = true;
         }
@@ -185,10 +200,15 @@ impl<T> Group<T> {
     }
 
     fn rejoin(&mut self, now: Now, id: &MemberId, joining: &JoinParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
-        let member = self.members.get(id).expect("only members rejoin");
-        let client = (&member.profile.client_id, &member.profile.client_host);
-        let profile = Profile { client_id: client.0.clone(), client_host: client.1.clone(), ..member_profile(joining) };
+        // The client id and host remain those of the first join.
+        let old = &self.members.get(id).expect("only members rejoin").profile;
+        let profile = Profile {
+            client_id: old.client_id.clone(),
+            client_host: old.client_host.clone(),
+            ..member_profile(joining)
+        };
         self.members.update(id, profile);
+
         self.wait_to_join(id, waiter, out);
         let reason = joining.reason.unwrap_or("not given");
         self.rebalance_or_complete(
@@ -221,6 +241,7 @@ impl<T> Group<T> {
         self.members.update(new_id, member_profile(joining));
         self.members.wait_to_join(new_id, waiter);
         self.members.renew_session(now.monotonic, new_id);
+
         match self.state {
             GroupState::Stable if self.keeps_protocol(&old_profile, new_id) => {
                 assert!(!was_leader || self.is_leader(new_id), "leadership follows the new id");
@@ -242,10 +263,16 @@ impl<T> Group<T> {
 
     /// Changes a static member's id and fences requests waiting under the old one.
     fn rename(&mut self, old_id: &MemberId, new_id: &MemberId, out: &mut Vec<Effect<T>>) -> Profile {
-        let (old, joining, syncing) = self.members.remove(old_id).expect("only members are renamed");
+        let RemovedMember { member: old, joining, syncing } =
+            self.members.remove(old_id).expect("only members are renamed");
         let error = ErrorCode::FENCED_INSTANCE_ID;
-        out.extend(joining.map(|waiter| Effect::Join { waiter, response: JoinResponse::rejected(error, old_id) }));
-        out.extend(syncing.map(|waiter| Effect::Sync { waiter, response: SyncResponse::rejected(error) }));
+        if let Some(waiter) = joining {
+            out.push(Effect::Join { waiter, response: JoinResponse::rejected(error, old_id) });
+        }
+        if let Some(waiter) = syncing {
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
+        }
+
         let member = Member::new(old.instance_id, old.profile.clone(), old.assignment);
         self.members.insert(new_id, member);
         if self.is_leader(old_id) {
@@ -277,6 +304,7 @@ impl<T> Group<T> {
                 continue;
             };
             self.members.renew_session(now.monotonic, id);
+
             let mut response = self.join_result(id);
             if self.is_leader(id) {
                 if replacement.supports_skip_assignment {

@@ -1,13 +1,12 @@
 //! Member liveness: Heartbeat, offset commit validation, LeaveGroup and session expiration.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_base::io::LogLevel;
 use corelog_base::types::{Instant, Now};
 use corelog_wire::error_code::ErrorCode;
 
-use super::members::Expired;
+use super::members::{Expired, RemovedMember};
 use super::requests::{LeavingMember, Sanitized};
 use super::{Effect, Group, GroupState, JoinResponse, SyncResponse};
 
@@ -26,6 +25,7 @@ impl<T> Group<T> {
         if let Err(error) = self.check_generation(member_id, instance_id, generation) {
             return error;
         }
+
         self.members.renew_session(now.monotonic, member_id);
         match self.state {
             GroupState::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
@@ -48,11 +48,13 @@ impl<T> Group<T> {
             GroupState::Empty if generation < 0 => return Ok(()),
             _ => {}
         }
+
         let is_anonymous = generation < 0 && member_id.is_empty() && instance_id.is_none();
         if is_anonymous {
             // TxnOffsetCommit has no member fields before KIP-447.
             return if is_transactional { Ok(()) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) };
         }
+
         self.check_generation(member_id, instance_id, generation)?;
         match self.state {
             _ if is_transactional => {}
@@ -77,15 +79,17 @@ impl<T> Group<T> {
         if self.state == GroupState::Dead {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
+
         let size = self.members.len();
         let codes: Vec<_> = members.iter().map(|leaving| self.leave_one(leaving, out)).collect();
+
         if self.members.len() == size {
             // A pending member may have left.
             self.maybe_complete_join(now, out);
         } else if let Some((first, _)) = members.iter().zip(&codes).find(|(_, code)| code.is_none()) {
-            let name: String = first.instance_id.unwrap_or(first.member_id).into();
+            let name = first.instance_id.unwrap_or(first.member_id);
             let reason = first.reason.unwrap_or("not given");
-            let message = format_args!("member {} left, reason: {}", Sanitized(&name), Sanitized(reason));
+            let message = format_args!("member {} left, reason: {}", Sanitized(name), Sanitized(reason));
             self.rebalance_or_complete(now, message, out);
         }
         Ok(codes)
@@ -95,6 +99,7 @@ impl<T> Group<T> {
         if self.members.remove_pending(leaving.member_id) {
             return ErrorCode::NONE;
         }
+
         let id = match (leaving.member_id, leaving.instance_id) {
             ("", Some(instance_id)) => self.members.static_id(instance_id).cloned(),
             (id, instance_id) => match self.members.validate(id, instance_id, true) {
@@ -110,12 +115,18 @@ impl<T> Group<T> {
 
     /// Removes a member and fails its waiting requests with `UNKNOWN_MEMBER_ID`. Returns whether it existed.
     pub(super) fn remove_member(&mut self, id: &str, out: &mut Vec<Effect<T>>) -> bool {
-        let Some((_, joining, syncing)) = self.members.remove(id) else {
+        let Some(RemovedMember { joining, syncing, .. }) = self.members.remove(id) else {
             return false;
         };
+
         let error = ErrorCode::UNKNOWN_MEMBER_ID;
-        out.extend(joining.map(|waiter| Effect::Join { waiter, response: JoinResponse::rejected(error, "") }));
-        out.extend(syncing.map(|waiter| Effect::Sync { waiter, response: SyncResponse::rejected(error) }));
+        if let Some(waiter) = joining {
+            out.push(Effect::Join { waiter, response: JoinResponse::rejected(error, "") });
+        }
+        if let Some(waiter) = syncing {
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
+        }
+
         if self.is_leader(id) {
             self.leader = self.members.first_id();
         }

@@ -39,12 +39,22 @@ pub(super) struct Member<T> {
     pub(super) is_new: bool,
     /// Whether the member was loaded from the log and has sent no request since.
     pub(super) is_unconfirmed: bool,
+    /// The waiting JoinGroup request.
     joining: Option<T>,
+    /// The waiting SyncGroup request.
     syncing: Option<T>,
+    /// Whether the member has yet to send SyncGroup in this generation.
     sync_pending: bool,
     /// `None` if the session lapsed while a request was waiting. The response restarts it.
     session_deadline: Option<Instant>,
     timer: Option<Instant>,
+}
+
+/// A former member, with the requests that were waiting and now need a response.
+pub(super) struct RemovedMember<T> {
+    pub(super) member: Member<T>,
+    pub(super) joining: Option<T>,
+    pub(super) syncing: Option<T>,
 }
 
 /// Member attributes from its latest JoinGroup request.
@@ -79,12 +89,16 @@ pub(super) enum Expired {
 #[derive(Debug)]
 pub(super) struct Members<T> {
     by_id: BTreeMap<MemberId, Member<T>>,
+    /// The member id of each instance id.
     static_ids: BTreeMap<Arc<str>, MemberId>,
     /// Deadline of each pending member.
     pending: BTreeMap<MemberId, Instant>,
     pending_timers: BTreeSet<(Instant, MemberId)>,
+    /// The number of members that support each protocol.
     protocol_counts: BTreeMap<Arc<str>, usize>,
+    /// The number of members with a waiting JoinGroup request.
     joining: usize,
+    /// The number of members that have yet to send SyncGroup.
     pending_syncs: usize,
     timers: BTreeSet<(Instant, MemberId)>,
     memory: usize,
@@ -136,12 +150,9 @@ impl Profile {
 
     /// Compares protocol names and metadata with those of a JoinGroup request.
     pub(super) fn matches(&self, protocols: &[(&str, &[u8])]) -> bool {
+        let mut pairs = self.protocols.iter().zip(protocols);
         self.protocols.len() == protocols.len()
-            && self
-                .protocols
-                .iter()
-                .zip(protocols)
-                .all(|(known, (name, metadata))| *known.name == **name && known.metadata == *metadata)
+            && pairs.all(|(known, (name, metadata))| *known.name == **name && known.metadata == *metadata)
     }
 
     /// Compares protocol names and their order.
@@ -248,6 +259,7 @@ impl<T> Members<T> {
     pub(super) fn insert(&mut self, id: &MemberId, member: Member<T>) {
         assert!(member.joining.is_none() && member.syncing.is_none() && member.timer.is_none());
         self.remove_pending(id);
+
         if let Some(instance_id) = &member.instance_id {
             let before = self.static_ids.insert(Arc::clone(instance_id), MemberId::clone(id));
             assert!(before.is_none(), "duplicate instance id");
@@ -258,11 +270,12 @@ impl<T> Members<T> {
         assert!(before.is_none(), "duplicate member id");
     }
 
-    /// Removes a member and returns it with its waiting JoinGroup and SyncGroup requests.
-    pub(super) fn remove(&mut self, id: &str) -> Option<(Member<T>, Option<T>, Option<T>)> {
+    /// Removes a member and its timer.
+    pub(super) fn remove(&mut self, id: &str) -> Option<RemovedMember<T>> {
         let joining = self.take_joining(id);
         let syncing = self.take_syncing(id);
         self.set_sync_pending(id, false);
+
         let (id, member) = self.by_id.remove_entry(id)?;
         if let Some(instance_id) = &member.instance_id {
             self.static_ids.remove(instance_id);
@@ -272,7 +285,9 @@ impl<T> Members<T> {
             self.timers.remove(&(timer, id));
         }
         Self::uncount_protocols(&mut self.protocol_counts, &member.profile);
-        Some((Member { timer: None, session_deadline: None, ..member }, joining, syncing))
+
+        let member = Member { timer: None, session_deadline: None, ..member };
+        Some(RemovedMember { member, joining, syncing })
     }
 
     /// Replaces a member's profile.
@@ -297,6 +312,7 @@ impl<T> Members<T> {
             let vote = member.profile.protocols.iter().map(|protocol| &protocol.name).find(|name| candidate(name));
             *votes.entry(vote.expect("some protocol is supported by every member")).or_default() += 1;
         }
+
         let best = votes.into_iter().min_by_key(|(_, count)| core::cmp::Reverse(*count));
         best.map(|(name, _)| Arc::clone(name))
     }
@@ -309,7 +325,8 @@ impl<T> Members<T> {
 
     /// Returns the union of all subscriptions, or `None` if one is malformed or there are too many topics.
     pub(super) fn subscribed_topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
-        let (mut topics, mut budget) = (BTreeSet::new(), limits::GROUP_TOPICS_READ_MAX);
+        let mut topics = BTreeSet::new();
+        let mut budget = limits::GROUP_TOPICS_READ_MAX;
         for (_, member) in self.iter() {
             subscription::add_topics(&member.metadata(protocol), &mut topics, &mut budget)?;
         }
@@ -351,9 +368,13 @@ impl<T> Members<T> {
 
     pub(super) fn take_all_joining(&mut self) -> Vec<(MemberId, T)> {
         self.joining = 0;
-        let waiting =
-            self.by_id.iter_mut().map(|(id, member)| member.joining.take().map(|waiter| (id.clone(), waiter)));
-        waiting.flatten().collect()
+        let mut waiting = Vec::new();
+        for (id, member) in &mut self.by_id {
+            if let Some(waiter) = member.joining.take() {
+                waiting.push((MemberId::clone(id), waiter));
+            }
+        }
+        waiting
     }
 
     /// Stores a waiting SyncGroup request and returns the one it replaces.
@@ -366,9 +387,13 @@ impl<T> Members<T> {
     }
 
     pub(super) fn take_all_syncing(&mut self) -> Vec<(MemberId, T)> {
-        let waiting =
-            self.by_id.iter_mut().map(|(id, member)| member.syncing.take().map(|waiter| (id.clone(), waiter)));
-        waiting.flatten().collect()
+        let mut waiting = Vec::new();
+        for (id, member) in &mut self.by_id {
+            if let Some(waiter) = member.syncing.take() {
+                waiting.push((MemberId::clone(id), waiter));
+            }
+        }
+        waiting
     }
 
     /// Sets whether a member still has to send SyncGroup in this generation.
@@ -389,11 +414,15 @@ impl<T> Members<T> {
         if self.pending_syncs == 0 {
             return Vec::new();
         }
+
         self.pending_syncs = 0;
-        let take_if_pending = |(id, member): (&MemberId, &mut Member<T>)| {
-            core::mem::take(&mut member.sync_pending).then(|| MemberId::clone(id))
-        };
-        self.iter_mut().filter_map(take_if_pending).collect()
+        let mut pending = Vec::new();
+        for (id, member) in self.iter_mut() {
+            if core::mem::take(&mut member.sync_pending) {
+                pending.push(MemberId::clone(id));
+            }
+        }
+        pending
     }
 
     /// Adds a pending member. At `len_max`, evicts the one with the earliest deadline.
@@ -402,6 +431,7 @@ impl<T> Members<T> {
             let (_, id) = self.pending_timers.first().cloned().expect("every pending member has a timer");
             self.remove_pending(&id);
         }
+
         assert!(!self.by_id.contains_key(id), "already a member");
         self.memory += PENDING_BYTES + id.len();
         self.pending.insert(MemberId::clone(id), until);
@@ -444,6 +474,7 @@ impl<T> Members<T> {
         let id = MemberId::clone(id);
         let member = self.by_id.get_mut(&id).expect("just found");
         member.session_deadline = Some(deadline);
+
         if member.timer.is_none_or(|timer| timer > deadline) {
             if let Some(timer) = member.timer.replace(deadline) {
                 self.timers.remove(&(timer, MemberId::clone(&id)));
@@ -464,6 +495,7 @@ impl<T> Members<T> {
             self.remove_pending(&id);
             return Some(Expired::Pending(id));
         }
+
         while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             let (_, id) = self.timers.pop_first().expect("just seen");
             let member = self.by_id.get_mut(&id).expect("timers belong to members");
@@ -523,7 +555,10 @@ impl<T> Members<T> {
     /// Asserts the invariants and returns the number of waiting requests.
     pub(super) fn check(&self) -> usize {
         let mut protocol_counts: BTreeMap<Arc<str>, usize> = BTreeMap::new();
-        let (mut joining, mut syncing, mut pending_syncs, mut timers) = (0, 0, 0, 0);
+        let mut joining = 0;
+        let mut syncing = 0;
+        let mut pending_syncs = 0;
+        let mut timers = 0;
         let mut memory = self.pending.keys().map(|id| PENDING_BYTES + id.len()).sum::<usize>();
         for (id, member) in &self.by_id {
             memory += MEMBER_BYTES + id.len() + member.profile.memory();

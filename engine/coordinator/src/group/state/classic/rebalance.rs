@@ -30,7 +30,9 @@ pub(super) struct JoinPhase {
 /// Initial rebalance delay of a new group (KIP-134).
 #[derive(Debug)]
 pub(super) struct InitialDelay {
+    /// The length of each delay.
     delay: Micros,
+    /// The part of the rebalance timeout that is left for further delays.
     remaining: Micros,
     /// Whether a member joined during the current delay.
     pub(super) has_grown: bool,
@@ -70,6 +72,7 @@ impl<T> Group<T> {
         self.members.take_pending_syncs();
         self.sync_deadline = None;
         self.clear_pending_writes();
+
         self.transition_to(now, GroupState::PreparingRebalance);
         self.log(LogLevel::Info, format_args!("is rebalancing after generation {}: {reason}", self.generation), out);
         let deadline = now.monotonic.saturating_add(self.members.rebalance_timeout());
@@ -114,10 +117,12 @@ impl<T> Group<T> {
             }
             return;
         }
+
         self.join_phase = None;
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         self.protocol_name = self.members.select_protocol();
         self.subscribed_topics = self.read_subscriptions();
+
         if self.members.is_empty() {
             self.assigned_bytes = 0;
             self.transition_to(now, GroupState::Empty);
@@ -160,8 +165,10 @@ impl<T> Group<T> {
     /// same sync deadline.
     fn begin_generation(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         self.transition_to(now, GroupState::CompletingRebalance);
-        let (generation, size) = (self.generation, self.members.len());
+        let generation = self.generation;
+        let size = self.members.len();
         self.log(LogLevel::Info, format_args!("started generation {generation} with {size} members"), out);
+
         let absent = self.members.not_joining(|_| true);
         for (id, waiter) in self.members.take_all_joining() {
             out.push(Effect::Join { waiter, response: self.join_result(&id) });
@@ -173,6 +180,7 @@ impl<T> Group<T> {
             self.members.begin_session(now.monotonic, &id);
             self.members.set_sync_pending(&id, true);
         }
+
         self.sync_deadline = Some(now.monotonic.saturating_add(self.members.rebalance_timeout()));
     }
 
@@ -226,6 +234,7 @@ impl<T> Group<T> {
         if let Err(error) = result {
             self.log(LogLevel::Warn, format_args!("could not be persisted: {error}"), out);
         }
+
         if self.assignment_ticket == Some(ticket) {
             self.assignment_ticket = None;
             match result {

@@ -26,11 +26,15 @@ pub struct JoinParams<'a> {
     pub member_id: &'a str,
     /// Set for static members (KIP-345).
     pub instance_id: Option<&'a str>,
+    /// The client id in the request header.
     pub client_id: &'a str,
+    /// The client's address.
     pub client_host: &'a str,
+    /// The time without a heartbeat after which the member is removed.
     pub session_timeout_ms: i32,
-    /// The session timeout in version 0.
+    /// The time that the member may take to rejoin in a rebalance. In version 0, it is the session timeout.
     pub rebalance_timeout_ms: i32,
+    /// Such as `consumer` or `connect`. All members must have the same.
     pub protocol_type: &'a str,
     /// Assignors by preference, with the member's metadata for each.
     pub protocols: Vec<(&'a str, &'a [u8])>,
@@ -59,6 +63,7 @@ impl MemberSuffix {
 impl fmt::Display for MemberSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = self.0;
+        // The version and variant bits of RFC 4122.
         bytes[6] = bytes[6] & 0x0f | 0x40;
         bytes[8] = bytes[8] & 0x3f | 0x80;
         for (index, byte) in bytes.iter().enumerate() {
@@ -74,8 +79,11 @@ impl fmt::Display for MemberSuffix {
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub struct SyncParams<'a> {
+    /// The member's id.
     pub member_id: &'a str,
+    /// Set for static members (KIP-345).
     pub instance_id: Option<&'a str>,
+    /// The generation in the member's JoinGroup response.
     pub generation: i32,
     /// Version 5+; must match the group's (KIP-559).
     pub protocol_type: Option<&'a str>,
@@ -90,6 +98,7 @@ pub struct SyncParams<'a> {
 pub struct LeavingMember<'a> {
     /// The member's id; empty if an operator removes a static member by its instance id.
     pub member_id: &'a str,
+    /// Set for static members (KIP-345).
     pub instance_id: Option<&'a str>,
     /// Version 5+ (KIP-800).
     pub reason: Option<&'a str>,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::MemberId;
 
+/// The metadata of a classic group, as in its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredGroup {
     /// `None` is stored as the empty string.

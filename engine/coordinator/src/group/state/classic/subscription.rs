@@ -6,9 +6,11 @@ use alloc::string::String;
 /// Adds a member's topics, charging their number to `budget`. Returns `None` if malformed or over budget.
 pub(super) fn add_topics(metadata: &[u8], topics: &mut BTreeSet<String>, budget: &mut usize) -> Option<()> {
     let mut rest = metadata;
+    // The version.
     take::<2>(&mut rest)?;
     let count = usize::try_from(i32::from_be_bytes(take(&mut rest)?)).ok()?;
     *budget = budget.checked_sub(count)?;
+
     for _ in 0..count {
         let len = usize::try_from(i16::from_be_bytes(take(&mut rest)?)).ok()?;
         let (name, after) = rest.split_at_checked(len)?;
@@ -34,7 +36,8 @@ mod tests {
     use super::*;
 
     fn topics(metadata: &[u8]) -> Option<Vec<String>> {
-        let (mut topics, mut budget) = (BTreeSet::new(), 2);
+        let mut topics = BTreeSet::new();
+        let mut budget = 2;
         add_topics(metadata, &mut topics, &mut budget).map(|()| topics.into_iter().collect())
     }
 

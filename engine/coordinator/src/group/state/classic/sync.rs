@@ -17,16 +17,19 @@ impl<T> Group<T> {
             out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
             return;
         }
+
         let id = params.member_id;
         self.members.set_sync_pending(id, false);
         if self.members.have_all_synced() {
             self.sync_deadline = None;
         }
         self.members.renew_session(now.monotonic, id);
+
         if self.state == GroupState::Stable {
             out.push(Effect::Sync { waiter, response: self.sync_result(id) });
             return;
         }
+
         assert_eq!(self.state, GroupState::CompletingRebalance);
         if let Some(waiter) = self.members.wait_to_sync(id, waiter) {
             // A retry, probably on a new connection.
@@ -47,9 +50,11 @@ impl<T> Group<T> {
                 self.members.validate(params.member_id, params.instance_id, is_later)?;
             }
         }
+
         if params.generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
+
         let differs = |requested: Option<&str>, current: Option<&str>| {
             requested.is_some() && current.is_some() && requested != current
         };
@@ -67,6 +72,7 @@ impl<T> Group<T> {
         for (_, member) in self.members.iter_mut() {
             member.next_assignment = Some(Bytes::new());
         }
+
         self.assigned_bytes = 0;
         for (id, assignment) in assignments {
             if let Some(member) = self.members.get_mut(id) {
@@ -75,7 +81,9 @@ impl<T> Group<T> {
                 self.assigned_bytes -= before.map_or(0, |it| it.len());
             }
         }
-        let (size, static_size) = (self.members.len(), self.members.static_len());
+
+        let size = self.members.len();
+        let static_size = self.members.static_len();
         let message = format_args!("received an assignment for {size} members ({static_size} static)");
         self.log(LogLevel::Info, message, out);
         self.assignment_ticket = Some(self.persist(out));

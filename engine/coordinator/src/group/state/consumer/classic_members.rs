@@ -38,15 +38,19 @@ impl ClassicDetails {
 
     /// Encodes partitions for SyncGroup, in the version of the member's subscription.
     pub(super) fn encode_assignment(&self, image: &MetadataImage, units: &[(TopicPartition, i32)]) -> Bytes {
-        let version =
-            self.protocols.first().and_then(|(_, it)| it.first_chunk()).map_or(0, |it| i16::from_be_bytes(*it));
-        let by_topic = ByTopic::new(units.iter().map(|(partition, _)| partition));
-        let topics = by_topic.0.iter().filter_map(|(id, indexes)| {
-            Some(assignment::TopicPartition { topic: image.topic_by_id(*id)?.name(), partitions: indexes.into() })
-        });
-        let topics: Vec<_> = topics.collect();
-        let assignment = ConsumerProtocolAssignment { assigned_partitions: (&topics).into(), user_data: None };
+        let subscription = self.protocols.first().map(|(_, metadata)| metadata);
+        let version = subscription.and_then(|bytes| bytes.first_chunk()).map_or(0, |bytes| i16::from_be_bytes(*bytes));
         let version = version.clamp(0, ConsumerProtocolAssignment::VERSIONS.max);
+
+        let by_topic = ByTopic::new(units.iter().map(|(partition, _)| partition));
+        let mut topics = Vec::new();
+        for (id, indexes) in &by_topic.0 {
+            if let Some(topic) = image.topic_by_id(*id) {
+                topics.push(assignment::TopicPartition { topic: topic.name(), partitions: indexes.into() });
+            }
+        }
+
+        let assignment = ConsumerProtocolAssignment { assigned_partitions: (&topics).into(), user_data: None };
         assignment.to_bytes(version).expect("topic names and the version are valid").into()
     }
 }
@@ -56,12 +60,16 @@ pub(super) fn resolve<'a>(
     image: &MetadataImage,
     topics: impl Iterator<Item = (&'a str, Array<'a, i32>)>,
 ) -> Vec<TopicPartition> {
-    let topics = topics.filter_map(|(name, indexes)| Some((image.topic_by_name(name)?, indexes)));
-    sorted(topics.flat_map(|(topic, indexes)| {
-        let existing =
-            indexes.iter().filter(|index| usize::try_from(*index).is_ok_and(|it| it < topic.partitions().len()));
-        existing.map(|index| TopicPartition { topic: topic.id(), index })
-    }))
+    let mut partitions = Vec::new();
+    for (name, indexes) in topics {
+        let Some(topic) = image.topic_by_name(name) else { continue };
+        for index in indexes {
+            if usize::try_from(index).is_ok_and(|index| index < topic.partitions().len()) {
+                partitions.push(TopicPartition { topic: topic.id(), index });
+            }
+        }
+    }
+    sorted(partitions)
 }
 
 impl Consumer {
@@ -79,16 +87,10 @@ impl ConsumerGroup {
         params: &JoinParams<'_>,
     ) -> Result<JoinResponse, JoinResponse> {
         let rejected = |error| JoinResponse::rejected(error, params.member_id);
-        let groups = &gx.cx.config.groups;
-        let is_admissible =
-            groups.allows_upgrade || groups.allows_downgrade || self.members().contains_key(params.member_id);
-        let is_supported = is_admissible
-            && params.protocol_type == PROTOCOL_TYPE
-            && params.protocols.iter().any(|(name, _)| self.protocol.is_common_protocol(name));
-        let subscription = params.protocols.first().filter(|_| is_supported);
-        let subscription =
-            subscription.and_then(|(_, metadata)| ConsumerProtocolSubscription::from_bytes(metadata).ok());
-        let subscription = subscription.ok_or_else(|| rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL))?;
+        let Some(subscription) = self.classic_subscription(gx, params) else {
+            return Err(rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+        };
+
         let admitted = match params.member_id {
             "" if params.requires_known_member_id => {
                 return Err(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &params.new_member_id.to_string()));
@@ -98,6 +100,8 @@ impl ConsumerGroup {
             id => self.admit(gx, id, None, false),
         };
         let id = admitted.map_err(|rejection| rejected(rejection.code))?;
+
+        // The rest is a heartbeat with all fields.
         let owned = subscription.owned_partitions.iter().map(|it| (it.topic, it.partitions));
         let request = Heartbeat {
             member_id: &id,
@@ -115,8 +119,10 @@ impl ConsumerGroup {
         let protocol_name = classic.preferred_protocol().cloned();
         self.advance(gx, &id, &request, |details| {
             Subscription::update(&mut details.subscription, Some(&sorted(subscription.topics)), Some(""));
-            (details.assignor, details.classic) = (None, Some(classic));
+            details.assignor = None;
+            details.classic = Some(classic);
         });
+
         // The member now has the rebalance timeout to send SyncGroup.
         self.set_rebalancing(gx, &id, false);
         self.set_rebalancing(gx, &id, true);
@@ -128,6 +134,29 @@ impl ConsumerGroup {
         })
     }
 
+    /// Returns the subscription of a joining member's preferred protocol, or `None` if the group cannot have the member.
+    fn classic_subscription<'a>(
+        &self,
+        gx: &GroupContext<'_>,
+        params: &JoinParams<'a>,
+    ) -> Option<ConsumerProtocolSubscription<'a>> {
+        let groups = &gx.cx.config.groups;
+        let allows_migration = groups.allows_upgrade || groups.allows_downgrade;
+        if !allows_migration && !self.members().contains_key(params.member_id) {
+            return None;
+        }
+
+        // The classic members need a common protocol in case the group is converted back.
+        let has_common_protocol = params.protocols.iter().any(|(name, _)| self.protocol.is_common_protocol(name));
+        if params.protocol_type != PROTOCOL_TYPE || !has_common_protocol {
+            return None;
+        }
+
+        let (_, metadata) = params.protocols.first()?;
+        ConsumerProtocolSubscription::from_bytes(metadata).ok()
+    }
+
+    /// Looks up a member that uses the classic protocol and is in `generation`.
     fn find_classic(
         &self,
         id: &str,
@@ -156,14 +185,17 @@ impl ConsumerGroup {
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
+
         self.renew_session(gx, &id);
         self.set_rebalancing(gx, &id, false);
+
         let current = &self.members()[&id].current;
         // A member that must revoke partitions needs its assignment to learn which.
         if current.epoch < self.assignment_epoch && current.state != MemberState::Unrevoked {
             self.set_rebalancing(gx, &id, true);
             return Err(ErrorCode::REBALANCE_IN_PROGRESS);
         }
+
         let assignment = classic.encode_assignment(gx.cx.metadata.image(), &current.assigned);
         Ok(SyncResponse {
             error: ErrorCode::NONE,
@@ -184,14 +216,17 @@ impl ConsumerGroup {
         let (id, _) = self.find_classic(id, instance_id, generation)?;
         self.renew_session(gx, &id);
         self.refresh(gx, &id, None);
+
         let Member { current, target, profile, .. } = &self.members()[&id];
         let is_ready = |it| current.held_since(it).is_some() || self.protocol.is_available(it, &profile.details);
         let must_rejoin = match current.state {
             _ if current.epoch < self.assignment_epoch => true,
             MemberState::Stable => false,
             MemberState::Unrevoked => true,
+            // Rejoining is useful only once the other members have released the partitions.
             MemberState::Unreleased => target.iter().all(is_ready),
         };
+
         if !must_rejoin {
             return Ok(());
         }
@@ -209,6 +244,7 @@ impl ConsumerGroup {
             self.remove(&Arc::clone(id));
             Ok(())
         };
+
         let errors: Vec<_> = members.iter().map(|it| leave(it).err().unwrap_or(ErrorCode::NONE)).collect();
         if errors.contains(&ErrorCode::NONE) {
             self.bump_epoch();

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use corelog_metadata::MetadataImage;
+use corelog_wire::array::Array;
 use corelog_wire::consumer_protocol::PROTOCOL_TYPE;
 use corelog_wire::consumer_protocol::assignment::ConsumerProtocolAssignment;
 use corelog_wire::consumer_protocol::subscription::ConsumerProtocolSubscription;
@@ -35,21 +36,26 @@ impl ConsumerGroup {
         };
         if !gx.cx.config.groups.allows_upgrade {
             return Err(refused("group.consumer.migration.policy disables online upgrades"));
-        } else if classic.protocol_type() != Some(PROTOCOL_TYPE) {
+        }
+        if classic.protocol_type() != Some(PROTOCOL_TYPE) {
             return Err(refused("its members are not consumers"));
-        } else if classic.size() > gx.cx.config.groups.consumer_members_max {
+        }
+        if classic.size() > gx.cx.config.groups.consumer_members_max {
             return Err(refused("it exceeds group.consumer.max.size"));
         }
+
         let stored = classic.stored();
         let mut group = Self::new(Arc::clone(id));
         group.epoch = stored.generation.max(group.epoch);
         group.assignment_epoch = group.epoch;
+
         for member in &stored.members {
             let details = ClassicDetails::new(member.session_timeout_ms, classic.protocols(&member.member_id));
             let is_stable = classic.state() == GroupState::Stable;
             let converted = convert(gx.cx.metadata.image(), member, details, stored.generation, is_stable);
             group.insert(&member.member_id, converted.map_err(refused)?);
         }
+
         group.revoke_conflicts();
         group.start_sessions(gx);
         group.log(format_args!("was converted from a classic group in generation {}", stored.generation));
@@ -59,15 +65,21 @@ impl ConsumerGroup {
     /// Returns the classic group that replaces this one, if all members use the classic protocol and the migration
     /// policy allows it. That group must rebalance.
     pub(crate) fn to_classic(&self, cx: &Context<'_>) -> Option<StoredGroup> {
-        let (groups, size) = (&cx.config.groups, self.members().len());
+        let groups = &cx.config.groups;
+        let size = self.members().len();
         if !groups.allows_downgrade || self.protocol.classic_members < size || size > groups.members_max {
             return None;
         }
+
         let (leader, first) = self.members().first_key_value()?;
         let mut protocols = first.profile.details.classic.as_ref()?.protocols.iter().map(|(name, _)| name);
         let protocol = protocols.find(|name| self.protocol.is_common_protocol(name))?;
+
         let stored = |(id, Member { profile, current, .. }): (&MemberId, &Member<Consumer>)| {
             let classic = profile.details.classic.as_ref()?;
+            let (_, subscription) = classic.protocols.iter().find(|(name, _)| name == protocol)?;
+            // The member may still be using the partitions that it is asked to revoke.
+            let claimed = sorted(current.assigned.iter().chain(&current.revoking).copied());
             Some(StoredMember {
                 member_id: Arc::clone(id),
                 instance_id: profile.instance_id.clone(),
@@ -75,13 +87,11 @@ impl ConsumerGroup {
                 client_host: Arc::clone(&profile.client_host),
                 rebalance_timeout_ms: profile.rebalance_timeout_ms,
                 session_timeout_ms: classic.session_timeout_ms,
-                subscription: classic.protocols.iter().find(|(name, _)| name == protocol)?.1.clone(),
-                assignment: classic.encode_assignment(
-                    cx.metadata.image(),
-                    &sorted(current.assigned.iter().chain(&current.revoking).copied()),
-                ),
+                subscription: subscription.clone(),
+                assignment: classic.encode_assignment(cx.metadata.image(), &claimed),
             })
         };
+
         Some(StoredGroup {
             protocol_type: Some(PROTOCOL_TYPE.into()),
             generation: self.assignment_epoch,
@@ -93,6 +103,7 @@ impl ConsumerGroup {
     }
 }
 
+/// Converts a member of a classic group in generation `epoch`. The error is the reason why that is not possible.
 fn convert(
     image: &MetadataImage,
     stored: &StoredMember,
@@ -110,9 +121,13 @@ fn convert(
     if assignment.user_data.is_some_and(|data| !data.is_empty()) {
         return Err("its assignor uses custom user data");
     }
+
     // During a rebalance, a cooperative member keeps consuming the partitions that it reported.
-    let owned = subscription.owned_partitions.iter().filter(|_| !is_stable).map(|it| (it.topic, it.partitions));
-    let target = resolve(image, assignment.assigned_partitions.iter().map(|it| (it.topic, it.partitions)).chain(owned));
+    let reported = if is_stable { Array::EMPTY } else { subscription.owned_partitions };
+    let owned = reported.iter().map(|it| (it.topic, it.partitions));
+    let assigned = assignment.assigned_partitions.iter().map(|it| (it.topic, it.partitions));
+    let target = resolve(image, assigned.chain(owned));
+
     let names = sorted(subscription.topics.iter().map(Arc::from));
     let mut member = Member::new(Profile {
         instance_id: stored.instance_id.clone(),
@@ -126,6 +141,7 @@ fn convert(
             classic: Some(classic),
         },
     });
+
     let assigned: Vec<_> = target.iter().map(|partition| (*partition, epoch)).collect();
     member.current = Current { epoch, previous_epoch: epoch, assigned, ..Current::default() };
     member.target = target;

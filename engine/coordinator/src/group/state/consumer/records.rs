@@ -13,6 +13,7 @@ use corelog_wire::consumer_offsets::heartbeat_protocol::{
 };
 use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
+use corelog_wire::ids::TopicId;
 
 use super::{ClassicDetails, ConsumerDetails, ConsumerGroup};
 use crate::group::state::heartbeat_protocol::partitions::{self, TopicPartition, sorted};
@@ -20,6 +21,7 @@ use crate::group::state::heartbeat_protocol::records::RecordKey;
 use crate::group::state::heartbeat_protocol::subscriptions::{Resolution, Subscription};
 use crate::group::state::heartbeat_protocol::{Current, Member, MemberState, Profile};
 
+/// Implements `Protocol::encode`.
 pub(super) fn encode(group: &ConsumerGroup, key: &RecordKey<Arc<str>>) -> Result<Option<Vec<u8>>, EncodeError> {
     let subscriptions = &group.protocol.subscriptions;
     let value = match key {
@@ -33,8 +35,11 @@ pub(super) fn encode(group: &ConsumerGroup, key: &RecordKey<Arc<str>>) -> Result
         RecordKey::Other(regex) => {
             let Some(resolution) = subscriptions.resolution(regex) else { return Ok(None) };
             let topics: Vec<&str> = resolution.topics.iter().map(|name| &**name).collect();
-            let (version, timestamp) = (resolution.version, resolution.timestamp_ms);
-            write_value(&ConsumerGroupRegularExpressionValue { topics: (&topics).into(), version, timestamp })
+            write_value(&ConsumerGroupRegularExpressionValue {
+                topics: (&topics).into(),
+                version: resolution.version,
+                timestamp: resolution.timestamp_ms,
+            })
         }
     };
     value.map(Some)
@@ -44,6 +49,14 @@ fn encode_member(profile: &Profile<ConsumerDetails>) -> Result<Vec<u8>, EncodeEr
     let ConsumerDetails { subscription, assignor, classic } = &profile.details;
     let protocols = classic.iter().flat_map(|classic| &classic.protocols);
     let protocols: Vec<_> = protocols.map(|(name, metadata)| ClassicProtocol { name, metadata }).collect();
+    let classic_member_metadata = match classic {
+        Some(classic) => MemberProtocol::Classic(ClassicMemberMetadata {
+            session_timeout_ms: classic.session_timeout_ms,
+            supported_protocols: (&protocols).into(),
+        }),
+        None => MemberProtocol::Consumer,
+    };
+
     write_value(&ConsumerGroupMemberMetadataValue {
         instance_id: profile.instance_id.as_deref(),
         rack_id: profile.rack_id.as_deref(),
@@ -53,30 +66,44 @@ fn encode_member(profile: &Profile<ConsumerDetails>) -> Result<Vec<u8>, EncodeEr
         subscribed_topic_regex: Some(subscription.regex.as_deref().unwrap_or_default()),
         rebalance_timeout_ms: profile.rebalance_timeout_ms,
         server_assignor: assignor.map(ConsumerAssignor::name),
-        classic_member_metadata: classic.as_ref().map_or(MemberProtocol::Consumer, |classic| {
-            let session_timeout_ms = classic.session_timeout_ms;
-            MemberProtocol::Classic(ClassicMemberMetadata {
-                session_timeout_ms,
-                supported_protocols: (&protocols).into(),
-            })
-        }),
+        classic_member_metadata,
     })
 }
 
+/// A member's partitions of one topic. Owns the lists that [`OwnedPartitions`] borrows.
+struct TopicAssignment {
+    topic_id: TopicId,
+    partitions: Vec<i32>,
+    /// The epoch in which each partition was assigned.
+    epochs: Vec<i32>,
+}
+
+impl TopicAssignment {
+    /// Groups sorted partitions by topic.
+    fn group(units: &[(TopicPartition, i32)]) -> Vec<Self> {
+        let mut topics = Vec::new();
+        for of_topic in units.chunk_by(|(a, _), (b, _)| a.topic == b.topic) {
+            let (partitions, epochs) = of_topic.iter().map(|(partition, epoch)| (partition.index, *epoch)).unzip();
+            topics.push(Self { topic_id: of_topic[0].0.topic, partitions, epochs });
+        }
+        topics
+    }
+
+    fn to_wire(&self) -> OwnedPartitions<'_> {
+        OwnedPartitions {
+            topic_id: self.topic_id,
+            partitions: (&self.partitions).into(),
+            assignment_epochs: (&self.epochs).into(),
+        }
+    }
+}
+
 fn encode_current(current: &Current<TopicPartition>) -> Result<Vec<u8>, EncodeError> {
-    let columns = [&current.assigned, &current.revoking].map(|units| {
-        let topics = units.chunk_by(|(a, _), (b, _)| a.topic == b.topic);
-        let split = |units: &[(TopicPartition, i32)]| units.iter().map(|(it, epoch)| (it.index, *epoch)).unzip();
-        topics.map(|units| (units[0].0.topic, split(units))).collect::<Vec<(_, (Vec<_>, Vec<_>))>>()
-    });
-    let [assigned, revoking] = columns.each_ref().map(|topics| {
-        let rows = topics.iter().map(|(topic_id, (indexes, epochs))| OwnedPartitions {
-            topic_id: *topic_id,
-            partitions: indexes.into(),
-            assignment_epochs: epochs.into(),
-        });
-        rows.collect::<Vec<_>>()
-    });
+    let assigned = TopicAssignment::group(&current.assigned);
+    let assigned: Vec<_> = assigned.iter().map(TopicAssignment::to_wire).collect();
+    let revoking = TopicAssignment::group(&current.revoking);
+    let revoking: Vec<_> = revoking.iter().map(TopicAssignment::to_wire).collect();
+
     write_value(&ConsumerGroupCurrentMemberAssignmentValue {
         member_epoch: current.epoch,
         previous_member_epoch: current.previous_epoch,
@@ -86,12 +113,14 @@ fn encode_current(current: &Current<TopicPartition>) -> Result<Vec<u8>, EncodeEr
     })
 }
 
+/// Implements `Protocol::restore`.
 pub(super) fn restore(group: &mut ConsumerGroup, key: HeartbeatGroupKey<'_>, value: &[u8]) -> Result<(), DecodeError> {
     let name = key.name.unwrap_or_default();
     match key.record_type {
         it if it == CONSUMER_GROUP.group => {
             let value: ConsumerGroupMetadataValue = read_value(value)?;
-            (group.epoch, group.protocol.subscriptions.metadata_hash) = (value.epoch, value.metadata_hash);
+            group.epoch = value.epoch;
+            group.protocol.subscriptions.metadata_hash = value.metadata_hash;
         }
         it if it == CONSUMER_GROUP.member => group.insert(&name.into(), Member::new(decode_member(read_value(value)?))),
         it if it == CONSUMER_GROUP.target => group.restore_target(key.name, partitions::decode_target(value)?),
@@ -100,6 +129,7 @@ pub(super) fn restore(group: &mut ConsumerGroup, key: HeartbeatGroupKey<'_>, val
             let ConsumerGroupRegularExpressionValue { topics, version, timestamp } = read_value(value)?;
             let topics = sorted(topics.iter().map(Arc::from));
             if !group.protocol.subscriptions.resolve(name, Resolution { topics, version, timestamp_ms: timestamp }) {
+                // No member has the expression, so its record gets a tombstone.
                 group.mark_dirty(RecordKey::Other(name.into()));
             }
         }
@@ -116,6 +146,7 @@ fn decode_member(value: ConsumerGroupMemberMetadataValue<'_>) -> Profile<Consume
         }
         MemberProtocol::Unspecified | MemberProtocol::Consumer => None,
     };
+
     let subscription = Subscription {
         names: sorted(value.subscribed_topic_names.iter().map(Arc::from)),
         regex: value.subscribed_topic_regex.filter(|regex| !regex.is_empty()).map(Arc::from),
@@ -134,11 +165,13 @@ fn decode_member(value: ConsumerGroupMemberMetadataValue<'_>) -> Profile<Consume
 fn decode_current<'a>(value: ConsumerGroupCurrentMemberAssignmentValue<'a>) -> Current<TopicPartition> {
     let units = |topics: Array<'a, OwnedPartitions<'a>>| {
         sorted(topics.iter().flat_map(|topic| {
+            // A partition without an epoch of its own counts as assigned in the member's epoch.
             let epochs = topic.assignment_epochs.iter().chain(core::iter::repeat(value.member_epoch.max(0)));
             let units = topic.partitions.iter().zip(epochs);
             units.filter_map(move |(index, epoch)| Some((TopicPartition::new(topic.topic_id, index)?, epoch)))
         }))
     };
+
     Current {
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,

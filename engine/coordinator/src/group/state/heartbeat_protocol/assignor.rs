@@ -14,7 +14,7 @@ use corelog_metadata::TopicImage;
 use corelog_wire::ids::TopicId;
 
 use super::GroupContext;
-use super::partitions::TopicPartition;
+use super::partitions::{TopicPartition, sorted};
 use super::subscriptions::{Subscription, Subscriptions};
 
 /// Passes over the pools that the uniform assignor makes at most. One suffices if there is a single pool.
@@ -28,6 +28,13 @@ pub(crate) struct Assignee<'a> {
     pub(crate) instance_id: Option<&'a str>,
     /// The previous target, sorted.
     pub(crate) previous: &'a [TopicPartition],
+}
+
+/// The members that have the same subscription, and its topics. Both are positions in a [`Problem`].
+#[derive(Debug)]
+struct SubscriptionClass {
+    topics: Vec<usize>,
+    members: Vec<usize>,
 }
 
 /// The topics that have the same subscribers.
@@ -47,6 +54,7 @@ pub(crate) struct Problem<'a> {
     topics: Vec<(TopicId, Range<usize>)>,
     /// Those with the fewest members first.
     pools: Vec<Pool>,
+    /// The position in `pools` of each topic, or `usize::MAX` if it has no subscribers.
     pool_of_topic: Vec<usize>,
 }
 
@@ -67,56 +75,75 @@ impl<'a> Problem<'a> {
         if !gx.may_grow && topics.iter().map(|(.., count)| count).sum::<usize>() > assigned {
             return None;
         }
+
         topics.sort_unstable();
         let positions: BTreeMap<&str, usize> =
             topics.iter().enumerate().map(|(at, (_, name, _))| (*name, at)).collect();
-        // Members with the same subscription form a class.
-        let (mut class_of, mut classes) = (BTreeMap::new(), Vec::<(Vec<usize>, Vec<usize>)>::new());
+
+        // Equal subscriptions share one value, so its address identifies the class.
+        let mut class_of = BTreeMap::new();
+        let mut classes = Vec::new();
         for (at, member) in members.iter().enumerate() {
             let class = *class_of.entry(Arc::as_ptr(member.subscription)).or_insert(classes.len());
             if class == classes.len() {
                 let names = subscriptions.topics_of(member.subscription);
-                classes.push((names.filter_map(|name| positions.get(&**name).copied()).collect(), Vec::new()));
+                let topics = names.filter_map(|name| positions.get(&**name).copied()).collect();
+                classes.push(SubscriptionClass { topics, members: Vec::new() });
             }
-            classes[class].1.push(at);
+            classes[class].members.push(at);
         }
         let problem = Self::new(members, topics.iter().map(|(id, _, count)| (*id, *count)), &classes);
-        let pairs =
-            classes.iter().map(|(topics, _)| topics.len()).chain(problem.pools.iter().map(|it| it.members.len()));
-        *gx.budget = gx.budget.saturating_sub(problem.slots() + problem.members.len() + pairs.sum::<usize>());
+
+        let class_topics: usize = classes.iter().map(|class| class.topics.len()).sum();
+        let pool_members: usize = problem.pools.iter().map(|pool| pool.members.len()).sum();
+        *gx.budget = gx.budget.saturating_sub(problem.slots() + problem.members.len() + class_topics + pool_members);
         Some(problem)
     }
 
-    /// `topics` has ids and partition counts in id order. Each class has the topics and members of a subscription.
+    /// `counts` has the id and partition count of each topic, in id order.
     fn new(
         members: Vec<Assignee<'a>>,
-        topics: impl Iterator<Item = (TopicId, usize)>,
-        classes: &[(Vec<usize>, Vec<usize>)],
+        counts: impl Iterator<Item = (TopicId, usize)>,
+        classes: &[SubscriptionClass],
     ) -> Self {
-        let slots = |end: &mut usize, (id, count)| Some((id, core::mem::replace(end, *end + count)..*end));
-        let topics: Vec<_> = topics.scan(0, slots).collect();
+        let mut topics = Vec::new();
+        let mut start = 0;
+        for (id, count) in counts {
+            topics.push((id, start..start + count));
+            start += count;
+        }
+
+        // Topics with the same classes have the same subscribers, so they form a pool.
         let mut classes_of_topic = vec![Vec::new(); topics.len()];
-        for (class, (topics, _)) in classes.iter().enumerate() {
-            topics.iter().for_each(|topic| classes_of_topic[*topic].push(class));
+        for (at, class) in classes.iter().enumerate() {
+            for topic in &class.topics {
+                classes_of_topic[*topic].push(at);
+            }
         }
         let mut by_classes: BTreeMap<Vec<usize>, Vec<usize>> = BTreeMap::new();
         for (topic, mut subscribed) in classes_of_topic.into_iter().enumerate().filter(|(_, it)| !it.is_empty()) {
+            // A subscription can have a topic both by name and by regular expression.
             subscribed.dedup();
             by_classes.entry(subscribed).or_default().push(topic);
         }
+
         let pool = |(subscribed, topics): (Vec<usize>, Vec<usize>)| Pool {
             topics,
-            members: super::partitions::sorted(subscribed.iter().flat_map(|class| &classes[*class].1).copied()),
+            members: sorted(subscribed.iter().flat_map(|class| &classes[*class].members).copied()),
         };
         let mut pools: Vec<_> = by_classes.into_iter().map(pool).collect();
         pools.sort_by_key(|pool| pool.members.len());
+
         let mut pool_of_topic = vec![usize::MAX; topics.len()];
         for (at, pool) in pools.iter().enumerate() {
-            pool.topics.iter().for_each(|topic| pool_of_topic[*topic] = at);
+            for topic in &pool.topics {
+                pool_of_topic[*topic] = at;
+            }
         }
         Self { members, topics, pools, pool_of_topic }
     }
 
+    /// Returns the number of partitions.
     fn slots(&self) -> usize {
         self.topics.last().map_or(0, |(_, slots)| slots.end)
     }
@@ -129,8 +156,12 @@ impl<'a> Problem<'a> {
     fn retainable(&self, member: usize) -> impl Iterator<Item = (usize, usize)> {
         let of_topic = move |partitions: &'a [TopicPartition]| {
             let topic = self.topics.binary_search_by_key(&partitions[0].topic, |(id, _)| *id).ok()?;
-            let (pool, Range { start, end }) = (self.pool_of_topic[topic], self.topics[topic].1.clone());
-            self.pools.get(pool)?.members.binary_search(&member).ok()?;
+            let pool = self.pool_of_topic[topic];
+            let Range { start, end } = self.topics[topic].1;
+            if self.pools.get(pool)?.members.binary_search(&member).is_err() {
+                return None;
+            }
+
             let slots = partitions.iter().map(move |partition| start + partition.index.unsigned_abs() as usize);
             Some(slots.filter(move |slot| *slot < end).map(move |slot| (pool, slot)))
         };
@@ -142,11 +173,14 @@ impl<'a> Problem<'a> {
         TopicPartition { topic: *topic, index: (slot - slots.start) as i32 }
     }
 
+    /// Converts the owner of each slot to the sorted partitions of each member.
     fn targets(&self, owners: &[Option<usize>]) -> Vec<Vec<TopicPartition>> {
         let mut targets = vec![Vec::new(); self.members.len()];
         for (topic, slots) in &self.topics {
             for (index, owner) in (0..).zip(&owners[slots.clone()]) {
-                owner.iter().for_each(|member| targets[*member].push(TopicPartition { topic: *topic, index }));
+                if let Some(member) = owner {
+                    targets[*member].push(TopicPartition { topic: *topic, index });
+                }
             }
         }
         targets
@@ -158,16 +192,21 @@ impl<'a> Problem<'a> {
         let mut owners = vec![None; self.slots()];
         for pool in &self.pools {
             let mut members = pool.members.clone();
-            members
-                .sort_by_key(|member| (self.members[*member].instance_id.is_none(), self.members[*member].instance_id));
+            members.sort_by_key(|member| {
+                let instance_id = self.members[*member].instance_id;
+                (instance_id.is_none(), instance_id)
+            });
+
             for topic in &pool.topics {
-                let owners = &mut owners[self.topics[*topic].1.clone()];
-                let (quota, extra) = (owners.len() / members.len(), owners.len() % members.len());
-                let ranges = members
-                    .iter()
-                    .enumerate()
-                    .map(|(at, it)| core::iter::repeat_n(*it, quota + usize::from(at < extra)));
-                owners.iter_mut().zip(ranges.flatten()).for_each(|(owner, member)| *owner = Some(member));
+                let slots = &self.topics[*topic].1;
+                let quota = slots.len() / members.len();
+                let extra = slots.len() % members.len();
+                let mut start = slots.start;
+                for (at, member) in members.iter().enumerate() {
+                    let end = start + quota + usize::from(at < extra);
+                    owners[start..end].fill(Some(*member));
+                    start = end;
+                }
             }
         }
         self.targets(&owners)
@@ -180,22 +219,32 @@ impl<'a> Problem<'a> {
     }
 
     fn uniform_owners(&self) -> Vec<Option<usize>> {
-        let (mut owners, mut loads) = (vec![None; self.slots()], vec![0; self.members.len()]);
+        let mut owners = vec![None; self.slots()];
+        let mut loads = vec![0; self.members.len()];
+
+        // Members keep their partitions. Of several members that had the same one, the first keeps it.
         for (member, load) in loads.iter_mut().enumerate() {
             for (_, slot) in self.retainable(member) {
-                *load += usize::from(*owners[slot].get_or_insert(member) == member);
+                if *owners[slot].get_or_insert(member) == member {
+                    *load += 1;
+                }
             }
         }
+
+        // The other partitions go to the least loaded subscribers, first those that the fewest members can take.
         for pool in &self.pools {
             let mut receivers = least_loaded(pool, &loads);
             for slot in self.slots_of(pool) {
                 if owners[slot].is_none() {
                     let Reverse((load, member)) = &mut *receivers.peek_mut().expect("a pool has members");
                     *load += 1;
-                    (owners[slot], loads[*member]) = (Some(*member), *load);
+                    owners[slot] = Some(*member);
+                    loads[*member] = *load;
                 }
             }
         }
+
+        // Moves in one pool can unbalance another one that has some of the same members.
         for _ in 0..BALANCING_ROUNDS_MAX {
             let moves: usize = self.pools.iter().map(|pool| self.balance(pool, &mut owners, &mut loads)).sum();
             if moves == 0 || self.pools.len() == 1 {
@@ -209,12 +258,14 @@ impl<'a> Problem<'a> {
     fn balance(&self, pool: &Pool, owners: &mut [Option<usize>], loads: &mut [usize]) -> usize {
         let mut receivers = least_loaded(pool, loads);
         let lowest = receivers.peek().map_or(0, |Reverse((load, _))| *load);
+
         let mut holdings: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for slot in self.slots_of(pool) {
             if let Some(owner) = owners[slot].filter(|owner| loads[*owner] > lowest + 1) {
                 holdings.entry(owner).or_default().push(slot);
             }
         }
+
         // The maximum only falls and the minimum only rises, so a member's outdated entry in the other heap is unused.
         let mut donors: BinaryHeap<_> =
             holdings.into_iter().map(|(member, slots)| (loads[member], member, slots)).collect();
@@ -224,9 +275,12 @@ impl<'a> Problem<'a> {
             if load <= *lowest + 1 {
                 break;
             }
+
             let Some(slot) = slots.pop() else { continue };
             *lowest += 1;
-            (owners[slot], loads[donor], loads[*receiver]) = (Some(*receiver), load - 1, *lowest);
+            owners[slot] = Some(*receiver);
+            loads[donor] = load - 1;
+            loads[*receiver] = *lowest;
             donors.push((load - 1, donor, slots));
             moves += 1;
         }
@@ -239,34 +293,56 @@ impl<'a> Problem<'a> {
         let owners = self.uniform_owners();
         let mut targets = self.targets(&owners);
         let mut sharers = vec![0; owners.len()];
-        for (at, pool) in self.pools.iter().enumerate() {
-            let holders = super::partitions::sorted(self.slots_of(pool).filter_map(|slot| owners[slot]));
-            let mut idle: Vec<_> =
-                pool.members.iter().copied().filter(|it| holders.binary_search(it).is_err()).collect();
-            let slots: Vec<_> = self.slots_of(pool).collect();
-            // Each round adds at most one member to each partition, preferring a previous one.
-            for round in (0..).take_while(|_| !slots.is_empty()) {
-                let mut share = |member: usize, slot: Option<usize>, sharers: &mut [usize]| {
-                    slot.inspect(|slot| sharers[*slot] += 1)
-                        .map(|slot| targets[member].push(self.partition(slot)))
-                        .is_none()
-                };
-                idle.retain(|member| {
-                    let previous = self.retainable(*member).find(|(pool, slot)| *pool == at && sharers[*slot] == round);
-                    share(*member, previous.map(|(_, slot)| slot), &mut sharers)
-                });
-                let mut rest = slots.iter().copied();
-                idle.retain(|member| share(*member, rest.find(|slot| sharers[*slot] == round), &mut sharers));
-                if idle.is_empty() {
-                    break;
-                }
+        for at in 0..self.pools.len() {
+            for (member, slot) in self.share_pool(at, &owners, &mut sharers) {
+                targets[member].push(self.partition(slot));
             }
         }
-        targets.iter_mut().for_each(|target| target.sort_unstable());
+
+        for target in &mut targets {
+            target.sort_unstable();
+        }
         targets
+    }
+
+    /// Returns a slot for each subscriber of pool `at` that owns none. `sharers` counts those subscribers by slot.
+    fn share_pool(&self, at: usize, owners: &[Option<usize>], sharers: &mut [usize]) -> Vec<(usize, usize)> {
+        let pool = &self.pools[at];
+        let slots: Vec<_> = self.slots_of(pool).collect();
+        let holders = sorted(slots.iter().filter_map(|slot| owners[*slot]));
+        let mut idle: Vec<_> = pool.members.iter().copied().filter(|it| holders.binary_search(it).is_err()).collect();
+
+        // Each round adds at most one member to each partition, preferring a previous one.
+        let mut shares = Vec::new();
+        let mut round = 0;
+        while !idle.is_empty() && !slots.is_empty() {
+            let mut unplaced = Vec::new();
+            for member in core::mem::take(&mut idle) {
+                let previous = self.retainable(member).find(|(pool, slot)| *pool == at && sharers[*slot] == round);
+                let Some((_, slot)) = previous else {
+                    unplaced.push(member);
+                    continue;
+                };
+                sharers[slot] += 1;
+                shares.push((member, slot));
+            }
+
+            let mut rest = slots.iter().copied();
+            for member in unplaced {
+                let Some(slot) = rest.find(|slot| sharers[*slot] == round) else {
+                    idle.push(member);
+                    continue;
+                };
+                sharers[slot] += 1;
+                shares.push((member, slot));
+            }
+            round += 1;
+        }
+        shares
     }
 }
 
+/// Returns a min-heap of the load and position of a pool's members.
 fn least_loaded(pool: &Pool, loads: &[usize]) -> BinaryHeap<Reverse<(usize, usize)>> {
     pool.members.iter().map(|member| Reverse((loads[*member], *member))).collect()
 }

@@ -15,17 +15,20 @@ impl<P: Protocol> Group<P> {
     ) -> Result<(), ErrorCode> {
         let Committer { member_id, instance_id, generation: epoch, producer, .. } = *committer;
         let is_anonymous = member_id.is_empty() && instance_id.is_none();
-        if epoch < 0 && (self.members().is_empty() || producer.is_some() && is_anonymous) {
+        // An admin client or a consumer with manual assignment, or a TxnOffsetCommit without member fields (KIP-447).
+        if epoch < 0 && (self.members().is_empty() || (producer.is_some() && is_anonymous)) {
             return Ok(());
         }
+
         let (_, member) = self.find(member_id, None)?;
         let is_classic = P::is_classic(&member.profile.details);
         if !is_classic && producer.is_none() && !committer.knows_member_epochs() {
             return Err(ErrorCode::UNSUPPORTED_VERSION);
         }
+
         let was_held =
             |unit: Option<P::Unit>| unit.and_then(|it| member.current.held_since(&it)).is_some_and(|it| it <= epoch);
-        if epoch == member.current.epoch || epoch < member.current.epoch && units.all(was_held) {
+        if epoch == member.current.epoch || (epoch < member.current.epoch && units.all(was_held)) {
             return Ok(());
         }
         Err(stale_epoch_error(is_classic || !committer.knows_member_epochs()))
@@ -37,10 +40,10 @@ impl<P: Protocol> Group<P> {
             return Ok(());
         }
         let (_, member) = self.find(member_id.unwrap_or_default(), None)?;
-        match epoch == member.current.epoch {
-            true => Ok(()),
-            false => Err(stale_epoch_error(P::is_classic(&member.profile.details))),
+        if epoch != member.current.epoch {
+            return Err(stale_epoch_error(P::is_classic(&member.profile.details)));
         }
+        Ok(())
     }
 }
 

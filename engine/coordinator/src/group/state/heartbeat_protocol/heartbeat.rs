@@ -16,12 +16,19 @@ const WAITING_HEARTBEAT_INTERVAL_MS: i32 = 1_000;
 /// The fields that the heartbeat requests of all protocols have in common. `None` means unchanged.
 #[derive(Clone, Debug)]
 pub struct Heartbeat<'a, U> {
+    /// The id that the member has chosen.
     pub member_id: &'a str,
+    /// The member epoch. 0 joins, -1 leaves, and -2 leaves a static member's assignment reserved.
     pub epoch: i32,
+    /// The `group.instance.id` of a static member.
     pub instance_id: Option<&'a str>,
+    /// The client's rack.
     pub rack_id: Option<&'a str>,
+    /// The time that the member may take to revoke units.
     pub rebalance_timeout_ms: Option<i32>,
+    /// The client id in the request header.
     pub client_id: &'a str,
+    /// The client's address.
     pub client_host: &'a str,
     /// The units that the member is using, sorted.
     pub owned: Option<Vec<U>>,
@@ -45,6 +52,7 @@ impl<U> Heartbeat<'_, U> {
         if let Some((name, _)) = strings.iter().find(|(_, value)| value.is_some_and(|it| it.trim().is_empty())) {
             return invalid(format!("{name} can't be empty."));
         }
+
         match self.epoch {
             ..STATIC_LEAVE_EPOCH => invalid("MemberEpoch is invalid.".into()),
             STATIC_LEAVE_EPOCH if self.instance_id.is_none() => {
@@ -58,8 +66,11 @@ impl<U> Heartbeat<'_, U> {
 /// The response to a successful heartbeat.
 #[derive(Clone, Debug)]
 pub struct HeartbeatResult<U> {
+    /// The member's id.
     pub member_id: MemberId,
+    /// The member epoch for the next heartbeat.
     pub epoch: i32,
+    /// The time until the next heartbeat.
     pub heartbeat_interval_ms: i32,
     /// Sorted; `None` if unchanged.
     pub assignment: Option<Vec<U>>,
@@ -92,11 +103,13 @@ impl<P: Protocol> Group<P> {
             _ => self.check_epoch(request)?,
         };
         let is_assignment_changed = self.advance(gx, &id, request, update);
+
         let current = &self.members[&id].current;
         let sends_assignment = is_assignment_changed || request.is_full || is_behind;
         let is_waiting = current.state == MemberState::Unreleased
             || self.epoch > self.assignment_epoch
-            || request.epoch == JOIN_EPOCH && current.assigned.is_empty();
+            || (request.epoch == JOIN_EPOCH && current.assigned.is_empty());
+
         let mut result = HeartbeatResult {
             epoch: current.epoch,
             heartbeat_interval_ms: P::timing(gx.config).heartbeat_interval_ms,
@@ -143,28 +156,40 @@ impl<P: Protocol> Group<P> {
         instance_id: Option<&str>,
         may_replace: bool,
     ) -> Result<MemberId, Rejection> {
-        let Some(old_id) = instance_id.and_then(|it| self.static_id(it)).filter(|old| ***old != *id).cloned() else {
-            if let Some((id, _)) = self.members.get_key_value(id) {
-                return Ok(Arc::clone(id));
-            }
-            let members_max = P::members_max(gx.cx.config);
-            if self.members.len() >= members_max {
-                let message =
-                    format!("The {} group has reached its maximum capacity of {members_max} members.", P::NAME);
-                return Err(Rejection::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
-            }
-            let id = id.into();
-            self.insert(&id, Member::new(Profile::default()));
-            return Ok(id);
-        };
-        let old = &self.members[&old_id];
+        match instance_id.and_then(|it| self.static_id(it)) {
+            Some(old_id) if **old_id != *id => self.replace_static(&Arc::clone(old_id), id, may_replace),
+            _ => self.find_or_add(gx, id),
+        }
+    }
+
+    fn find_or_add(&mut self, gx: &GroupContext<'_>, id: &str) -> Result<MemberId, Rejection> {
+        if let Some((id, _)) = self.members.get_key_value(id) {
+            return Ok(Arc::clone(id));
+        }
+
+        let members_max = P::members_max(gx.cx.config);
+        if self.members.len() >= members_max {
+            let message = format!("The {} group has reached its maximum capacity of {members_max} members.", P::NAME);
+            return Err(Rejection::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+        }
+
+        let id = id.into();
+        self.insert(&id, Member::new(Profile::default()));
+        Ok(id)
+    }
+
+    /// Gives the instance id, target and assignment of static member `old_id` to member `id`.
+    fn replace_static(&mut self, old_id: &MemberId, id: &str, may_replace: bool) -> Result<MemberId, Rejection> {
+        let old = &self.members[old_id];
         if !may_replace && old.current.epoch != STATIC_LEAVE_EPOCH && !P::is_classic(&old.profile.details) {
             let message = format!("Static member {id} cannot join: its instance id is owned by member {old_id}.");
             return Err(Rejection::new(ErrorCode::UNRELEASED_INSTANCE_ID, message));
         }
+
         let mut member = Member { target: old.target.clone(), ..Member::new(old.profile.clone()) };
         member.current.assigned = old.current.assigned.iter().map(|(unit, _)| (unit.clone(), JOIN_EPOCH)).collect();
-        let (id, is_duplicate) = (id.into(), self.members.contains_key(id));
+        let is_duplicate = self.members.contains_key(id);
+        let id = id.into();
         self.insert(&id, member);
         if is_duplicate {
             // The id belonged to another member, whose target is now unassigned.
@@ -183,7 +208,9 @@ impl<P: Protocol> Group<P> {
         if request.epoch == current.epoch || is_retry {
             return Ok(Arc::clone(id));
         }
-        let (received, known) = (request.epoch, current.epoch);
+
+        let received = request.epoch;
+        let known = current.epoch;
         let message = format!("Member epoch {received} is fenced by epoch {known}. Abandon all partitions and rejoin.");
         Err(Rejection::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
     }
@@ -196,11 +223,13 @@ impl<P: Protocol> Group<P> {
         update: impl FnOnce(&mut P::Details),
     ) -> Option<P::Details> {
         let old = &self.members[id].profile;
+        // Most heartbeats change nothing, so equal strings are not allocated again.
         let reuse = |old: &Arc<str>, new: &str| if **old == *new { Arc::clone(old) } else { new.into() };
         let optional = |old: &Option<Arc<str>>, new: Option<&str>| match (old, new) {
             (Some(old), Some(new)) => Some(reuse(old, new)),
             (old, new) => new.map(Arc::from).or_else(|| old.clone()),
         };
+
         let mut profile = Profile {
             instance_id: optional(&old.instance_id, request.instance_id),
             rack_id: optional(&old.rack_id, request.rack_id),
@@ -213,11 +242,21 @@ impl<P: Protocol> Group<P> {
         if profile == *old {
             return None;
         }
-        old.instance_id.iter().for_each(|instance_id| drop(self.instances.remove(instance_id)));
-        self.instances.extend(profile.instance_id.clone().map(|instance_id| (instance_id, Arc::clone(id))));
+
+        if let Some(instance_id) = &old.instance_id {
+            self.instances.remove(instance_id);
+        }
+        if let Some(instance_id) = &profile.instance_id {
+            self.instances.insert(Arc::clone(instance_id), Arc::clone(id));
+        }
+
+        // Index the new details first, so that the state that they have in common with the old ones is kept.
         self.protocol.add_member(&mut profile.details);
         let old = self.update(id, |_, member| core::mem::replace(&mut member.profile, profile));
-        self.dirty.extend(self.protocol.remove_member(&old.details).map(RecordKey::Other));
+
+        if let Some(obsolete) = self.protocol.remove_member(&old.details) {
+            self.dirty.insert(RecordKey::Other(obsolete));
+        }
         self.dirty.insert(RecordKey::Member(Arc::clone(id)));
         Some(old.details)
     }
@@ -228,6 +267,7 @@ impl<P: Protocol> Group<P> {
             self.remove(&id);
             self.bump_epoch();
         } else {
+            // A static member keeps its assignment for its successor, but no longer uses what it had to revoke.
             self.update(&id, |_, member| {
                 member.current.epoch = STATIC_LEAVE_EPOCH;
                 member.current.revoking = Vec::new();

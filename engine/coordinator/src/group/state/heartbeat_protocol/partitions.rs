@@ -41,6 +41,7 @@ impl ByTopic {
         Self(topics)
     }
 
+    /// Returns the lists in the form of requests, responses and records.
     pub fn to_wire(&self) -> Vec<TopicPartitions<'_>> {
         self.0
             .iter()
@@ -64,10 +65,12 @@ pub fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     items
 }
 
+/// Encodes the value of a member's target assignment record.
 pub(crate) fn encode_target(target: &[TopicPartition]) -> Result<Vec<u8>, EncodeError> {
     write_value(&TargetAssignmentMemberValue { topic_partitions: (&ByTopic::new(target).to_wire()).into() })
 }
 
+/// Decodes the result of [`encode_target`].
 pub(crate) fn decode_target(value: &[u8]) -> Result<Vec<TopicPartition>, DecodeError> {
     read_value(value).map(|it: TargetAssignmentMemberValue<'_>| from_wire(it.topic_partitions))
 }

@@ -29,11 +29,14 @@ impl<P: Protocol> Group<P> {
         if self.epoch <= self.assignment_epoch || is_early || *gx.budget == 0 {
             return;
         }
+
+        // An assignment cannot be interrupted. It gets a budget without limit, which measures its cost.
         let mut left = usize::MAX;
         let targets = P::assign(self, &mut GroupContext { budget: &mut left, ..*gx });
         let cost = usize::MAX - left;
         *gx.budget = gx.budget.saturating_sub(cost);
         let Some(targets) = targets else { return };
+
         assert_eq!(targets.len(), self.members.len(), "the assignor returns a target for each member");
         self.target_units = targets.iter().map(Vec::len).sum();
         for ((id, member), target) in self.members.iter_mut().zip(targets) {
@@ -42,10 +45,13 @@ impl<P: Protocol> Group<P> {
                 self.dirty.insert(RecordKey::Target(Arc::clone(id)));
             }
         }
-        (self.assignment_epoch, self.assigned_at_ms) = (self.epoch, now.wall_ms);
+
+        self.assignment_epoch = self.epoch;
+        self.assigned_at_ms = now.wall_ms;
         self.last_assignment = Some((now.monotonic, cost));
         self.dirty.insert(RecordKey::TargetEpoch);
-        let (epoch, size) = (self.epoch, self.members.len());
+        let epoch = self.epoch;
+        let size = self.members.len();
         self.log(format_args!("has a target assignment for epoch {epoch} with {size} members"));
     }
 
@@ -56,16 +62,22 @@ impl<P: Protocol> Group<P> {
         if self.members[id].is_reconciled(epoch) {
             return false;
         }
-        let (old, new) = self.update(id, |protocol, member| {
+
+        let old = self.update(id, |protocol, member| {
             let next = next_step(protocol, member, epoch, owned);
             member.is_target_trimmed = false;
-            (core::mem::replace(&mut member.current, next), member.current.state)
+            core::mem::replace(&mut member.current, next)
         });
-        if !self.members[id].current.revoking.iter().any(|(unit, _)| epoch_of(&old.revoking, unit).is_some()) {
+
+        let current = &self.members[id].current;
+        let is_revoking = current.state == MemberState::Unrevoked;
+        let continues_revocation = current.revoking.iter().any(|(unit, _)| epoch_of(&old.revoking, unit).is_some());
+        if !continues_revocation {
             // Each revocation gets the full rebalance timeout.
             self.set_rebalancing(gx, id, false);
         }
-        self.set_rebalancing(gx, id, new == MemberState::Unrevoked);
+        self.set_rebalancing(gx, id, is_revoking);
+
         let current = &self.members[id].current;
         if *current != old {
             self.dirty.insert(RecordKey::Current(Arc::clone(id)));
@@ -95,8 +107,10 @@ impl<P: Protocol> Group<P> {
     }
 }
 
+/// Returns a member's next assignment on the way to its target of assignment epoch `epoch`.
 fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: Option<&[P::Unit]>) -> Current<P::Unit> {
     let Member { current, target, profile, .. } = member;
+    // A member that reports no change may still be using anything that it was given.
     let is_in_use = |units: &[(P::Unit, i32)]| {
         P::REVOKES && units.iter().any(|(unit, _)| owned.is_none_or(|owned| owned.binary_search(unit).is_ok()))
     };
@@ -104,6 +118,8 @@ fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: O
     if is_unconfirmed && !member.is_target_trimmed {
         return current.clone();
     }
+
+    // The member stays in its epoch until it has given up everything outside its target.
     let (kept, mut revoking): (Vec<_>, Vec<_>) =
         current.assigned.iter().cloned().partition(|(unit, _)| target.binary_search(unit).is_ok());
     if is_unconfirmed || is_in_use(&revoking) {
@@ -114,8 +130,17 @@ fn next_step<P: Protocol>(protocol: &P, member: &Member<P>, epoch: i32, owned: O
         let epoch = current.epoch;
         return Current { epoch, previous_epoch: epoch, state: MemberState::Unrevoked, assigned: kept, revoking };
     }
-    let since = |unit| epoch_of(&kept, unit).or_else(|| protocol.is_available(unit, &profile.details).then_some(epoch));
-    let assigned: Vec<_> = target.iter().filter_map(|unit| Some((unit.clone(), since(unit)?))).collect();
+
+    // It then gets the units of its target that no other member claims.
+    let mut assigned = Vec::new();
+    for unit in target {
+        if let Some(since) = epoch_of(&kept, unit) {
+            assigned.push((unit.clone(), since));
+        } else if protocol.is_available(unit, &profile.details) {
+            assigned.push((unit.clone(), epoch));
+        }
+    }
+
     let state = if assigned.len() == target.len() { MemberState::Stable } else { MemberState::Unreleased };
     let previous_epoch = if epoch == current.epoch { current.previous_epoch } else { current.epoch };
     Current { epoch, previous_epoch, state, assigned, revoking: Vec::new() }

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use corelog_wire::consumer_offsets::heartbeat_protocol::{
     HeartbeatGroupKey, TargetAssignmentMetadataValue, read_value, write_value,
 };
+use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
 
 use super::{Current, Group, GroupContext, MemberId, MemberState, Protocol};
@@ -18,12 +19,17 @@ pub(crate) type LoadedRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Identifies a record within its group. Ordered as Kafka writes tombstones.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey<K> {
+    /// A member's epoch and current assignment.
     Current(MemberId),
+    /// A member's target assignment.
     Target(MemberId),
+    /// The assignment epoch.
     TargetEpoch,
+    /// A member's profile.
     Member(MemberId),
     /// A [`Protocol::Key`].
     Other(K),
+    /// The group epoch.
     Group,
 }
 
@@ -61,6 +67,7 @@ impl<P: Protocol> Group<P> {
         HeartbeatGroupKey { record_type, group: &self.id, name }.to_bytes()
     }
 
+    /// Encodes the records that are out of date, in the order in which they must be written.
     pub(super) fn encode_dirty(&self) -> Result<Vec<NewRecord>, EncodeError> {
         let mut records = Vec::with_capacity(self.dirty.len());
         for key in &self.dirty {
@@ -78,10 +85,12 @@ impl<P: Protocol> Group<P> {
             };
             records.push((key.rank(value.is_none()), NewRecord { key: self.encode_key(key)?, value }));
         }
+
         records.sort_by_key(|(rank, _)| *rank);
         Ok(records.into_iter().map(|(_, record)| record).collect())
     }
 
+    /// Encodes a tombstone for every record that the group may have in the log.
     pub(super) fn encode_tombstones(&self) -> Result<Vec<NewRecord>, EncodeError> {
         let mut keys: BTreeSet<_> = self.members.keys().flat_map(RecordKey::of_member).collect();
         keys.extend(self.protocol.keys().into_iter().map(RecordKey::Other));
@@ -100,23 +109,35 @@ impl<P: Protocol> Group<P> {
         let types = P::RECORD_TYPES;
         let keyed = records.iter().filter_map(|(key, value)| Some((HeartbeatGroupKey::from_bytes(key).ok()?, value)));
         let (members, others): (Vec<_>, Vec<_>) = keyed.partition(|(key, _)| key.record_type == types.member);
-        others.iter().find(|(key, _)| key.record_type == types.group)?;
+        if !others.iter().any(|(key, _)| key.record_type == types.group) {
+            return None;
+        }
+
+        // The other records refer to members, so those come first.
         let mut group = Self::new(Arc::clone(id));
         for (key, value) in members.into_iter().chain(others) {
-            let result = match key.record_type == types.target_epoch {
-                true => read_value(value).map(|it: TargetAssignmentMetadataValue| {
-                    (group.assignment_epoch, group.assigned_at_ms) = (it.assignment_epoch, it.assignment_timestamp);
-                }),
-                false => P::restore(&mut group, key, value),
-            };
-            *malformed += usize::from(result.is_err());
+            if group.restore_record(key, value).is_err() {
+                *malformed += 1;
+            }
         }
+
         // A record that no member refers to stays dirty, so that it gets a tombstone.
         let live = group.protocol.keys();
         group.dirty.retain(|key| matches!(key, RecordKey::Other(key) if !live.contains(key)));
         group.revoke_conflicts();
         group.start_sessions(gx);
         Some(group)
+    }
+
+    fn restore_record(&mut self, key: HeartbeatGroupKey<'_>, value: &[u8]) -> Result<(), DecodeError> {
+        if key.record_type != P::RECORD_TYPES.target_epoch {
+            return P::restore(self, key, value);
+        }
+
+        let value: TargetAssignmentMetadataValue = read_value(value)?;
+        self.assignment_epoch = value.assignment_epoch;
+        self.assigned_at_ms = value.assignment_timestamp;
+        Ok(())
     }
 
     /// Starts the timers of members that were inserted without a heartbeat.

@@ -23,6 +23,11 @@ const MATCH_COST: usize = 4;
 /// Estimated memory per entry of a map, excluding its strings.
 const ENTRY_BYTES: usize = 96;
 
+/// Adds a word to a hash that detects changes. Such hashes are stored and sent to clients, so this must not change.
+pub(crate) fn mix(hash: u64, word: u64) -> u64 {
+    (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+}
+
 /// The topics that a member wants to consume.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subscription {
@@ -35,16 +40,26 @@ pub struct Subscription {
 impl Subscription {
     /// Applies the fields of a request. `names` is sorted and distinct; an empty `regex` removes the current one.
     pub fn update(this: &mut Arc<Self>, names: Option<&[&str]>, regex: Option<&str>) {
-        let names = names.filter(|names| !names.iter().copied().eq(this.names.iter().map(|name| &**name)));
-        let regex = regex.filter(|regex| *regex != this.regex.as_deref().unwrap_or_default());
-        if names.is_some() || regex.is_some() {
-            *this = Arc::new(Self {
-                names: names.map_or_else(|| this.names.clone(), |names| names.iter().copied().map(Arc::from).collect()),
-                regex: regex.map_or_else(|| this.regex.clone(), |regex| (!regex.is_empty()).then(|| regex.into())),
-            });
+        let new_names = names.filter(|names| !names.iter().copied().eq(this.names.iter().map(|name| &**name)));
+        let new_regex = regex.filter(|regex| *regex != this.regex.as_deref().unwrap_or_default());
+        if new_names.is_none() && new_regex.is_none() {
+            return;
         }
+
+        // Other members may share the value, so it is replaced rather than changed.
+        let names = match new_names {
+            Some(names) => names.iter().copied().map(Arc::from).collect(),
+            None => this.names.clone(),
+        };
+        let regex = match new_regex {
+            Some("") => None,
+            Some(regex) => Some(regex.into()),
+            None => this.regex.clone(),
+        };
+        *this = Arc::new(Self { names, regex });
     }
 
+    /// Returns the topic names in the form that the encoders take.
     pub fn name_refs(&self) -> Vec<&str> {
         self.names.iter().map(|name| &**name).collect()
     }
@@ -60,6 +75,7 @@ pub(crate) struct Resolution {
     pub(crate) timestamp_ms: i64,
 }
 
+/// The state of a regular expression that at least one member has.
 #[derive(Debug, Default)]
 struct Regex {
     /// The number of distinct subscriptions that have it.
@@ -74,8 +90,11 @@ struct Regex {
 struct Search {
     /// Only topics that this client may describe are included.
     session: Session,
+    /// `None` until the expression is compiled.
     pattern: Option<Pattern>,
+    /// The last topic examined.
     after: String,
+    /// The matches so far.
     topics: Vec<Arc<str>>,
 }
 
@@ -165,8 +184,10 @@ impl Subscriptions {
         if *members > 0 {
             return None;
         }
+
         self.distinct.remove(subscription);
         self.remove_topics(&subscription.names);
+
         let regex = subscription.regex.as_ref()?;
         self.memory -= ENTRY_BYTES + regex.len();
         let state = self.regexes.get_mut(regex).expect("added with the subscription");
@@ -174,6 +195,7 @@ impl Subscriptions {
         if state.references > 0 {
             return None;
         }
+
         self.searches.remove(regex);
         let resolution = self.regexes.remove(regex)?.resolution?;
         self.remove_topics(&resolution.topics);
@@ -210,36 +232,47 @@ impl Subscriptions {
         if self.hashed_at.replace(image.offset().0) == Some(image.offset().0) {
             return false;
         }
-        let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        let hash = self.topics.keys().filter_map(|name| image.topic_by_name(name)).fold(0, |hash, topic| {
+
+        let mut hash = 0;
+        for topic in self.topics.keys().filter_map(|name| image.topic_by_name(name)) {
             let id = u128::from_be_bytes(topic.id().0);
-            [(id >> 64) as u64, id as u64, partitions(topic) as u64].into_iter().fold(hash, mix)
-        });
-        core::mem::replace(&mut self.metadata_hash, hash.cast_signed()) != hash.cast_signed()
+            for word in [(id >> 64) as u64, id as u64, partitions(topic) as u64] {
+                hash = mix(hash, word);
+            }
+        }
+
+        let is_changed = self.metadata_hash != hash.cast_signed();
+        self.metadata_hash = hash.cast_signed();
+        is_changed
     }
 
     /// Stores the topics of a regular expression. Returns false if no member has it or the topics are unchanged.
     pub(crate) fn resolve(&mut self, regex: &str, resolution: Resolution) -> bool {
-        if !self.regexes.contains_key(regex) || self.resolution(regex).is_some_and(|it| it.topics == resolution.topics)
-        {
+        let is_unchanged = self.resolution(regex).is_some_and(|it| it.topics == resolution.topics);
+        if is_unchanged || !self.regexes.contains_key(regex) {
             return false;
         }
+
         self.add_topics(&resolution.topics);
         let old = self.regexes.get_mut(regex).and_then(|state| state.resolution.replace(resolution));
-        self.remove_topics(&old.map(|it| it.topics).unwrap_or_default());
+        if let Some(old) = old {
+            self.remove_topics(&old.topics);
+        }
         true
     }
 
     /// Starts to search for the topics of a regular expression if topics or ACLs may have changed. Returns whether it
     /// did; [`Self::continue_searches`] does the work.
     pub(crate) fn start_search(&mut self, gx: &GroupContext<'_>, regex: &Arc<str>, session: &Session) -> bool {
-        let (version, now) = (gx.topics_version, gx.cx.now.monotonic);
+        let version = gx.topics_version;
+        let now = gx.cx.now.monotonic;
         let Some(state) = self.regexes.get_mut(regex) else { return false };
         let is_due =
             state.searched.is_none_or(|(at, time)| at != version && now >= time.saturating_add(REGEX_REFRESH_INTERVAL));
         if !is_due || !gx.may_grow || self.searches.contains_key(regex) {
             return false;
         }
+
         state.searched = Some((version, now));
         let search = Search { session: session.clone(), pattern: None, after: String::new(), topics: Vec::new() };
         self.searches.insert(Arc::clone(regex), search);
@@ -262,6 +295,7 @@ impl Subscriptions {
             if !entry.get_mut().advance(gx) {
                 break;
             }
+
             let (regex, Search { topics, .. }) = entry.remove_entry();
             let version = gx.cx.metadata.image().offset().0.cast_signed();
             if self.resolve(&regex, Resolution { topics, version, timestamp_ms: gx.cx.now.wall_ms }) {

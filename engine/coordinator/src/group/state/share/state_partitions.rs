@@ -19,17 +19,23 @@ use corelog_wire::ids::TopicId;
 const TOPIC_BYTES: usize = 512;
 const PARTITION_BYTES: usize = 8;
 
+/// The partitions of one topic that have state, or may have it.
 #[derive(Debug, Default)]
 pub struct StateTopic {
+    /// The topic's name.
     pub name: Arc<str>,
+    /// Partitions whose state is being created.
     pub(crate) initializing: BTreeSet<i32>,
+    /// Partitions whose state exists.
     pub initialized: BTreeSet<i32>,
     /// Any partition may still have state.
     pub(crate) is_deleting: bool,
 }
 
+/// The topics for which a share group has state.
 #[derive(Debug, Default)]
 pub struct StatePartitions {
+    /// By id, so that a recreated topic is a different one.
     pub topics: BTreeMap<TopicId, StateTopic>,
 }
 
@@ -37,9 +43,13 @@ impl StatePartitions {
     /// Returns the number of a topic's leading partitions that are initialized.
     pub(crate) fn initialized(&self, topic: &TopicImage) -> usize {
         let Some(StateTopic { initialized, .. }) = self.topics.get(&topic.id()) else { return 0 };
-        let count = match initialized.last().is_some_and(|last| *last as usize + 1 == initialized.len()) {
-            true => initialized.len(),
-            false => initialized.iter().zip(0..).take_while(|(partition, index)| *partition == index).count(),
+
+        // Usually there are no gaps, and nothing needs to be counted.
+        let is_contiguous = initialized.last().is_some_and(|last| *last as usize + 1 == initialized.len());
+        let count = if is_contiguous {
+            initialized.len()
+        } else {
+            initialized.iter().zip(0..).take_while(|(partition, index)| *partition == index).count()
         };
         count.min(topic.partitions().len())
     }
@@ -55,21 +65,27 @@ impl StatePartitions {
             .sum()
     }
 
+    /// Returns the topics for which `select` yields any partitions.
+    fn list(&self, select: fn(&StateTopic) -> &BTreeSet<i32>) -> Vec<ListedTopic<'_>> {
+        let mut listed = Vec::new();
+        for (id, topic) in &self.topics {
+            let partitions: Vec<_> = select(topic).iter().copied().collect();
+            if !partitions.is_empty() {
+                listed.push(ListedTopic { id: *id, name: &topic.name, partitions });
+            }
+        }
+        listed
+    }
+
     pub(super) fn encode(&self) -> Result<Vec<u8>, EncodeError> {
-        let lists = |select: fn(&StateTopic) -> &BTreeSet<i32>| -> Vec<(TopicId, &str, Vec<i32>)> {
-            let topics = self.topics.iter().filter(|(_, topic)| !select(topic).is_empty());
-            topics.map(|(id, topic)| (*id, &*topic.name, select(topic).iter().copied().collect())).collect()
-        };
-        let lists = [lists(|topic| &topic.initializing), lists(|topic| &topic.initialized)];
-        let [initializing, initialized] = lists.each_ref().map(|list| {
-            let topics = list.iter();
-            topics
-                .map(|(id, topic_name, all)| TopicPartitionsInfo { topic_id: *id, topic_name, partitions: all.into() })
-                .collect::<Vec<_>>()
-        });
+        let initializing = self.list(|topic| &topic.initializing);
+        let initializing: Vec<_> = initializing.iter().map(ListedTopic::to_wire).collect();
+        let initialized = self.list(|topic| &topic.initialized);
+        let initialized: Vec<_> = initialized.iter().map(ListedTopic::to_wire).collect();
         let deleting = self.topics.iter().filter(|(_, topic)| topic.is_deleting);
         let deleting: Vec<_> =
             deleting.map(|(id, topic)| TopicInfo { topic_id: *id, topic_name: &topic.name }).collect();
+
         write_value(&ShareGroupStatePartitionMetadataValue {
             initializing_topics: (&initializing).into(),
             initialized_topics: (&initialized).into(),
@@ -84,14 +100,25 @@ impl StatePartitions {
             state.entry(topic.topic_id, topic.topic_name).initializing.extend(topic.partitions);
         }
         for topic in value.initialized_topics {
-            state
-                .entry(topic.topic_id, topic.topic_name)
-                .initialized
-                .extend(topic.partitions.iter().filter(|it| *it >= 0));
+            let partitions = topic.partitions.iter().filter(|partition| *partition >= 0);
+            state.entry(topic.topic_id, topic.topic_name).initialized.extend(partitions);
         }
         for topic in value.deleting_topics {
             state.entry(topic.topic_id, topic.topic_name).is_deleting = true;
         }
         Ok(state)
+    }
+}
+
+/// Owns the list that a [`TopicPartitionsInfo`] borrows.
+struct ListedTopic<'a> {
+    id: TopicId,
+    name: &'a str,
+    partitions: Vec<i32>,
+}
+
+impl ListedTopic<'_> {
+    fn to_wire(&self) -> TopicPartitionsInfo<'_> {
+        TopicPartitionsInfo { topic_id: self.id, topic_name: self.name, partitions: (&self.partitions).into() }
     }
 }

@@ -43,34 +43,56 @@ struct Slot {
     hosts: Vec<usize>,
 }
 
-/// The targets so far, indexed by load.
+/// The members of one application instance. The *load* of a member is its number of tasks.
+#[derive(Default)]
+struct Process {
+    /// The total load of the members.
+    load: usize,
+    /// As (load, member).
+    members: BTreeSet<(usize, usize)>,
+}
+
+/// The least loaded member of a process. Ordered so that the best candidate for a task is the lowest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    load: usize,
+    process_load: usize,
+    member: usize,
+}
+
+impl Process {
+    fn candidate(&self) -> Candidate {
+        let &(load, member) = self.members.first().expect("a process has members");
+        Candidate { load, process_load: self.load, member }
+    }
+}
+
+/// The targets so far, indexed by load. Members and processes are identified by position.
 struct Loads {
     targets: Vec<Vec<Task>>,
     process_of: Vec<usize>,
-    /// For each process, its total load and its members as (load, member).
-    processes: Vec<(usize, BTreeSet<(usize, usize)>)>,
-    /// The least loaded member of each process, as (its load, the total load of the process, member).
-    order: BTreeSet<(usize, usize, usize)>,
+    processes: Vec<Process>,
+    /// One per process.
+    candidates: BTreeSet<Candidate>,
 }
 
 impl Loads {
     fn new(members: &[Assignee<'_>]) -> Self {
-        let mut by_name: BTreeMap<&str, BTreeSet<(usize, usize)>> = BTreeMap::new();
+        let mut by_name: BTreeMap<&str, Process> = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
-            by_name.entry(member.process).or_default().insert((0, index));
+            by_name.entry(member.process).or_default().members.insert((0, index));
         }
-        let mut process_of = vec![0; members.len()];
-        for (process, members) in by_name.values().enumerate() {
-            members.iter().for_each(|(_, member)| process_of[*member] = process);
-        }
-        let processes: Vec<_> = by_name.into_values().map(|members| (0, members)).collect();
-        let order = processes.iter().map(Self::key).collect();
-        Self { targets: vec![Vec::new(); members.len()], process_of, processes, order }
-    }
+        let processes: Vec<_> = by_name.into_values().collect();
 
-    fn key((total, members): &(usize, BTreeSet<(usize, usize)>)) -> (usize, usize, usize) {
-        let (load, member) = members.first().expect("a process has members");
-        (*load, *total, *member)
+        let mut process_of = vec![0; members.len()];
+        for (index, process) in processes.iter().enumerate() {
+            for (_, member) in &process.members {
+                process_of[*member] = index;
+            }
+        }
+
+        let candidates = processes.iter().map(Process::candidate).collect();
+        Self { targets: vec![Vec::new(); members.len()], process_of, processes, candidates }
     }
 
     fn of(&self, member: usize) -> usize {
@@ -79,19 +101,30 @@ impl Loads {
 
     /// Iterates over one member of each process, the least loaded first.
     fn ascending(&self) -> impl Iterator<Item = usize> {
-        self.order.iter().map(|(.., member)| *member)
+        self.candidates.iter().map(|candidate| candidate.member)
     }
 
     fn add(&mut self, member: usize, slot: &mut Slot, role: Role) {
-        let (load, process) = (self.of(member), &mut self.processes[self.process_of[member]]);
-        self.order.remove(&Self::key(process));
-        process.0 += 1;
-        process.1.remove(&(load, member));
-        process.1.insert((load + 1, member));
-        self.order.insert(Self::key(process));
+        let load = self.of(member);
+        let process = &mut self.processes[self.process_of[member]];
+        self.candidates.remove(&process.candidate());
+        process.load += 1;
+        process.members.remove(&(load, member));
+        process.members.insert((load + 1, member));
+        self.candidates.insert(process.candidate());
+
         self.targets[member].push(Task { role, id: slot.id.clone() });
         slot.hosts.push(member);
     }
+}
+
+/// The reason why a member may have a task's state. Ordered from the most recent state to the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Affinity {
+    /// Its previous target had the task in this role.
+    Assigned(Role),
+    /// It has reported this changelog offset.
+    Reported(Reverse<i64>),
 }
 
 /// Returns the sorted target of each member. `sets` is sorted by subtopology.
@@ -102,10 +135,13 @@ pub(super) fn assign(sets: &[TaskSet], members: &[Assignee<'_>], standbys: usize
         assign_active(&mut slots, &mut loads);
         assign_standby(&mut slots, &mut loads, members, standbys);
     }
-    loads.targets.iter_mut().for_each(|target| target.sort_unstable());
+    for target in &mut loads.targets {
+        target.sort_unstable();
+    }
     loads.targets
 }
 
+/// Returns a slot for each task, sorted by id.
 fn slots(sets: &[TaskSet], members: &[Assignee<'_>]) -> Vec<Slot> {
     let mut slots = Vec::new();
     for set in sets {
@@ -117,41 +153,55 @@ fn slots(sets: &[TaskSet], members: &[Assignee<'_>]) -> Vec<Slot> {
             hosts: Vec::new(),
         }));
     }
+
     let mut known = Vec::new();
     for (member, it) in members.iter().enumerate() {
-        known.extend(it.previous.iter().map(|task| ((task.role as u8, Reverse(0)), &task.id, member)));
-        known.extend(it.offsets.iter().map(|(id, offset)| ((u8::MAX, Reverse(*offset)), id, member)));
+        known.extend(it.previous.iter().map(|task| (Affinity::Assigned(task.role), &task.id, member)));
+        known.extend(it.offsets.iter().map(|(id, offset)| (Affinity::Reported(Reverse(*offset)), id, member)));
     }
-    known.sort_by_key(|(rank, ..)| *rank);
-    for ((rank, _), id, member) in known {
-        match slots.binary_search_by(|slot| slot.id.cmp(id)) {
-            Ok(at) if rank == Role::Active as u8 => slots[at].owner = Some(member),
-            Ok(at) => slots[at].warm.push(member),
-            Err(_) => {}
+    known.sort_by_key(|(affinity, ..)| *affinity);
+
+    for (affinity, id, member) in known {
+        let Ok(at) = slots.binary_search_by(|slot| slot.id.cmp(id)) else { continue };
+        if affinity == Affinity::Assigned(Role::Active) {
+            slots[at].owner = Some(member);
+        } else {
+            slots[at].warm.push(member);
         }
     }
     slots
 }
 
+/// Offers each task to its former owner, then to the members that have its state, then to the least loaded member.
 fn assign_active(slots: &mut [Slot], loads: &mut Loads) {
-    let (share, mut spare) = (slots.len() / loads.targets.len(), slots.len() % loads.targets.len());
+    // Every member gets `share` tasks, and `spare` members get one more.
+    let share = slots.len() / loads.targets.len();
+    let mut spare = slots.len() % loads.targets.len();
     let mut offer = |loads: &mut Loads, slot: &mut Slot, member: usize| {
         let load = loads.of(member);
-        if slot.hosts.is_empty() && (load < share || load == share && spare > 0) {
+        let has_room = load < share || (load == share && spare > 0);
+        if slot.hosts.is_empty() && has_room {
             spare -= usize::from(load == share);
             loads.add(member, slot, Role::Active);
         }
     };
+
     // In this order, a member that has too many tasks gives up some of each subtopology.
     slots.sort_by_key(|slot| slot.id.partition);
     for slot in &mut *slots {
-        slot.owner.into_iter().for_each(|owner| offer(loads, slot, owner));
+        if let Some(owner) = slot.owner {
+            offer(loads, slot, owner);
+        }
     }
+
     // In this order, the tasks of each subtopology are dealt out evenly.
     slots.sort_by(|a, b| a.id.cmp(&b.id));
     for slot in &mut *slots {
-        slot.warm.clone().into_iter().for_each(|member| offer(loads, slot, member));
+        for member in slot.warm.clone() {
+            offer(loads, slot, member);
+        }
     }
+
     for slot in slots {
         let member = loads.ascending().next().expect("the group has members");
         offer(loads, slot, member);
@@ -164,6 +214,7 @@ fn assign_standby(slots: &mut [Slot], loads: &mut Loads, members: &[Assignee<'_>
     let total = slots.len() + standbys * slots.iter().filter(|slot| slot.is_stateful).count();
     let quota = total.div_ceil(members.len());
     let candidates = if members[0].tags.is_empty() { 1 } else { TAG_CANDIDATES_MAX };
+
     // The first pass keeps standbys in place, before others can take up their members' quotas.
     for may_move in [false, true] {
         for slot in slots.iter_mut().filter(|slot| slot.is_stateful) {
@@ -174,11 +225,14 @@ fn assign_standby(slots: &mut [Slot], loads: &mut Loads, members: &[Assignee<'_>
                     let pairs = slot.hosts.iter().flat_map(|host| members[*host].tags.iter().zip(&members[*it].tags));
                     pairs.filter(|(a, b)| a == b).count()
                 };
+
                 let mut former =
                     slot.owner.iter().chain(&slot.warm).copied().filter(|it| loads.of(*it) < quota && is_free(it));
-                let chosen = match may_move {
-                    false => former.find(|it| shared_tags(it) == 0),
-                    true => former.chain(loads.ascending().filter(is_free).take(candidates)).min_by_key(shared_tags),
+                let chosen = if may_move {
+                    let least_loaded = loads.ascending().filter(is_free).take(candidates);
+                    former.chain(least_loaded).min_by_key(shared_tags)
+                } else {
+                    former.find(|it| shared_tags(it) == 0)
                 };
                 let Some(member) = chosen else { break };
                 loads.add(member, slot, Role::Standby);
@@ -248,14 +302,17 @@ mod tests {
         let previous = [vec![], vec![], vec![task(Role::Standby, 0)]];
         let offsets = [[(task(Role::Active, 1).id, 5)], [(task(Role::Active, 1).id, 9)]];
         let mut members = members(&[0, 1, 2], &previous);
-        (members[0].offsets, members[1].offsets) = (&offsets[0], &offsets[1]);
+        members[0].offsets = &offsets[0];
+        members[1].offsets = &offsets[1];
         assert_eq!(assign(&sets(&[3]), &members, 0), [2, 1, 0].map(|partition| [task(Role::Active, partition)]));
     }
 
     #[test]
     fn standbys_are_spread_over_tags() {
         let mut members = members(&[0, 1, 2, 3], &[]);
-        members.iter_mut().zip(["a", "a", "b", "b"]).for_each(|(member, zone)| member.tags = vec![Some(zone)]);
+        for (member, zone) in members.iter_mut().zip(["a", "a", "b", "b"]) {
+            member.tags = vec![Some(zone)];
+        }
         for zone in assign(&sets(&[8]), &members, 1).chunks(2) {
             assert_eq!(zone.iter().flatten().map(|task| &task.id).collect::<BTreeSet<_>>().len(), 8);
         }

@@ -2,6 +2,7 @@
 
 use alloc::string::ToString;
 use alloc::sync::Arc;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_wire::api::streams_group_heartbeat::KeyValue;
@@ -26,15 +27,19 @@ use crate::group::state::heartbeat_protocol::{Current, Member, MemberState, Prof
 const STANDBY_REPLICAS: &str = "num.standby.replicas";
 const RACK_AWARE_TAGS: &str = "rack.aware.assignment.tags";
 
+/// Implements `Protocol::encode`.
 pub(super) fn encode(group: &StreamsGroup, key: &RecordKey<TopologyKey>) -> Result<Option<Vec<u8>>, EncodeError> {
     let streams = &group.protocol;
     let value = match key {
         RecordKey::Group => {
-            let (standbys, tags) = (streams.standby_replicas.to_string(), streams.rack_aware_tags.join(","));
-            let configs = [(STANDBY_REPLICAS, &*standbys), (RACK_AWARE_TAGS, &*tags)].into_iter();
-            let configs: Vec<_> =
-                configs.filter(|it| !it.1.is_empty()).map(|(key, value)| KeyValue { key, value }).collect();
-            let validated = streams.topology.as_ref().filter(|_| streams.is_validated);
+            let standbys = streams.standby_replicas.to_string();
+            let tags = streams.rack_aware_tags.join(",");
+            let mut configs = vec![KeyValue { key: STANDBY_REPLICAS, value: &standbys }];
+            if !tags.is_empty() {
+                configs.push(KeyValue { key: RACK_AWARE_TAGS, value: &tags });
+            }
+
+            let validated = if streams.is_validated { streams.topology.as_ref() } else { None };
             write_value(&StreamsGroupMetadataValue {
                 epoch: group.epoch,
                 metadata_hash: streams.topics.metadata_hash,
@@ -69,43 +74,61 @@ pub(super) fn encode(group: &StreamsGroup, key: &RecordKey<TopologyKey>) -> Resu
     value.map(Some)
 }
 
+/// A member's tasks with the epochs in which they were assigned. Owns the lists that [`OwnedTasks`] borrow.
+struct AssignedTasks {
+    tasks: ByRole,
+    /// In the order of the tasks, so those of the active tasks come first.
+    epochs: Vec<i32>,
+}
+
+impl AssignedTasks {
+    fn new(units: &[(Task, i32)]) -> Self {
+        Self {
+            tasks: ByRole::new(units.iter().map(|(task, _)| task)),
+            epochs: units.iter().map(|(_, epoch)| *epoch).collect(),
+        }
+    }
+
+    /// Returns the tasks in one role. Only active tasks are stored with their epochs.
+    fn to_wire(&self, role: Role) -> Vec<OwnedTasks<'_>> {
+        let mut epochs = self.epochs.as_slice();
+        let mut rows = Vec::new();
+        for (subtopology_id, partitions) in &self.tasks.0[role as usize] {
+            let assignment_epochs = match role {
+                Role::Active => epochs.split_off(..partitions.len()).map(Array::from),
+                Role::Standby | Role::Warmup => None,
+            };
+            rows.push(OwnedTasks { subtopology_id, partitions: partitions.into(), assignment_epochs });
+        }
+        rows
+    }
+}
+
 fn encode_current(current: &Current<Task>) -> Result<Vec<u8>, EncodeError> {
-    let columns = [&current.assigned, &current.revoking].map(|tasks| {
-        let epochs: Vec<_> = tasks.iter().map(|(_, epoch)| *epoch).collect();
-        (ByRole::new(tasks.iter().map(|(task, _)| task)), epochs)
-    });
-    let [assigned, revoking] = columns.each_ref().map(|(tasks, epochs)| {
-        let mut epochs = &epochs[..];
-        ROLES.map(|role| {
-            let rows = tasks.0[role as usize].iter().map(|(id, partitions)| OwnedTasks {
-                subtopology_id: id,
-                partitions: partitions.into(),
-                assignment_epochs: epochs
-                    .split_off(..partitions.len())
-                    .filter(|_| role == Role::Active)
-                    .map(Array::from),
-            });
-            rows.collect::<Vec<_>>()
-        })
-    });
+    let assigned = AssignedTasks::new(&current.assigned);
+    let revoking = AssignedTasks::new(&current.revoking);
     write_value(&StreamsGroupCurrentMemberAssignmentValue {
         member_epoch: current.epoch,
         previous_member_epoch: current.previous_epoch,
+        // Unlike in consumer groups, the states are numbered from 1.
         state: current.state as i8 + 1,
-        active_tasks: (&assigned[0]).into(),
-        standby_tasks: (&assigned[1]).into(),
-        warmup_tasks: (&assigned[2]).into(),
-        active_tasks_pending_revocation: (&revoking[0]).into(),
-        standby_tasks_pending_revocation: (&revoking[1]).into(),
-        warmup_tasks_pending_revocation: (&revoking[2]).into(),
+        active_tasks: (&assigned.to_wire(Role::Active)).into(),
+        standby_tasks: (&assigned.to_wire(Role::Standby)).into(),
+        warmup_tasks: (&assigned.to_wire(Role::Warmup)).into(),
+        active_tasks_pending_revocation: (&revoking.to_wire(Role::Active)).into(),
+        standby_tasks_pending_revocation: (&revoking.to_wire(Role::Standby)).into(),
+        warmup_tasks_pending_revocation: (&revoking.to_wire(Role::Warmup)).into(),
     })
 }
 
+/// Implements `Protocol::restore`.
 pub(super) fn restore(group: &mut StreamsGroup, key: HeartbeatGroupKey<'_>, value: &[u8]) -> Result<(), DecodeError> {
     match key.record_type {
         it if it == STREAMS_GROUP.group => {
-            let (value, streams) = (read_value::<StreamsGroupMetadataValue<'_>>(value)?, &mut group.protocol);
-            (group.epoch, streams.topics.metadata_hash) = (value.epoch, value.metadata_hash);
+            let value: StreamsGroupMetadataValue<'_> = read_value(value)?;
+            let streams = &mut group.protocol;
+            group.epoch = value.epoch;
+            streams.topics.metadata_hash = value.metadata_hash;
             streams.is_validated = value.validated_topology_epoch != -1;
             for KeyValue { key, value } in value.last_assignment_configs.unwrap_or_default() {
                 match key {
@@ -138,7 +161,9 @@ pub(super) fn restore(group: &mut StreamsGroup, key: HeartbeatGroupKey<'_>, valu
         STREAMS_GROUP_TOPOLOGY => {
             let StreamsGroupTopologyValue { epoch, subtopologies } = read_value(value)?;
             // Without a valid topology, the members must rejoin and supply one.
-            Topology::new(epoch, subtopologies).into_iter().for_each(|it| group.protocol.set_topology(it));
+            if let Ok(topology) = Topology::new(epoch, subtopologies) {
+                group.protocol.set_topology(topology);
+            }
         }
         _ => {}
     }
@@ -147,13 +172,18 @@ pub(super) fn restore(group: &mut StreamsGroup, key: HeartbeatGroupKey<'_>, valu
 
 fn decode_current<'a>(value: StreamsGroupCurrentMemberAssignmentValue<'a>) -> Current<Task> {
     let units = |lists: [Array<'a, OwnedTasks<'a>>; 3]| {
-        let entries = ROLES.into_iter().zip(lists).flat_map(|(role, list)| list.iter().map(move |it| (role, it)));
-        sorted(entries.flat_map(|(role, it)| {
-            let epochs = it.assignment_epochs.unwrap_or_default().iter();
-            let epochs = epochs.chain(core::iter::repeat(value.member_epoch.max(0)));
-            tasks::tasks_of(role, it.subtopology_id, it.partitions).zip(epochs)
-        }))
+        let mut units = Vec::new();
+        for (role, list) in ROLES.into_iter().zip(lists) {
+            for owned in list {
+                // A task without an epoch of its own counts as assigned in the member's epoch.
+                let epochs = owned.assignment_epochs.unwrap_or_default().iter();
+                let epochs = epochs.chain(core::iter::repeat(value.member_epoch.max(0)));
+                units.extend(tasks::tasks_of(role, owned.subtopology_id, owned.partitions).zip(epochs));
+            }
+        }
+        sorted(units)
     };
+
     Current {
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,

@@ -11,7 +11,9 @@ use crate::group::state::heartbeat_protocol::partitions::sorted;
 /// The work on one partition index of a subtopology's inputs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskId {
+    /// The id of the subtopology.
     pub subtopology: Arc<str>,
+    /// The partition index in each of its inputs.
     pub partition: i32,
 }
 
@@ -36,7 +38,7 @@ pub struct Task {
     pub(crate) id: TaskId,
 }
 
-/// Partition indexes by subtopology, for each of [`ROLES`].
+/// Partition indexes by subtopology: of the active, the standby and the warm-up tasks.
 #[derive(Debug, Default)]
 pub struct ByRole(pub(crate) [Vec<(Arc<str>, Vec<i32>)>; 3]);
 
@@ -54,6 +56,7 @@ impl ByRole {
         grouped
     }
 
+    /// Returns the lists in the form of responses and records.
     pub fn to_wire(&self) -> [Vec<TaskIds<'_>>; 3] {
         self.0.each_ref().map(|list| {
             list.iter().map(|(id, partitions)| TaskIds { subtopology_id: id, partitions: partitions.into() }).collect()
@@ -78,8 +81,13 @@ pub(super) fn tasks_of<'a>(
         .map(move |partition| Task { role, id: TaskId { subtopology: Arc::clone(&subtopology), partition } })
 }
 
-/// Returns the distinct tasks of the lists for [`ROLES`], sorted.
+/// Returns the distinct tasks of the active, standby and warm-up lists, sorted.
 pub fn from_wire<'a>(lists: [Array<'a, TaskIds<'a>>; 3]) -> Vec<Task> {
-    let entries = ROLES.into_iter().zip(lists).flat_map(|(role, list)| list.iter().map(move |it| (role, it)));
-    sorted(entries.flat_map(|(role, it)| tasks_of(role, it.subtopology_id, it.partitions)))
+    let mut tasks = Vec::new();
+    for (role, list) in ROLES.into_iter().zip(lists) {
+        for ids in list {
+            tasks.extend(tasks_of(role, ids.subtopology_id, ids.partitions));
+        }
+    }
+    sorted(tasks)
 }

@@ -32,6 +32,7 @@ pub(crate) type Counts<'a> = BTreeMap<&'a str, usize>;
 /// A valid topology.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Topology {
+    /// The topology epoch that the application has set.
     pub epoch: i32,
     /// The value of the record, with the subtopologies sorted by id.
     pub(super) value: Vec<u8>,
@@ -56,10 +57,12 @@ pub fn topics_of(it: Subtopology<'_>) -> impl Iterator<Item = &str> {
     it.source_topics.iter().chain(it.repartition_sink_topics).chain(internal_topics(it).map(|topic| topic.name))
 }
 
+/// Iterates over the repartition topics that a subtopology reads and over its changelog topics.
 fn internal_topics(it: Subtopology<'_>) -> impl Iterator<Item = TopicInfo<'_>> {
     it.repartition_source_topics.iter().chain(it.state_changelog_topics)
 }
 
+/// Iterates over the topics that a subtopology reads: first the source topics, then the repartition topics.
 fn inputs_of(it: Subtopology<'_>) -> impl Iterator<Item = &str> {
     it.source_topics.iter().chain(it.repartition_source_topics.iter().map(|topic| topic.name))
 }
@@ -86,10 +89,14 @@ impl Topology {
     pub fn new<'a>(epoch: i32, subtopologies: Array<'a, Subtopology<'a>>) -> Result<Self, Rejection> {
         let mut all: Vec<_> = subtopologies.iter().collect();
         all.sort_by_key(|it| it.subtopology_id);
-        all.iter().copied().try_for_each(validate)?;
+        for it in &all {
+            validate(*it)?;
+        }
         if let Some(pair) = all.windows(2).find(|pair| pair[0].subtopology_id == pair[1].subtopology_id) {
             return Err(invalid(format!("Subtopology {} is defined twice.", pair[0].subtopology_id)));
         }
+
+        // The partition counts of the source topics do not matter here, only whether they reach every repartition topic.
         let mut counts = all.iter().flat_map(|it| it.source_topics).map(|name| (name, 1)).collect();
         count_repartition_topics(&all, &mut counts);
         if let Some(name) = all.iter().copied().flat_map(inputs_of).find(|name| !counts.contains_key(name)) {
@@ -97,8 +104,10 @@ impl Topology {
                 "No source topic determines the partition count of repartition topic {name}."
             )));
         }
+
         let value = write_value(&StreamsGroupTopologyValue { epoch, subtopologies: (&all).into() });
         let value = value.map_err(|error| invalid(format!("The topology cannot be stored: {error}")))?;
+
         let names = |it: &Subtopology<'_>| sorted(inputs_of(*it).map(Arc::<str>::from));
         let inputs: BTreeMap<Arc<str>, _> = all.iter().map(|it| (it.subtopology_id.into(), names(it))).collect();
         let readers = inputs.iter().flat_map(|(id, names)| names.iter().map(|name| (Arc::clone(name), Arc::clone(id))));
@@ -129,39 +138,57 @@ impl Topology {
             let missing = listed(sources.iter().filter(|name| !counts.contains_key(**name)));
             return Err((MISSING_SOURCE_TOPICS, format!("Source topics {missing} are missing.")));
         }
+
         let flexible = count_repartition_topics(&all, &mut counts);
-        all.iter().try_for_each(|it| copartition(*it, &flexible, &mut counts))?;
+        for it in &all {
+            copartition(*it, &flexible, &mut counts)?;
+        }
+
         let total: usize = all.iter().copied().flat_map(inputs_of).map(|name| counts[name]).sum();
         if total > STREAMS_PARTITIONS_MAX {
             let detail = format!("The topology reads {total} partitions, more than {STREAMS_PARTITIONS_MAX}.");
             return Err((INCORRECTLY_PARTITIONED_TOPICS, detail));
         }
+
+        // A changelog has one partition per task.
         let mut changelogs = Counts::new();
         for it in &all {
             let tasks = task_count(*it, &counts);
             for topic in it.state_changelog_topics {
-                changelogs.entry(topic.name).and_modify(|count| *count = tasks.max(*count)).or_insert(tasks);
+                let count = changelogs.entry(topic.name).or_default();
+                *count = tasks.max(*count);
             }
         }
+
         // A changelog that is also an input keeps the input's count.
-        changelogs.append(&mut counts);
-        match changelogs.iter().find_map(|(name, n)| Some((name, n, existing(image, name).filter(|it| it != n)?))) {
-            Some((name, needed, found)) => {
+        let mut all_counts = changelogs;
+        all_counts.append(&mut counts);
+        for (name, &needed) in &all_counts {
+            if let Some(found) = existing(image, name)
+                && found != needed
+            {
                 let detail = format!("Internal topic {name} has {found} partitions, but needs {needed}.");
-                Err((INCORRECTLY_PARTITIONED_TOPICS, detail))
+                return Err((INCORRECTLY_PARTITIONED_TOPICS, detail));
             }
-            None => Ok(changelogs),
         }
+        Ok(all_counts)
     }
 
     /// Returns the internal topics that can be created and do not exist, with their partition counts.
     pub fn missing_topics(&self, image: &MetadataImage) -> Vec<TopicInfo<'_>> {
         let counts = self.partition_counts(image).unwrap_or_default();
-        let internal = self.subtopologies().into_iter().flat_map(internal_topics);
-        let missing = internal.filter(|it| existing(image, it.name).is_none()).filter_map(|it| {
-            Some((it.name, TopicInfo { partitions: i32::try_from(*counts.get(it.name)?).ok()?, ..it }))
-        });
-        missing.collect::<BTreeMap<_, _>>().into_values().collect()
+
+        // Several subtopologies may name the same topic.
+        let mut missing = BTreeMap::new();
+        for topic in self.subtopologies().into_iter().flat_map(internal_topics) {
+            if existing(image, topic.name).is_none()
+                && let Some(count) = counts.get(topic.name)
+                && let Ok(partitions) = i32::try_from(*count)
+            {
+                missing.insert(topic.name, TopicInfo { partitions, ..topic });
+            }
+        }
+        missing.into_values().collect()
     }
 
     /// Returns the tasks.
@@ -174,6 +201,7 @@ impl Topology {
         if !missing.is_empty() {
             return Err((MISSING_INTERNAL_TOPICS, format!("Internal topics are missing: {missing}")));
         }
+
         let sets = self.inputs.keys().zip(self.subtopologies()).map(|(id, it)| TaskSet {
             subtopology: Arc::clone(id),
             count: task_count(it, &counts),
@@ -188,6 +216,7 @@ pub(super) fn existing(image: &MetadataImage, name: &str) -> Option<usize> {
     image.topic_by_name(name).map(|topic| topic.partitions().len())
 }
 
+/// Returns a subtopology's number of tasks: the largest partition count of its inputs.
 fn task_count(it: Subtopology<'_>, counts: &Counts<'_>) -> usize {
     inputs_of(it).filter_map(|name| counts.get(name).copied()).max().unwrap_or(0)
 }
@@ -198,6 +227,24 @@ fn validate(it: Subtopology<'_>) -> Result<(), Rejection> {
         let message = "Regular expressions for source topics are not supported.";
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
+    if id.len() > TOPIC_NAME_BYTES_MAX {
+        return Err(invalid(format!("A subtopology id exceeds {TOPIC_NAME_BYTES_MAX} bytes.")));
+    }
+
+    if let Some(name) = topics_of(it).find(|name| topic_name::validate(name).is_err()) {
+        return Err(invalid(format!("{name:.300} is not a valid topic name.")));
+    }
+    if let Some(topic) = it.state_changelog_topics.iter().find(|topic| topic.partitions != 0) {
+        return Err(invalid(format!("Changelog topic {} must not have a partition count.", topic.name)));
+    }
+    if let Some(topic) = it.repartition_source_topics.iter().find(|topic| topic.partitions < 0) {
+        return Err(invalid(format!("Repartition topic {} has a negative partition count.", topic.name)));
+    }
+    if inputs_of(it).next().is_none() {
+        return Err(invalid(format!("Subtopology {id} has no source topics.")));
+    }
+
+    // A copartition group refers to topics by their positions in the subtopology's lists.
     let is_within =
         |indexes: Array<'_, i16>, len| indexes.iter().all(|it| usize::try_from(it).is_ok_and(|it| it < len));
     let has_valid_groups = it.copartition_groups.iter().all(|group| {
@@ -205,26 +252,16 @@ fn validate(it: Subtopology<'_>) -> Result<(), Rejection> {
             && is_within(group.repartition_source_topics, it.repartition_source_topics.len())
             && group.source_topic_regex.is_empty()
     });
-    Err(invalid(if id.len() > TOPIC_NAME_BYTES_MAX {
-        format!("A subtopology id exceeds {TOPIC_NAME_BYTES_MAX} bytes.")
-    } else if let Some(name) = topics_of(it).find(|name| topic_name::validate(name).is_err()) {
-        format!("{name:.300} is not a valid topic name.")
-    } else if let Some(topic) = it.state_changelog_topics.iter().find(|topic| topic.partitions != 0) {
-        format!("Changelog topic {} must not have a partition count.", topic.name)
-    } else if let Some(topic) = it.repartition_source_topics.iter().find(|topic| topic.partitions < 0) {
-        format!("Repartition topic {} has a negative partition count.", topic.name)
-    } else if inputs_of(it).next().is_none() {
-        format!("Subtopology {id} has no source topics.")
-    } else if !has_valid_groups {
-        format!("A copartition group of subtopology {id} has an index that is out of range.")
-    } else {
-        return Ok(());
-    }))
+    if !has_valid_groups {
+        return Err(invalid(format!("A copartition group of subtopology {id} has an index that is out of range.")));
+    }
+    Ok(())
 }
 
 /// Adds the repartition topics to the `counts` of the source topics. One without a fixed count gets the largest count
 /// upstream of it. Returns those topics.
 fn count_repartition_topics<'a>(all: &[Subtopology<'a>], counts: &mut Counts<'a>) -> BTreeSet<&'a str> {
+    // The subtopologies that read each repartition topic whose count is still unknown.
     let mut readers: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, it) in all.iter().enumerate() {
         for topic in it.repartition_source_topics {
@@ -236,6 +273,7 @@ fn count_repartition_topics<'a>(all: &[Subtopology<'a>], counts: &mut Counts<'a>
     }
     readers.retain(|name, _| !counts.contains_key(name));
     let flexible = readers.keys().copied().collect();
+
     // The largest count is on top of the stack and spreads first, so each subtopology is visited once.
     let mut stack = sorted(all.iter().enumerate().map(|(index, it)| (task_count(*it, counts), index)));
     let mut visited = BTreeSet::new();
@@ -259,6 +297,7 @@ fn copartition<'a>(it: Subtopology<'a>, flexible: &BTreeSet<&str>, counts: &mut 
         let names = group.source_topics.iter().map(|index| sources[index as usize]);
         let names = names.chain(group.repartition_source_topics.iter().map(|index| repartitioned[index as usize]));
         let (free, fixed): (Vec<_>, Vec<_>) = names.partition(|name| flexible.contains(name));
+
         if fixed.iter().any(|name| counts[name] != counts[fixed[0]]) {
             let topics = listed(fixed.iter().map(|name| format!("{name}={}", counts[name])));
             return Err((
@@ -266,8 +305,12 @@ fn copartition<'a>(it: Subtopology<'a>, flexible: &BTreeSet<&str>, counts: &mut 
                 format!("These topics need equal partition counts: {topics}"),
             ));
         }
-        let count = if fixed.is_empty() { &free } else { &fixed }.iter().map(|name| counts[name]).max();
-        counts.extend(free.into_iter().zip(count.into_iter().cycle()));
+
+        let deciding = if fixed.is_empty() { &free } else { &fixed };
+        let Some(count) = deciding.iter().map(|name| counts[name]).max() else { continue };
+        for name in free {
+            counts.insert(name, count);
+        }
     }
     Ok(())
 }

@@ -231,9 +231,11 @@ fn leader_or_changed_follower_triggers_rebalance() {
 #[test]
 fn retried_join_gets_same_response() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.join(&client()), fixture.join(&client()));
+    let first = fixture.join(&client());
+    let second = fixture.join(&client());
     fixture.advance_ms(6_000);
-    let (first, second) = (fixture.join_response(first), fixture.join_response(second));
+    let first = fixture.join_response(first);
+    let second = fixture.join_response(second);
     assert_eq!(fixture.join_now(&client().with_id(&first.member_id)), first);
     assert_eq!(fixture.join_now(&client().with_id(&second.member_id)), second);
     assert_eq!(fixture.state(), GroupState::CompletingRebalance);
@@ -242,7 +244,8 @@ fn retried_join_gets_same_response() {
 #[test]
 fn changed_metadata_restarts_completing_rebalance() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.join(&client()), fixture.join(&client()));
+    let first = fixture.join(&client());
+    let second = fixture.join(&client());
     fixture.advance_ms(6_000);
     let ids = [first, second].map(|waiter| fixture.join_response(waiter).member_id);
     let waits = fixture.sync(&ids[1], &[]);

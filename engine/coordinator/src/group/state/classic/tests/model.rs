@@ -110,7 +110,8 @@ impl Model {
             Op::Restart(index) => self.reset_client(index),
             Op::Leave(index) => {
                 let client = &self.clients[index];
-                let (id, instance_id) = (client.client.member_id.clone(), client.client.instance_id);
+                let id = client.client.member_id.clone();
+                let instance_id = client.client.instance_id;
                 if !id.is_empty() {
                     self.fixture.leave(&[(&id, instance_id)]);
                     self.reset_client(index);
@@ -118,7 +119,8 @@ impl Model {
             }
             Op::Commit(index) => {
                 let SimulatedClient { client, generation, .. } = self.clients[index].clone();
-                let (fixture, id) = (&mut self.fixture, &client.member_id);
+                let fixture = &mut self.fixture;
+                let id = &client.member_id;
                 let result = fixture.group.check_commit(fixture.now, id, client.instance_id, generation, false);
                 assert!(result.is_err() || generation == fixture.group.generation || generation < 0);
             }
@@ -141,7 +143,8 @@ impl Model {
             Phase::Unjoined => self.join(index),
             Phase::Joined { is_leader, members } => {
                 let assignment_for = |id: &MemberId| (MemberId::clone(id), format!("{generation}:{id}"));
-                let assignments: Vec<_> = members.iter().filter(|_| is_leader).map(assignment_for).collect();
+                let assignments: Vec<_> =
+                    if is_leader { members.iter().map(assignment_for).collect() } else { Vec::new() };
                 let waiter = self.fixture.sync_with(SyncParams {
                     member_id: &client.member_id,
                     instance_id: client.instance_id,
@@ -172,7 +175,8 @@ impl Model {
     fn reset_client(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.client.member_id = String::new();
-        (client.generation, client.phase) = (-1, Phase::Unjoined);
+        client.generation = -1;
+        client.phase = Phase::Unjoined;
     }
 
     fn handle_error(&mut self, index: usize, error: ErrorCode) {

@@ -16,7 +16,8 @@ fn restores_stable_group() {
     assert_eq!((fixture.state(), fixture.group.generation), (GroupState::Stable, 1));
     assert_eq!(fixture.group.leader, before.group.leader);
     assert_eq!(fixture.group.subscribed_topics, before.group.subscribed_topics);
-    let (described, expected) = (fixture.group.describe(), before.group.describe());
+    let described = fixture.group.describe();
+    let expected = before.group.describe();
     for (member, expected) in described.members.iter().zip(&expected.members) {
         assert_eq!((member.member_id, member.instance_id), (expected.member_id, expected.instance_id));
         assert_eq!((&member.metadata, &member.assignment), (&expected.metadata, &expected.assignment));
@@ -96,7 +97,8 @@ fn static_member_with_unpersisted_id_is_not_fenced() {
     let static_member = client().with_instance("i");
     let (before, ids) = Fixture::stable(&[client(), static_member.clone()]);
     let mut fixture = restored(&before, &SETTINGS);
-    let (now, generation) = (fixture.now, fixture.group.generation);
+    let now = fixture.now;
+    let generation = fixture.group.generation;
     let unpersisted = static_member.with_id("told-and-lost");
     let unknown = ErrorCode::UNKNOWN_MEMBER_ID;
     assert_eq!(fixture.group.heartbeat(now, "told-and-lost", Some("i"), generation + 1), unknown);
@@ -115,7 +117,8 @@ fn replaced_member_stays_fenced() {
     let (mut before, ids) = Fixture::stable(&[client(), static_member.clone()]);
     let successor = before.join_now(&static_member).member_id;
     let mut fixture = restored(&before, &SETTINGS);
-    let (now, generation) = (fixture.now, fixture.group.generation);
+    let now = fixture.now;
+    let generation = fixture.group.generation;
     assert_eq!(fixture.group.heartbeat(now, &ids[1], Some("i"), generation), ErrorCode::FENCED_INSTANCE_ID);
     assert_eq!(fixture.group.heartbeat(now, &successor, Some("i"), generation), OK);
 }

@@ -52,7 +52,9 @@ fn follower_restart_avoids_rebalance() {
 #[test]
 fn empty_member_id_is_unknown() {
     let (mut fixture, ids) = stable();
-    let (now, generation, unknown) = (fixture.now, fixture.group.generation, ErrorCode::UNKNOWN_MEMBER_ID);
+    let now = fixture.now;
+    let generation = fixture.group.generation;
+    let unknown = ErrorCode::UNKNOWN_MEMBER_ID;
     assert_eq!(fixture.group.heartbeat(now, "", Some("follower"), generation), unknown);
     assert_eq!(fixture.group.check_commit(now, "", Some("follower"), generation, false), Err(unknown));
     assert_eq!(fixture.group.check_commit(now, "", Some("follower"), -1, true), Err(unknown));

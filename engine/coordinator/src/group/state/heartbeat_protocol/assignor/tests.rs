@@ -23,7 +23,7 @@ fn assign(assignor: fn(&Problem<'_>) -> Targets, counts: &[usize], masks: &[u8],
     };
     let class = |mask: u8| {
         let topics = (0..counts.len()).filter(|topic| mask >> topic & 1 == 1).collect();
-        (topics, (0..masks.len()).filter(|member| masks[*member] == mask).collect())
+        SubscriptionClass { topics, members: (0..masks.len()).filter(|member| masks[*member] == mask).collect() }
     };
     let classes: Vec<_> = masks.iter().copied().collect::<BTreeSet<_>>().into_iter().map(class).collect();
     let topics = counts.iter().enumerate().map(|(at, count)| (topic(at), *count));
@@ -53,7 +53,8 @@ proptest! {
 
     #[test]
     fn every_subscribed_partition_is_assigned(steps in vec_of((vec_of(0..9_usize, 4), vec_of(0..16_u8, 1..9)), 3)) {
-        let (mut uniform, mut simple) = (Targets::new(), Targets::new());
+        let mut uniform = Targets::new();
+        let mut simple = Targets::new();
         for (counts, masks) in &steps {
             uniform = assign(|it| it.uniform(), counts, masks, &uniform);
             for (at, owners) in holders(counts, masks, &uniform) {
