@@ -4,7 +4,7 @@
 //! origin shard merges the results in [`ShardResults`](crate::handlers::subrequest::ShardResults).
 
 use corelog_coordinator::group::GroupCoordinator;
-use corelog_coordinator::group::requests::LocateError;
+use corelog_coordinator::runtime::routing::LocateError;
 use corelog_wire::acl::ResourceType;
 use corelog_wire::error_code::ErrorCode;
 
