@@ -188,8 +188,9 @@ impl World {
         if end == ShutdownKind::PowerCut {
             machine.powered_off_until = self.now_us + downtime_us;
         }
-        // A power cut during the next recovery loses what this process has not synced.
-        let worst = if machine.recovery_power_cuts > 0 { ShutdownKind::PowerCut } else { end };
+        // A power cut during the next recovery loses what this process has not synced. A clean stop syncs everything.
+        let loses_unsynced = end == ShutdownKind::Killed && machine.recovery_power_cuts > 0;
+        let worst = if loses_unsynced { ShutdownKind::PowerCut } else { end };
         self.checker.end_process(self.now_us, BrokerId(node as i32), worst, is_wiped, &mut self.history);
         self.drop_peers(node, end == ShutdownKind::PowerCut);
         for link in self.links_to(node) {
