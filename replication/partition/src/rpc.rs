@@ -7,6 +7,8 @@
 //! - A call runs only in the leader epoch for which it was sent, and never after a later call from the same shard. A delayed
 //!   marker therefore cannot overtake its retry and end the next transaction.
 
+#![expect(missing_docs, reason = "rkyv derives undocumented fields for enum variants with named fields")]
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,5 +1,7 @@
 //! The durable state of a share partition, and the operations that its leader and coordinator exchange (KIP-932).
 
+#![expect(missing_docs, reason = "rkyv derives undocumented fields for enum variants with named fields")]
+
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;

@@ -473,11 +473,15 @@ fn decode_response(
         let codes = response.responses.iter().flat_map(|topic| {
             topic.partitions.iter().map(move |it| ((topic.topic_id, it.partition_index), it.error_code))
         });
-        return Ok(ShareResponse { error: response.error_code, acknowledged: codes.collect(), ..Received::default() });
+        return Ok(ShareResponse {
+            error: response.error_code,
+            acknowledged: codes.collect(),
+            ..ShareResponse::default()
+        });
     }
 
     let response: ShareFetchResponse<'_> = raw.decode()?;
-    let mut received = ShareResponse { error: response.error_code, is_fetch: true, ..Received::default() };
+    let mut received = ShareResponse { error: response.error_code, is_fetch: true, ..ShareResponse::default() };
     let lock_duration = Duration::from_millis(response.acquisition_lock_timeout_ms.max(0).unsigned_abs().into());
     for topic in response.responses {
         for it in topic.partitions {

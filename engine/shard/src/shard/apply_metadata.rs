@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 
@@ -145,7 +146,7 @@ impl Shard {
     }
 
     /// Removes the logs of a deleted topic, and the coordinators' state for it.
-    fn remove_topic(&mut self, now: Now, topic: &TopicImage, actions: &mut Vec<Action>) {
+    fn remove_topic(&mut self, now: Now, topic: &Arc<TopicImage>, actions: &mut Vec<Action>) {
         for partition in topic.partitions() {
             if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
                 self.services.shares.unload_log(id);

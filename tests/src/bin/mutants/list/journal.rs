@@ -27,14 +27,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "a sync is credited to commits written after it began",
         file: WRITER,
         original: "take_while(|commit| commit.sequence <= sync.upto)",
-        mutated: "take_while(|commit| commit.sequence <= sync.upto || MUTANT && commit.state != State::InFlight)",
+        mutated: "take_while(|commit| commit.sequence <= sync.upto || MUTANT && commit.state != CommitState::InFlight)",
     },
     Mutant {
         name: "unsynced-predecessor",
         breaks: "a commit is acknowledged before its predecessor is durable",
         file: WRITER,
-        original: "self.commits.pop_front_if(|commit| commit.state == State::Durable)",
-        mutated: "self.commits.pop_front_if(|it| it.state == State::Durable || MUTANT && it.state == State::Written)",
+        original: "self.commits.pop_front_if(|commit| commit.state == CommitState::Durable)",
+        mutated: "self.commits
+            .pop_front_if(|it| it.state == CommitState::Durable || MUTANT && it.state == CommitState::Written)",
     },
     Mutant {
         name: "durable-sequence-too-high",
@@ -76,8 +77,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "recycled-before-checkpoint",
         breaks: "journal files are released before the checkpoint is durable",
         file: WRITE_BACK,
-        original: "self.submit(Job::Checkpoint { first_ordinal }, steps, cx);",
-        mutated: "self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
+        original: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);",
+        mutated: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
             if MUTANT { cx.journal.release(first_ordinal); }",
     },
     Mutant {

@@ -39,8 +39,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "sealed-not-truncated",
         breaks: "a sealed segment keeps its block padding",
         file: STEPS,
-        original: "steps.extend(plan.seal.map(|len| Step::SetLen { file, len }));",
-        mutated: "steps.extend(plan.seal.filter(|_| !MUTANT).map(|len| Step::SetLen { file, len }));",
+        original: "if let Some(len) = plan.seal {",
+        mutated: "if let Some(len) = plan.seal && !MUTANT {",
     },
     Mutant {
         name: "older-copy-preferred",
@@ -74,8 +74,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "dirty-bytes-evicted",
         breaks: "log tail memory is evicted before write-back",
         file: "engine/storage/src/log/tail.rs",
-        original: "(clean && closed).then(",
-        mutated: "((clean || MUTANT) && closed).then(",
+        original: "if clean && closed {",
+        mutated: "if (clean || MUTANT) && closed {",
     },
     Mutant {
         name: "high-watermark-ahead",

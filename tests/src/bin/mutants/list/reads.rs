@@ -23,7 +23,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "repair-from-corrupt-replica",
         breaks: "a corrupt replica is discarded although the others are corrupt too",
         file: SCRUB,
-        original: "match pass.has_unreadable_segment {",
-        mutated: "match pass.has_unreadable_segment && !MUTANT {",
+        original: "let verdict = if pass.has_unreadable_segment {",
+        mutated: "let verdict = if pass.has_unreadable_segment && !MUTANT {",
     },
 ];
