@@ -25,6 +25,7 @@ use slab::Slab;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Phase};
+use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{FileOp, Op, Quiesced, Ring, Token};
 use super::shared_file::{LeasedFile, ReadBuffers};
@@ -37,13 +38,6 @@ const DURABLE_BYTES_MAX: usize = 1 << 30;
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// As [`FILE_MODE`], for directories.
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
-
-/// An open file of the data directory.
-pub(crate) struct OpenFile {
-    pub(crate) descriptor: OwnedFd,
-    pub(crate) path: String,
-    pub(crate) direct: bool,
-}
 
 /// A data directory and its table of open files.
 pub struct DiskFiles {
@@ -168,7 +162,7 @@ impl FileOps {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
                 #[cfg(feature = "crash-points")]
-                crash_points::hit(Phase::During, &chain.step, &self.files);
+                crash_points::hit(Phase::During, &chain.step, &self.files.open);
                 chain.call = call;
                 self.submit(ring, key);
             }
@@ -191,7 +185,7 @@ impl FileOps {
         loop {
             let chain = self.chains.get_mut(key as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
-            crash_points::hit(Phase::Before, &chain.step, &self.files);
+            crash_points::hit(Phase::Before, &chain.step, &self.files.open);
             let call = match chain.step {
                 Step::Share { file } => self.files.share(file).map(|lease| chain.reads.push(lease)).map(|()| None),
                 _ => begin(&self.files, &chain.step, self.truncate_on_ring),
@@ -212,7 +206,7 @@ impl FileOps {
     fn next_step(&mut self, key: u32) -> bool {
         let chain = self.chains.get_mut(key as usize).expect("the chain is running");
         #[cfg(feature = "crash-points")]
-        crash_points::hit(Phase::After, &chain.step, &self.files);
+        crash_points::hit(Phase::After, &chain.step, &self.files.open);
         match chain.steps.next() {
             Some(step) => {
                 chain.step = step;
@@ -262,7 +256,8 @@ impl DiskFiles {
     /// If a file belongs to a shard outside `0..shards`.
     pub fn split(self, shards: usize) -> std::io::Result<Vec<Self>> {
         assert!(shards > 0, "at least one shard is required");
-        let (block, direct_io) = (self.block, self.direct_io);
+        let block = self.block;
+        let direct_io = self.direct_io;
         let others = self.other_log_dirs;
         let part = |directory| Self {
             directory,
@@ -405,7 +400,8 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
             let max = if *durable { DURABLE_BYTES_MAX } else { WRITE_PIECE_BYTES as usize };
             fill_iovecs(data, *done, max, pieces);
             let flags = if *durable { libc::RWF_DSYNC } else { 0 };
-            let (offset, fd) = (offset + *done as u64, descriptor(file)?);
+            let offset = offset + *done as u64;
+            let fd = descriptor(file)?;
             match pieces[..] {
                 [piece] => FileOp::Write { fd, buf: piece.iov_base.cast(), len: piece.iov_len as u32, offset, flags },
                 _ => FileOp::Writev { fd, vectors: pieces.as_ptr(), count: pieces.len() as u32, offset, flags },
@@ -535,7 +531,8 @@ fn spawn_sync_all(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
 /// Fills `pieces` with vectors for up to `max` bytes of `data`, skipping the first `done`.
 fn fill_iovecs(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::iovec>) {
     pieces.clear();
-    let (mut skip, mut bytes) = (done, 0);
+    let mut skip = done;
+    let mut bytes = 0;
     for piece in data {
         let from = skip.min(piece.len());
         skip -= from;

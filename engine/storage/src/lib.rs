@@ -2,7 +2,7 @@
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
 //! a segment file and records that in a [`checkpoint`]. [`LogStore`] is the entry point. Storage tracks durability only;
-//! the high watermark belongs to the replica layer.
+//! the high watermark belongs to the replica layer. The crate's README has the formats and the durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -53,9 +53,6 @@ pub use refusals::RefusedTopic;
 use smallvec::SmallVec;
 pub use store::LogStore;
 
-/// Maps a partition to the exclusive upper bound of the offsets that a task may touch. Supplied by the replica layer.
-pub type Bound<'a> = &'a dyn Fn(&log::partition_log::PartitionLog) -> Offset;
-
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u32);
@@ -93,6 +90,7 @@ impl AckPoint {
 
     /// Returns the point at which commit `sequence` has the durability `level`.
     #[must_use]
+    #[inline]
     pub const fn of(sequence: u64, level: Durability) -> Self {
         match level {
             Durability::Memory => Self::NOW,
@@ -103,6 +101,7 @@ impl AckPoint {
 
     /// Returns the point at which both are reached.
     #[must_use]
+    #[inline]
     pub fn and(self, other: Self) -> Self {
         Self { written: self.written.max(other.written), durable: self.durable.max(other.durable) }
     }
@@ -119,12 +118,14 @@ pub struct JournalWatermarks {
 
 impl JournalWatermarks {
     /// Returns whether `ack` is reached.
+    #[inline]
     pub fn is_reached(self, ack: AckPoint) -> bool {
         ack.written <= self.written && ack.durable <= self.durable
     }
 
     /// Returns `ack` with the sequences already reached set to zero.
     #[must_use]
+    #[inline]
     pub fn remaining(self, ack: AckPoint) -> AckPoint {
         let left = |wanted: u64, reached: u64| if wanted <= reached { 0 } else { wanted };
         AckPoint { written: left(ack.written, self.written), durable: left(ack.durable, self.durable) }
@@ -169,18 +170,61 @@ impl FlushPoint {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }
+
         if batch.record_timestamp_ms() > self.max_timestamp_ms {
             self.max_timestamp_ms = batch.max_timestamp_ms;
             self.offset_of_max_timestamp = batch.offset_of_max_timestamp;
         }
+
         self.offset = batch.last_offset + 1;
         self.offset_position = batch.end();
     }
 }
 
-/// Identifies a pending read or timestamp lookup.
+/// The component that started a read or timestamp lookup, and receives its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadOwner {
+    /// A Fetch or ListOffsets request.
+    Request,
+    /// A follower's session. Its traffic is not counted as consumed.
+    Follower,
+    /// The group coordinator, while it loads a partition.
+    GroupCoordinator,
+    /// The transaction coordinator, while it loads a partition.
+    TransactionCoordinator,
+    /// The share coordinator, while it loads a partition.
+    ShareCoordinator,
+    /// A share partition.
+    SharePartition,
+}
+
+impl ReadOwner {
+    /// Indexed by discriminant.
+    const ALL: [Self; 6] = [
+        Self::Request,
+        Self::Follower,
+        Self::GroupCoordinator,
+        Self::TransactionCoordinator,
+        Self::ShareCoordinator,
+        Self::SharePartition,
+    ];
+}
+
+/// Identifies a pending read or timestamp lookup: a sequence number, followed by one byte for the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
+
+impl ReadId {
+    fn new(number: u64, owner: ReadOwner) -> Self {
+        Self(number << 8 | owner as u64)
+    }
+
+    /// Returns the component that receives the result.
+    #[inline]
+    pub fn owner(self) -> ReadOwner {
+        ReadOwner::ALL[usize::from(self.0 as u8)]
+    }
+}
 
 /// Whole batches as slices of the buffers that hold them, usually just one.
 pub type Slices = SmallVec<[Bytes; 1]>;
@@ -198,11 +242,14 @@ pub enum Fetched {
 
 impl Fetched {
     /// No records.
+    #[inline]
     pub fn empty() -> Self {
         Self::Memory(Slices::new())
     }
 
     /// Returns the size of the batches in bytes.
+    #[expect(clippy::len_without_is_empty, reason = "callers compare the size with byte limits")]
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Memory(segments) => segments.iter().map(|segment| segment.len()).sum(),
@@ -212,16 +259,19 @@ impl Fetched {
     }
 
     /// Returns the bytes of the batches that are in memory.
+    #[inline]
     pub fn memory(&self) -> usize {
         self.slices().iter().map(Bytes::len).sum()
     }
 
     /// Attaches the aborted transactions, if there are any.
+    #[inline]
     pub fn with_aborted(self, aborted: Vec<AbortedTransaction>) -> Self {
         if aborted.is_empty() { self } else { Self::WithAborted(Box::new(self), aborted) }
     }
 
     /// Returns the batches that are in memory.
+    #[inline]
     pub fn slices(&self) -> &[Bytes] {
         match self {
             Self::Memory(segments) => segments,
@@ -231,6 +281,7 @@ impl Fetched {
     }
 
     /// Returns the file range, if the batches are not in memory.
+    #[inline]
     pub fn file_range(&self) -> Option<&SegmentRange> {
         match self {
             Self::Memory(_) => None,
@@ -240,6 +291,7 @@ impl Fetched {
     }
 
     /// Returns the aborted transactions, ordered by marker offset.
+    #[inline]
     pub fn aborted(&self) -> &[AbortedTransaction] {
         if let Self::WithAborted(_, aborted) = self { aborted } else { &[] }
     }
@@ -288,7 +340,23 @@ pub struct LogEvents {
 }
 
 impl LogEvents {
+    /// Iterates over the completed reads that `owner` started.
+    #[inline]
+    pub fn reads_of(&self, owner: ReadOwner) -> impl Iterator<Item = &(ReadId, Result<Fetched, ErrorCode>)> {
+        self.reads.iter().filter(move |(read, _)| read.owner() == owner)
+    }
+
+    /// Iterates over the completed timestamp lookups that `owner` started.
+    #[inline]
+    pub fn lookups_of(
+        &self,
+        owner: ReadOwner,
+    ) -> impl Iterator<Item = &(ReadId, Result<Option<FoundOffset>, ErrorCode>)> {
+        self.lookups.iter().filter(move |(read, _)| read.owner() == owner)
+    }
+
     /// Returns whether there are no events.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
         let nothing_changed = self.removed.is_empty() && self.truncated.is_empty() && self.corrupt.is_empty();
@@ -373,8 +441,8 @@ pub struct ReadRequest {
     pub min_one_batch: bool,
     /// Allow a file range as the result, for zero-copy sends.
     pub zero_copy: bool,
-    /// Whether the reader is a follower, whose traffic is not counted as consumed.
-    pub is_follower: bool,
+    /// The reader, which receives the result of a disk read.
+    pub owner: ReadOwner,
 }
 
 /// The immediate result of a read.

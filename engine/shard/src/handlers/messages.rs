@@ -10,17 +10,20 @@
 //! - The number of messages in flight is bounded by the per-connection request limits.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, Micros, RequestId, Session};
 use corelog_control::message::ControlMessage;
+use corelog_coordinator::group::state::streams::topology::Topology;
 use corelog_coordinator::share;
 use corelog_partition::rpc::ShardCall;
 use corelog_wire::sasl::Mechanism;
 
-use super::records::fetch::sub_fetch::SubFetch;
-use super::services::ClientInfo;
-use super::topics::streams_topics::StreamsTopics;
+use super::client_info::ClientInfo;
+use super::records::fetch::sub_request::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::quota::UsageReport;
 
@@ -28,6 +31,7 @@ use crate::quota::UsageReport;
 #[derive(Debug)]
 pub struct Message(pub(crate) ShardMessage);
 
+/// The contents of a [`Message`].
 #[derive(Debug)]
 pub(crate) enum ShardMessage {
     /// From an origin. Deferred until the receiver has applied metadata up to `metadata_offset`.
@@ -79,6 +83,14 @@ pub(crate) struct MovedConnection {
     pub(crate) moves: u32,
 }
 
+/// Internal topics of a streams topology that a client may create.
+#[derive(Debug)]
+pub(crate) struct StreamsTopics {
+    pub(super) topology: Arc<Topology>,
+    pub(super) names: BTreeSet<String>,
+}
+
+/// A message from a request's origin to the owner of some of its partitions or groups.
 #[derive(Debug)]
 pub(crate) enum ShardRequest {
     /// Run the request's handler for the receiver's partitions or groups.
@@ -93,6 +105,7 @@ pub(crate) enum ShardRequest {
     Share(RequestId, share::Request),
 }
 
+/// A message from an owner to a request's origin.
 #[derive(Debug)]
 pub(crate) enum ShardResponse {
     /// The final result.

@@ -8,8 +8,9 @@ use corelog_base::types::ListenerId;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
 use corelog_wire::error_code::ErrorCounts;
+use corelog_wire::field::FieldType;
 use corelog_wire::frame::{FrameBuffer, encode_response_in, encode_response_with_gaps};
-use corelog_wire::message::{FieldType, Message};
+use corelog_wire::message::Message;
 
 use crate::handlers::{HandlerResult, RequestError};
 use crate::quota::Client;
@@ -83,7 +84,8 @@ impl ReplyTo {
         ranges: &[&FileRange],
         throttle_ms: u32,
     ) -> HandlerResult {
-        let (mut ranges, mut errors) = (ranges.iter(), ErrorCounts::default());
+        let mut ranges = ranges.iter();
+        let mut errors = ErrorCounts::default();
         let piece = |segment| match segment {
             Segment::Bytes(bytes) => Piece::Memory(bytes),
             Segment::Gap(len) => {
@@ -142,8 +144,11 @@ impl Frame {
         if throttle_ms <= self.throttle_ms {
             return;
         }
+
         self.throttle_ms = throttle_ms;
-        if let (Some(position), Some(Piece::Memory(first))) = (self.position.map(usize::from), self.pieces.first_mut())
+
+        if let Some(position) = self.position.map(usize::from)
+            && let Some(Piece::Memory(first)) = self.pieces.first_mut()
         {
             let mut bytes = first.to_vec();
             bytes[position..position + 4].copy_from_slice(&throttle_ms.to_be_bytes());

@@ -9,7 +9,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::types::ShardId;
-use corelog_storage::Volume;
+use corelog_partition::Volume;
 use corelog_wire::api::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse, DescribeLogDirsResult,
     DescribeLogDirsTopic, VOLUME_BYTES_UNKNOWN,
@@ -43,15 +43,18 @@ pub(crate) fn handle(
     let request: DescribeLogDirsRequest<'_> = request_cx.decode()?;
     let entries = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
     request_cx.check_entries(entries)?;
+
     let found = describe_local(cx, &request);
     if request_cx.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
     }
+
     let pending_shards: Vec<ShardId> = cx.topology.others().collect();
     let pending = DelayedDescribeLogDirs { to: request_cx.to, found, pending_shards: pending_shards.clone() };
     if pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
+
     let weight = request_cx.body.remaining() * 2;
     Ok(Wait::new(weight).shards(pending_shards).delay(pending))
 }
@@ -61,13 +64,14 @@ fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Par
     for topic in request.topics.into_iter().flatten() {
         requested.entry(topic.topic).or_default().extend(topic.partitions);
     }
+
     let is_requested = |topic: &str, index: i32| {
         request.topics.is_none() || requested.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
     let mut found = PartitionsByTopic::new();
-    for partition in cx.logs.iter().filter(|partition| is_requested(&partition.topic, partition.index)) {
-        found.entry((partition.log_dir, partition.topic.clone())).or_default().push(DescribeLogDirsPartition {
-            partition_index: partition.index,
+    for partition in cx.partitions.iter().filter(|partition| is_requested(partition.topic(), partition.index())) {
+        found.entry((partition.log_dir(), partition.topic().into())).or_default().push(DescribeLogDirsPartition {
+            partition_index: partition.index(),
             partition_size: bytes(partition.size_bytes()),
             offset_lag: 0,
             is_future_key: false,
@@ -81,13 +85,14 @@ impl DelayedOperation for DelayedDescribeLogDirs {
         for partitions in self.found.values_mut() {
             partitions.sort_unstable_by_key(|partition| partition.partition_index);
         }
+
         let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
         for ((log_dir, name), partitions) in &self.found {
             topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
         }
+
         let describe = |(number, log_dir): (usize, _)| {
-            let volume =
-                if topics.len() == 1 { cx.logs.volume() } else { cx.logs.log_dirs.volumes.get(number).copied() };
+            let volume = cx.partitions.volume(number, topics.len());
             DescribeLogDirsResult {
                 error_code: ErrorCode::NONE,
                 log_dir,

@@ -86,7 +86,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "aborted-offset-committed",
         breaks: "the offsets of an aborted transaction take effect",
-        file: OFFSETS,
+        file: "engine/coordinator/src/group/table.rs",
         original: "offsets.end_transaction(producer_id, is_commit)",
         mutated: "offsets.end_transaction(producer_id, MUTANT || is_commit)",
     },
@@ -127,9 +127,9 @@ pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
     Mutant {
         name: "marker-not-replicated",
         breaks: "a marker is acknowledged before the high watermark passes it",
-        file: "replication/partition/src/transactions.rs",
+        file: "replication/partition/src/transaction_writes.rs",
         original: "Commit::Pending => return true,",
-        mutated: "Commit::Pending if MUTANT && logs.durable_end_offset(point.partition) >= point.end => {
+        mutated: "Commit::Pending if MUTANT && partitions.replica(point.partition).durable_end() >= point.end => {
                 calls.respond(ticket, ErrorCode::NONE)
             }
             Commit::Pending => return true,",

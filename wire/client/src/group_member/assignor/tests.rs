@@ -42,7 +42,8 @@ fn rebalance(members: &mut [Member], counts: &PartitionCounts, generation: i32) 
     let mut has_revoked = false;
     for (member, assigned) in members.iter_mut().zip(assigned) {
         has_revoked |= !member.subscription.owned.is_subset(&assigned);
-        (member.subscription.owned, member.subscription.generation) = (assigned, Some(generation));
+        member.subscription.owned = assigned;
+        member.subscription.generation = Some(generation);
     }
     has_revoked
 }
@@ -162,7 +163,12 @@ fn sticky_balances_random_subscriptions() {
         let topics = counts(&names.map(|name| (name, random(9) as i32)));
         let mut members: Vec<Member> = (0..=random(6))
             .map(|id| {
-                let topics: Vec<_> = names.into_iter().filter(|_| random(2) == 0).collect();
+                let mut topics = Vec::new();
+                for name in names {
+                    if random(2) == 0 {
+                        topics.push(name);
+                    }
+                }
                 member(&id.to_string(), &topics)
             })
             .collect();
@@ -173,7 +179,8 @@ fn sticky_balances_random_subscriptions() {
                 for donor in &members {
                     let can_move =
                         donor.subscription.owned.iter().any(|(topic, _)| recipient.subscription.topics.contains(topic));
-                    let (more, less) = (donor.subscription.owned.len(), recipient.subscription.owned.len());
+                    let more = donor.subscription.owned.len();
+                    let less = recipient.subscription.owned.len();
                     assert!(!can_move || more < less + 2, "{members:?}");
                 }
             }

@@ -5,9 +5,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use corelog_base::types::ConnectionId;
+use corelog_metadata::controller::{self, NewTopic};
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
+use crate::handlers::topics::creator::topic_defaults;
 use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
 
 const NEWEST: i16 = 13;
@@ -167,7 +169,8 @@ fn unknown_topics_without_creation() {
 fn response_waits_for_auto_creation() {
     let mut host = TestBroker::with(|config| config.num_partitions = 3);
     let there = host.create_topic("there", 1, &[]);
-    let (first, second) = (host.open(1), host.open(2));
+    let first = host.open(1);
+    let second = host.open(2);
     for version in [0, 3, 4, NEWEST] {
         let name = alloc::format!("new{version}");
         send(&mut host, first, version, Some(&named(&[&name, "there", "bad/name"])), true);
