@@ -6,15 +6,17 @@
 //! |---|---|---|
 //! | io | test binaries that mostly wait for processes and sockets; client suites | normal |
 //! | cpu | all other test binaries | lowest |
-//! | lints | doctests, rustfmt, Clippy | lowest |
+//! | lints | rustfmt, Clippy | lowest |
 //! | counts | instruction counts | lowest |
 //!
 //! The CPU-bound lanes thus only fill the time in which the io lane waits. The stages of the long tier follow, one at a time.
 
 mod binaries;
+mod failures;
 mod job;
 mod libtest;
 mod machine;
+mod outcome;
 mod plan;
 mod report;
 mod runner;
@@ -74,7 +76,7 @@ fn run_parallel_lanes(runner: &Runner<'_>, binaries: &[TestBinary], requirements
         let lanes = [
             scope.spawn(|| runner.compete(io_lane)),
             scope.spawn(|| run_binaries(Lane::Cpu, Priority::Lowest)),
-            scope.spawn(|| runner.compete(|| stages::doctests_and_lints(runner))),
+            scope.spawn(|| runner.compete(|| stages::lints(runner))),
             scope.spawn(|| runner.compete(|| stages::counts(runner))),
         ];
         for lane in lanes {

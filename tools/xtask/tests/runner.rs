@@ -147,8 +147,19 @@ fn reports_failures_crashes_and_early_exits() {
     fixture.write("tests/compat/tests/aborts.rs", "#[test] fn aborts() { std::process::abort() }");
     fixture.write("tests/compat/tests/fails.rs", r#"#[test] fn a() { panic!("the cause") } #[test] fn b() {}"#);
 
-    let expected = ["exit status 134", "no test result", "the cause", "failed: tools.aborts", "1 passed, 4 failed"];
+    let expected = [
+        "exit status 134",
+        "no test result",
+        "---- a stdout ----",
+        "failed: tools.aborts",
+        "failed test: tests-compat.fails a thread 'a'",
+        "the cause",
+        "1 passed, 4 failed",
+    ];
     assert_run(&mut fixture.command(""), 1, &expected);
+
+    let failed = fs::read_to_string(fixture.root.join("target/test-logs/failed")).unwrap();
+    assert_eq!(failed.lines().count(), 4, "{failed}");
 }
 
 #[test]
@@ -231,5 +242,5 @@ fn checks_documentation_and_lints() {
     assert_run(&mut fixture.command(stages), 0, &["3 passed, 0 failed"]);
 
     fixture.write("tools/src/lib.rs", "//! [`Missing`]\n//! ```\n//! assert!(false);\n//! ```\nfn unused() {}\n");
-    assert_run(&mut fixture.command(stages), 1, &["failed: doctests failed: lints failed: docs", "0 passed, 3 failed"]);
+    assert_run(&mut fixture.command(stages), 1, &["failed: lints failed: docs failed: doctests", "0 passed, 3 failed"]);
 }

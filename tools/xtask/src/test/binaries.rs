@@ -1,9 +1,11 @@
 //! Builds the test binaries, assigns them to lanes and runs them.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::failures::LogKind;
 use super::job::{Job, Limit, Priority};
 use super::libtest;
 use super::runner::Runner;
@@ -32,7 +34,16 @@ pub(super) fn build(runner: &Runner<'_>) -> Result<Vec<TestBinary>> {
     cargo.arg("test").args(runner.plan.cargo_selection());
     cargo.args(["--tests", "--no-run", "--message-format=json-render-diagnostics"]);
 
-    parse_build_messages(&process::output(&mut cargo)?, &runner.workspace.root)
+    let root = &runner.workspace.root;
+    let binaries = parse_build_messages(&process::output(&mut cargo)?, root)?;
+
+    // This list lets a developer run one binary again without Cargo.
+    let mut list = String::new();
+    for binary in &binaries {
+        list += &format!("{}\t{}\n", root.join(&binary.directory).display(), binary.executable.display());
+    }
+    fs::write(runner.report.logs.join("binaries"), list)?;
+    Ok(binaries)
 }
 
 fn parse_build_messages(messages: &str, root: &Path) -> Result<Vec<TestBinary>> {
@@ -129,7 +140,7 @@ pub(super) fn finish_test_job(job: Job<'_>, statuses: &[u8], requirements: &[&st
     for line in libtest::replay_lines(&log) {
         println!("{line}");
     }
-    job.finish(outcome);
+    job.finish(LogKind::TestHarness, outcome);
     Ok(())
 }
 

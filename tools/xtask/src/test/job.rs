@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::report::Outcome;
+use super::failures::LogKind;
+use super::outcome::Outcome;
 use super::runner::Runner;
 use crate::error::Result;
 use crate::process::{CpuTime, Process};
@@ -142,8 +143,8 @@ impl<'a> Job<'a> {
         &self.name
     }
 
-    pub(super) fn finish(self, outcome: Outcome) {
-        self.runner.report.record(&self.name, self.started.elapsed(), outcome);
+    pub(super) fn finish(self, log_kind: LogKind, outcome: Outcome) {
+        self.runner.report.record(&self.name, log_kind, self.started.elapsed(), outcome);
     }
 }
 

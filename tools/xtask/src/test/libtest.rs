@@ -1,6 +1,6 @@
 //! Parses the output of Rust's test harness. Child processes of the tests write to the same log, so any other line is allowed.
 
-use super::report::Outcome;
+use super::outcome::Outcome;
 
 /// Returns the ignored tests whose reason, in `#[ignore = "..."]`, is one of the satisfied `requirements`.
 pub(super) fn runnable_ignored_tests<'a>(log: &'a str, requirements: &[&str]) -> Vec<&'a str> {
@@ -53,6 +53,75 @@ pub(super) fn outcome(job: &str, log: &str, requirements: &[&str]) -> Outcome {
 /// Returns the lines in which the simulator names its seeds, which differ from commit to commit.
 pub(super) fn replay_lines(log: &str) -> impl Iterator<Item = &str> {
     log.lines().filter(|line| line.starts_with("seeds ") && line.contains("; replay: "))
+}
+
+/// A log, divided into the output of each failed test and the rest.
+#[derive(Default)]
+pub(super) struct Failures<'a> {
+    pub(super) tests: Vec<FailedTest<'a>>,
+    pub(super) uncaptured: Vec<&'a str>,
+}
+
+pub(super) struct FailedTest<'a> {
+    pub(super) name: &'a str,
+    /// The lines of its `---- NAME stdout ----` section, without blank ones. Empty if the harness ended before printing it.
+    pub(super) output: Vec<&'a str>,
+}
+
+pub(super) fn failures(log: &str) -> Failures<'_> {
+    let mut failures = Failures::default();
+    // The index of the test whose section contains the current line.
+    let mut section = None;
+
+    for line in log.lines().filter(|line| !line.is_empty()) {
+        if let Some(name) = between(line, "---- ", " stdout ----") {
+            section = Some(failures.index_of(name));
+        } else if line == "failures:" {
+            // This heading comes before the first section, and again after the last.
+            section = None;
+        } else if let Some(index) = section {
+            failures.tests[index].output.push(line);
+        } else {
+            if let Some(name) = between(line, "test ", " ... FAILED") {
+                failures.index_of(name.trim_end_matches(" - should panic"));
+            }
+            failures.uncaptured.push(line);
+        }
+    }
+    failures
+}
+
+fn between<'a>(line: &'a str, prefix: &str, suffix: &str) -> Option<&'a str> {
+    line.strip_prefix(prefix)?.strip_suffix(suffix)
+}
+
+impl<'a> Failures<'a> {
+    /// Adds the test if it is new.
+    fn index_of(&mut self, name: &'a str) -> usize {
+        if let Some(index) = self.tests.iter().position(|test| test.name == name) {
+            return index;
+        }
+        self.tests.push(FailedTest { name, output: Vec::new() });
+        self.tests.len() - 1
+    }
+}
+
+impl<'a> FailedTest<'a> {
+    /// Returns the lines of each panic: its location and its message, without the backtrace.
+    pub(super) fn panics(&self) -> Vec<&[&'a str]> {
+        let starts_panic = |line: &str| line.starts_with("thread '") && line.contains(" panicked at ");
+        let ends_panic =
+            |line: &str| starts_panic(line) || line == "stack backtrace:" || line.starts_with("note: run with `RUST_");
+
+        let mut panics = Vec::new();
+        for (start, line) in self.output.iter().enumerate() {
+            if starts_panic(line) {
+                let message_lines = self.output[start + 1..].iter().take_while(|line| !ends_panic(line)).count();
+                panics.push(&self.output[start..=start + message_lines]);
+            }
+        }
+        panics
+    }
 }
 
 #[cfg(test)]

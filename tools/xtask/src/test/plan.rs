@@ -11,8 +11,8 @@ Runs the tests.
 usage: tests/run [full | long] [STAGE...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
-  full       stages: packages tests clients pipelines doctests lints counts. Run by CI.
-  long       the same with complete test matrices, then: docs audit packaging engines crash mutants fuzz soak.
+  full       stages: packages tests clients pipelines lints counts. Run by CI.
+  long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants fuzz soak.
 
 The packages stage installs missing Debian packages. Logs are kept in target/test-logs.";
 
@@ -40,9 +40,9 @@ const STAGES: &[(&str, Tier)] = &[
     ("packages", Tier::Full),
     ("clients", Tier::Full),
     ("pipelines", Tier::Full),
-    ("doctests", Tier::Full),
     ("lints", Tier::Full),
     ("counts", Tier::Full),
+    ("doctests", Tier::Long),
     ("docs", Tier::Long),
     ("audit", Tier::Long),
     ("packaging", Tier::Long),
@@ -118,10 +118,13 @@ mod tests {
 
     #[test]
     fn tiers_include_the_previous_ones() {
-        let full = "tests packages clients pipelines doctests lints counts";
+        let full = "tests packages clients pipelines lints counts";
         assert_eq!(stages("").unwrap(), "tests");
         assert_eq!(stages("full").unwrap(), full);
-        assert_eq!(stages("long").unwrap(), format!("{full} docs audit packaging engines crash mutants fuzz soak"));
+        assert_eq!(
+            stages("long").unwrap(),
+            format!("{full} doctests docs audit packaging engines crash mutants fuzz soak")
+        );
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl<'a> Runner<'a> {
         Ok(Self {
             workspace,
             plan,
-            report: Report::new(logs),
+            report: Report::new(logs)?,
             broker: None,
             is_ci: variable("CI").as_deref() == Some("true"),
             search_path,

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::binaries::finish_test_job;
+use super::failures::LogKind;
 use super::job::{Job, Limit, Priority};
 use super::machine;
-use super::report::Outcome;
+use super::outcome::Outcome;
 use super::runner::Runner;
 use crate::error::{Error, Result, require_success};
 use crate::workspace::variable;
@@ -29,33 +30,21 @@ pub(super) fn clients(runner: &Runner<'_>) -> Result<()> {
     Ok(())
 }
 
-/// These stages share a lane, because both lock Cargo's build directory.
-pub(super) fn doctests_and_lints(runner: &Runner<'_>) -> Result<()> {
-    let selection = runner.plan.cargo_selection();
-
-    if runner.plan.includes("doctests") {
-        // Selecting only the crates that have doctests would change the features of their dependencies, and rebuild them.
-        let job = Job::start(runner, "doctests", Priority::Lowest)?;
-        let mut cargo = job.command("cargo");
-        cargo.arg("test").args(selection).args(["--doc", "--no-fail-fast", "--", "--color=never"]);
-        let status = job.run(&mut cargo)?;
-        finish_test_job(job, &[status], &[])?;
+pub(super) fn lints(runner: &Runner<'_>) -> Result<()> {
+    if !runner.plan.includes("lints") {
+        return Ok(());
     }
-
-    if runner.plan.includes("lints") {
-        check(runner, "lints", Priority::Lowest, |job| {
-            run(job, "cargo fmt --all --check")?;
-            run(job, &format!("cargo clippy {} --all-targets -- -D warnings", selection.join(" ")))
-        })?;
-    }
-    Ok(())
+    check(runner, "lints", Priority::Lowest, LogKind::Compiler, |job| {
+        run(job, "cargo fmt --all --check")?;
+        run(job, &format!("cargo clippy {} --all-targets -- -D warnings", runner.plan.cargo_selection().join(" ")))
+    })
 }
 
 pub(super) fn counts(runner: &Runner<'_>) -> Result<()> {
     if !runner.plan.includes("counts") {
         return Ok(());
     }
-    check(runner, "counts", Priority::Lowest, |job| {
+    check(runner, "counts", Priority::Lowest, LogKind::Compiler, |job| {
         if !Path::new("perf/regression/baseline").join(ARCH).exists() {
             return skip(job, &format!("no baseline for {ARCH}"));
         }
@@ -67,11 +56,14 @@ pub(super) fn counts(runner: &Runner<'_>) -> Result<()> {
 pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
     let plan = &runner.plan;
 
+    if plan.includes("doctests") {
+        doctests(runner)?;
+    }
     if plan.includes("docs") {
-        check(runner, "docs", Priority::Normal, |job| docs(runner, job))?;
+        check(runner, "docs", Priority::Normal, LogKind::Compiler, |job| docs(runner, job))?;
     }
     if plan.includes("audit") {
-        check(runner, "audit", Priority::Normal, |job| audit(runner, job))?;
+        check(runner, "audit", Priority::Normal, LogKind::Script, |job| audit(runner, job))?;
     }
     if plan.includes("packaging") {
         check_command(runner, "packaging", "tools/packaging/tests/run")?;
@@ -84,7 +76,7 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
         check_command(runner, "migration-3.9", "tests/clients/migration.sh 3.9")?;
     }
     if plan.includes("crash") {
-        check(runner, "crash", Priority::Normal, |job| crash(runner, job))?;
+        check(runner, "crash", Priority::Normal, LogKind::Script, |job| crash(runner, job))?;
     }
     if plan.includes("mutants") {
         check_command(runner, "mutants", "cargo run --locked -p corelog-tests --bin mutants")?;
@@ -96,6 +88,16 @@ pub(super) fn endurance(runner: &Runner<'_>) -> Result<()> {
         check_command(runner, "soak", "tests/soak --minutes 30")?;
     }
     Ok(())
+}
+
+fn doctests(runner: &Runner<'_>) -> Result<()> {
+    // Selecting only the crates that have doctests would change the features of their dependencies, and rebuild them.
+    let job = Job::start(runner, "doctests", Priority::Normal)?;
+    let mut cargo = job.command("cargo");
+    cargo.arg("test").args(runner.plan.cargo_selection()).args(["--doc", "--no-fail-fast", "--", "--color=never"]);
+
+    let status = job.run(&mut cargo)?;
+    finish_test_job(job, &[status], &[])
 }
 
 fn docs(runner: &Runner<'_>, job: &Job<'_>) -> Result<()> {
@@ -134,6 +136,7 @@ fn check(
     runner: &Runner<'_>,
     name: &str,
     priority: Priority,
+    log_kind: LogKind,
     steps: impl FnOnce(&mut Job<'_>) -> Result<()>,
 ) -> Result<()> {
     let mut job = Job::start(runner, name, priority)?;
@@ -150,12 +153,12 @@ fn check(
         Err(error) => return Err(error),
     }
 
-    job.finish(outcome);
+    job.finish(log_kind, outcome);
     Ok(())
 }
 
 fn check_command(runner: &Runner<'_>, name: &str, command_line: &str) -> Result<()> {
-    check(runner, name, Priority::Normal, |job| run(job, command_line))
+    check(runner, name, Priority::Normal, LogKind::Script, |job| run(job, command_line))
 }
 
 /// Runs a step of a check. The command line is split at spaces.
