@@ -649,6 +649,8 @@ impl Node {
             Some(Staleness::LogStalled)
         } else if !self.has_controller(cx) {
             Some(Staleness::NoController)
+        } else if self.shards.have_all_responded() && self.shards.is_stalled(cx.now) {
+            Some(Staleness::ShardStalled)
         } else {
             None
         };

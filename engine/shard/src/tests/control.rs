@@ -130,10 +130,13 @@ fn paused_or_stalled_broker_is_fenced_until_it_recovers() {
     cluster.paused.clear();
     cluster.wait(|cluster| !cluster.is_fenced(1, 3));
 
+    let is_isolated = |cluster: &TestCluster| cluster.control(2).metrics().control.unwrap().is_isolated;
     cluster.stalled.insert(2);
     assert!(cluster.wait(|cluster| cluster.is_fenced(1, 2)) > Micros::from_secs(10));
+    assert!(is_isolated(&cluster), "the other shards send their clients away");
     cluster.stalled.clear();
     cluster.wait(|cluster| !cluster.is_fenced(1, 2));
+    assert!(!is_isolated(&cluster));
     assert_eq!(cluster.count_lines(": fencing broker"), 2);
 }
 

@@ -1,4 +1,4 @@
-//! Detects that this node no longer receives metadata, and whether the cluster may have moved on without it.
+//! Detects that this node no longer receives or applies metadata, and whether the cluster may have moved on without it.
 //!
 //! A node that reaches no other node cannot tell a network partition from the failure of all others. It then counts as
 //! isolated, and the Kafka server treats its clients in a way that suits both cases.
@@ -31,6 +31,8 @@ pub(super) enum Staleness {
     NoController,
     /// The local metadata log makes no progress, so no new entry is applied.
     LogStalled,
+    /// A shard or its journal makes no progress, so the node reports itself as unhealthy and is fenced.
+    ShardStalled,
 }
 
 #[derive(Default)]
@@ -56,7 +58,7 @@ impl Connectivity {
         let was_isolated = self.is_isolated();
         let Some(staleness) = staleness else {
             if self.state != State::Connected {
-                cx.log(LogLevel::Info, "this node receives metadata from an active controller again".into());
+                cx.log(LogLevel::Info, "this node applies metadata from an active controller again".into());
             }
             *self = Self::default();
             return was_isolated;
@@ -68,7 +70,7 @@ impl Connectivity {
         let unreachable: Vec<_> = others().filter(|id| cx.route(**id, true).is_none()).map(|id| id.0).collect();
         let has_controller_elsewhere = match staleness {
             Staleness::NoController => self.redirected_at.is_some_and(|at| cx.now < at + cx.session_timeout()),
-            Staleness::LogStalled => true,
+            Staleness::LogStalled | Staleness::ShardStalled => true,
         };
         let may_be_replaced = !unreachable.is_empty() || (has_controller_elsewhere && others().next().is_some());
         let state = if may_be_replaced { State::Isolated } else { State::QuorumLost };
@@ -84,6 +86,7 @@ impl Connectivity {
     fn warn(&self, cx: &mut Context<'_>, staleness: Staleness, unreachable: &[i32]) {
         let cause = match staleness {
             Staleness::LogStalled => "writes to the metadata log do not complete".into(),
+            Staleness::ShardStalled => "a shard does not respond, or its writes do not complete".into(),
             Staleness::NoController if unreachable.is_empty() => "no active controller is reachable".into(),
             Staleness::NoController => format!(
                 "no active controller is reachable, nor are brokers {unreachable:?}, so this node is cut off or the \

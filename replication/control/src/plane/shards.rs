@@ -39,6 +39,7 @@ struct ShardState {
     progress: Progress,
     /// Whether a probe is waiting for its response.
     is_probed: bool,
+    has_responded: bool,
 }
 
 pub(super) struct Shards {
@@ -65,7 +66,13 @@ impl Shards {
     pub(super) fn handle_progress(&mut self, now: Instant, shard: ShardId, sequence: Option<u64>) {
         let shard = &mut self.shards[usize::from(shard.0)];
         shard.is_probed = false;
+        shard.has_responded = true;
         shard.progress.record(now, sequence);
+    }
+
+    /// Returns whether every shard has responded to a probe. One that has not may count as stalled while it starts.
+    pub(super) fn have_all_responded(&self) -> bool {
+        self.shards.iter().all(|shard| shard.has_responded)
     }
 
     /// Returns whether a shard or its journal has stopped making progress.
