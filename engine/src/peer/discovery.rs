@@ -230,15 +230,19 @@ impl Discovery {
     /// Returns whether enough addresses of one seed have responded.
     fn has_responded(&self, responses: &BTreeMap<SocketAddr, Response>) -> bool {
         let is_failed = |response: &Response| matches!(response, Response::Failed(_));
-        if !matches!(self.evidence, Evidence::Seeds) {
+        let silent_max = match self.evidence {
             // The voters themselves are required, so other addresses of their hosts may stay silent.
-            return !responses.values().all(is_failed);
-        }
+            Evidence::Voters(_) => usize::MAX,
+            // As many silent nodes could be founding a cluster of their own.
+            Evidence::VoterCount(count) => count.saturating_sub(1),
+            Evidence::Seeds => 0,
+        };
 
         // A node may have an IPv4 and an IPv6 address, and listen on only one of them.
         [false, true].into_iter().any(|is_ipv6| {
             let family = || responses.iter().filter(move |(address, _)| address.is_ipv6() == is_ipv6);
-            family().next().is_some() && !family().any(|(_, response)| is_failed(response))
+            let silent = family().filter(|(_, response)| is_failed(response)).count();
+            silent < family().count() && silent <= silent_max
         })
     }
 

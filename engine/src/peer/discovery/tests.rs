@@ -92,6 +92,21 @@ fn founding_needs_evidence() {
 }
 
 #[test]
+fn counted_voters_wait_while_as_many_addresses_are_silent() {
+    let decide = |silent: usize| {
+        let mut responses = vec![Response::Local, supporter(2), supporter(3)];
+        responses.resize(3 + silent, refused());
+        let probes = [Ok((0..).map(|index| address(index, false)).zip(responses).collect())];
+        let round = Round { local: new_node(1), probes: &probes, member_of: None, elapsed: SOLE_FOUNDER_WAIT };
+        let config = ClusterConfig { initial_voters: Some(3), ..config(1, &["q"]) };
+        Discovery::new(&config).handle_round(&round).unwrap()
+    };
+
+    assert_eq!(decide(2), Decision::Found);
+    assert!(matches!(decide(3), Decision::Wait(reason) if reason.contains("q:9093 at 10.0.0.5")));
+}
+
+#[test]
 fn sole_founder_first_waits_for_members() {
     let mut discovery = Discovery::new(&config(1, &["n1"]));
     let probes = [Ok([(address(1, false), Response::Local)].into())];
