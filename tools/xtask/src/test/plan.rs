@@ -34,7 +34,7 @@ impl Tier {
     }
 }
 
-/// Each stage, and the first tier that includes it.
+/// Each stage, and the first tier that includes it. A new stage also needs a place in `.github/workflows/ci.yml`.
 const STAGES: &[(&str, Tier)] = &[
     ("tests", Tier::Default),
     ("packages", Tier::Full),
