@@ -57,3 +57,11 @@ impl From<nix::Error> for Error {
 pub(crate) fn require_success(status: u8) -> Result<()> {
     if status == 0 { Ok(()) } else { Err(Error::Status(status)) }
 }
+
+/// Parses a command-line argument as a positive number.
+pub(crate) fn parse_count(argument: Option<&String>, usage: &'static str) -> Result<u64> {
+    match argument.and_then(|text| text.parse().ok()) {
+        None | Some(0) => Err(Error::Usage(usage)),
+        Some(count) => Ok(count),
+    }
+}

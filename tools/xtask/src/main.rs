@@ -1,6 +1,7 @@
 //! Development tasks, run as `cargo xtask TASK`.
 
 mod error;
+mod perf;
 mod process;
 mod test;
 mod workspace;
@@ -13,7 +14,11 @@ use crate::workspace::Workspace;
 const USAGE: &str = "\
 usage: cargo xtask TASK [--help | ARGUMENT...]
 
-  test       run a test tier; the same as tests/run";
+  test       run a test tier; the same as tests/run
+  versus     compare one Corelog node with Apache Kafka
+  curves     plot the CPU cost per record of Corelog and Kafka
+  migration  compare `corelog migrate` with MirrorMaker 2
+  tuned      build a profile-guided binary for this machine";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -31,6 +36,10 @@ fn run(arguments: &[String]) -> Result<()> {
     };
     let (task, usage): (Task, &str) = match name.as_str() {
         "test" => (test::run, test::USAGE),
+        "versus" => (perf::versus::run, perf::versus::USAGE),
+        "curves" => (perf::curves::run, perf::curves::USAGE),
+        "migration" => (perf::migration::run, perf::migration::USAGE),
+        "tuned" => (perf::tuned::run, perf::tuned::USAGE),
         name if is_help(name) => {
             println!("{USAGE}");
             return Ok(());

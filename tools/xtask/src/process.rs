@@ -1,7 +1,8 @@
-//! Child processes that are stopped when the task ends, whether it returns, panics or receives a signal.
+//! Child processes and temporary directories that are removed when the task ends, whether it returns, panics or receives a signal.
 
 use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,9 +18,10 @@ use crate::error::{Error, Result, require_success};
 /// The work that destructors would do, for the case that a signal ends the task and they do not run.
 struct CleanUp {
     processes: Vec<StopRequest>,
+    directories: Vec<PathBuf>,
 }
 
-static CLEAN_UP: Mutex<CleanUp> = Mutex::new(CleanUp { processes: Vec::new() });
+static CLEAN_UP: Mutex<CleanUp> = Mutex::new(CleanUp { processes: Vec::new(), directories: Vec::new() });
 
 fn lock_clean_up() -> MutexGuard<'static, CleanUp> {
     CLEAN_UP.lock().unwrap_or_else(PoisonError::into_inner)
@@ -39,7 +41,7 @@ impl StopRequest {
     }
 }
 
-/// Starts a thread that stops all child processes on SIGINT, SIGTERM or SIGHUP, and then ends the task by that signal.
+/// Starts a thread that cleans up on SIGINT, SIGTERM or SIGHUP, and then ends the task by that signal.
 ///
 /// A task that a script starts in the background inherits an ignored SIGINT, but several tests interrupt their child
 /// processes. The handler solves that too, because `exec` resets a handled signal to its default action.
@@ -58,6 +60,9 @@ pub(crate) fn clean_up_on_signals() -> Result<()> {
         let clean_up = lock_clean_up();
         for request in &clean_up.processes {
             request.send();
+        }
+        for directory in &clean_up.directories {
+            remove_directory(directory);
         }
 
         let _ = signal_hook::low_level::emulate_default_handler(signal);
@@ -144,6 +149,42 @@ impl Drop for Process {
             let _ = self.child.wait();
         }
     }
+}
+
+/// A directory that is removed, with its contents, when this is dropped.
+pub(crate) struct TemporaryDirectory {
+    path: PathBuf,
+}
+
+impl TemporaryDirectory {
+    pub(crate) fn create(path: PathBuf) -> Result<Self> {
+        let mut clean_up = lock_clean_up();
+        fs::create_dir(&path)?;
+        clean_up.directories.push(path.clone());
+        Ok(Self { path })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        remove_directory(&self.path);
+        lock_clean_up().directories.retain(|path| *path != self.path);
+    }
+}
+
+fn remove_directory(path: &Path) {
+    // A process that has just been killed can still create a file, which makes the removal fail.
+    for _ in 0..10 {
+        if fs::remove_dir_all(path).is_ok() || !path.exists() {
+            return;
+        }
+        thread::sleep(Duration::from_millis(100));
+    }
+    eprintln!("cannot remove {}", path.display());
 }
 
 /// Runs a command in the foreground, and fails with its exit status unless that is zero.

@@ -1,0 +1,8 @@
+//! Benchmarks that need several brokers or builds. `corelog bench` does the measuring; see `perf/README.md`.
+
+pub(crate) mod curves;
+mod launcher;
+mod medians;
+pub(crate) mod migration;
+pub(crate) mod tuned;
+pub(crate) mod versus;
