@@ -241,7 +241,7 @@ impl AbortedRebuild {
                 );
                 self.entries.extend(ended.and_then(|ended| ended.aborted));
             }
-            position = position + batch.size() as u64;
+            position += batch.size() as u64;
             data = &data[batch.size()..];
         }
 

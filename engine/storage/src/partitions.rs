@@ -51,6 +51,7 @@ impl Partitions {
         self.by_id.get_mut(id.0 as usize)?.as_deref_mut()
     }
 
+    #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
         self.by_id.iter().filter_map(Option::as_deref)
     }

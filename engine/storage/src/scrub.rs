@@ -202,7 +202,7 @@ impl Cursor {
             check_batch(p, self.segment.base_offset, &batch, Some(self.expected), true)
                 .map_err(|error| error.to_string())?;
 
-            self.position = self.position + batch.size() as u64;
+            self.position += batch.size() as u64;
             self.expected = Offset(batch.next_offset());
             data = rest;
             self.is_confirming = false;
@@ -306,7 +306,7 @@ impl Scrubber {
 
             let Some(cursor) = &mut pass.cursor else {
                 if pass.visited == pass.ids {
-                    self.stats.passes = self.stats.passes + 1;
+                    self.stats.passes += 1;
                     self.stats.corrupt_files = pass.corrupt_files;
                     self.pass_at = Some(pass.started_at.saturating_add(interval));
                     self.pass = None;

@@ -210,6 +210,7 @@ impl LogStore {
     }
 
     /// Iterates over all partitions.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
         self.partitions.iter()
     }
@@ -314,6 +315,7 @@ impl LogStore {
     }
 
     /// Returns the counters that belong to no live partition.
+    #[inline]
     pub fn counts(&self) -> &LogCounts {
         &self.counts
     }
@@ -381,6 +383,7 @@ impl LogStore {
     }
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
+    #[inline]
     pub fn has_capacity(&mut self, bytes: usize) -> bool {
         // Waiting would not help an append that lacks disk space, so it is admitted and then fails.
         if self.disk.available < bytes.max(1) as u64 {
@@ -427,6 +430,7 @@ impl LogStore {
     }
 
     /// Returns whether the tail cache and the journal, without its reserve file, have space for `bytes`.
+    #[inline]
     pub fn has_buffer_space(&mut self, bytes: usize) -> bool {
         let admitted = bytes.min(self.tails.admitted_bytes_max);
         let fits = (self.tails.dirty_bytes as usize).saturating_add(admitted) <= self.tails.dirty_bytes_max()
@@ -729,6 +733,7 @@ impl LogStore {
     }
 
     /// Sets [`PartitionLog::replicated_end`], and reports the partition if that advances its high watermark.
+    #[inline]
     pub fn set_replicated_end(&mut self, id: PartitionId, offset: Offset) {
         let log = &mut self.partitions[id];
         let previous = core::mem::replace(&mut log.replicated_end, offset);

@@ -73,6 +73,7 @@ impl TailCache {
     }
 
     /// Returns whether producers are back-pressured because one block per dirty partition exceeds the dirty limit.
+    #[inline]
     pub(crate) fn has_too_many_dirty_partitions(&self) -> bool {
         self.dirty_partitions > self.dirty_partitions_max
     }

@@ -240,11 +240,13 @@ impl Journal {
     }
 
     /// The ordinal of the newest file in use.
+    #[inline]
     pub fn newest_ordinal(&self) -> Option<u64> {
         self.ring.in_use().back().map(|used| used.ordinal)
     }
 
     /// Returns the ordinal of the next file. A checkpoint that needs no replay records it.
+    #[inline]
     pub fn next_ordinal(&self) -> u64 {
         self.next_ordinal
     }
@@ -255,6 +257,7 @@ impl Journal {
     }
 
     /// Returns the number of files in use.
+    #[inline]
     pub fn files_in_use(&self) -> usize {
         self.ring.in_use().len()
     }
@@ -338,6 +341,7 @@ impl Journal {
     }
 
     /// Like [`Self::has_capacity`], for a record batch, which may need fragments.
+    #[inline]
     pub(crate) fn has_capacity_for_batch(&self, bytes: usize) -> bool {
         if bytes <= self.geometry.whole_batch_max() {
             return self.has_capacity(bytes);
@@ -796,6 +800,7 @@ impl Journal {
     }
 
     /// Whether the ring is short of files because there was no space for another one.
+    #[inline]
     pub fn is_low_on_files(&self) -> bool {
         self.ring.is_low_on_files()
     }
@@ -827,6 +832,7 @@ impl Journal {
     }
 
     /// Writes a closing commit when the journal has been idle for [`CLOSE_AFTER`] and needs one.
+    #[inline]
     pub fn close_if_idle(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.closing_due().is_some_and(|deadline| deadline <= now) {
             self.write_closing(now, metadata_offset, ids, actions);

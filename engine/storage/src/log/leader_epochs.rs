@@ -45,6 +45,7 @@ impl LeaderEpochs {
     }
 
     /// The epoch in which the record at `offset` was written, or `None` before the first.
+    #[inline]
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.starts.partition_point(|s| s.start_offset <= offset);
         after.checked_sub(1).map(|i| self.starts[i].epoch)
@@ -89,6 +90,7 @@ impl LeaderEpochs {
     }
 
     /// The epochs, oldest first.
+    #[inline]
     pub fn starts(&self) -> &[EpochStart] {
         &self.starts
     }

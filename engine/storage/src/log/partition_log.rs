@@ -366,6 +366,7 @@ impl PartitionLog {
     }
 
     /// Returns the end of the first batch that reaches `offset`, or the log end, if the tail has all batches from `from` on.
+    #[inline]
     pub fn cached_batch_end(&self, from: Offset, offset: Offset) -> Option<Offset> {
         if !self.is_cached(from) {
             return None;

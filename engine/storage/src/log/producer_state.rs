@@ -179,6 +179,7 @@ impl Producer {
     }
 
     /// Returns whether a marker or a transactional batch has determined this state.
+    #[inline]
     pub fn is_transactional(&self) -> bool {
         self.transaction_first_offset.is_some()
             || self.coordinator_epoch != NO_COORDINATOR_EPOCH

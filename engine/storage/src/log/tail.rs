@@ -237,8 +237,8 @@ impl Tail {
         let mut end = batches.len();
         let mut step = 1;
         while step <= end && !is_before(&batches[end - step]) {
-            end = end - step;
-            step = 2 * step;
+            end -= step;
+            step *= 2;
         }
 
         let start = (end + 1).saturating_sub(step);
