@@ -262,6 +262,8 @@ impl Scan<'_> {
         let outside = |prefixes: &[&str]| !prefixes.iter().any(|prefix| self.path.starts_with(prefix));
         let forbidden = match name {
             "unsafe" => outside(UNSAFE_ALLOWED),
+            // Handlers use the partition interface.
+            "LogStore" => !outside(&["engine/shard/src/handlers"]),
             "std" => is_path && !in_test && SANS_IO.contains(&self.dir) && outside(&["wire/src/compression"]),
             _ => is_path && CONFINED.iter().any(|(names, prefixes)| names.contains(&name) && outside(prefixes)),
         };
@@ -416,6 +418,7 @@ fn detects_source_violations() {
         ("engine/src/runtime/ring.rs", "use io_uring::IoUring; unsafe fn f() {}", 0),
         ("engine/shard/src/lib.rs", "// #![no_std]", 2),
         ("engine/shard/src/unlisted.rs", "", 1),
+        ("engine/shard/src/handlers/a.rs", "fn f(logs: &LogStore) {}", 1),
     ] {
         assert_eq!(check_source(path, source).len(), count, "{path}: {source}");
     }

@@ -425,26 +425,26 @@ impl Session {
             let resume_at = table.resume_offset(id);
             let Some(following) = table.following_mut(id).filter(|it| it.leader == leader) else { continue };
             let log = cx.logs.partition(id);
-            assert!(!log.is_truncating, "a follower reports its position only between truncations");
+            assert!(!log.is_truncating(), "a follower reports its position only between truncations");
 
             shared.last_number += 1;
             let stream =
                 StreamId { follower_partition: id.0, leader_partition: NOT_ACCEPTED, number: shared.last_number };
             following.stream = Some(stream);
-            following.acknowledged = (log.durable_end, log.log_start);
+            following.acknowledged = (log.durable_end(), log.log_start());
 
-            let last_epoch = log.epochs.latest().map(|epoch| epoch.0);
+            let last_epoch = log.epochs().latest().map(|epoch| epoch.0);
             let fetch_offset = match resume_at {
                 Some(offset) if last_epoch.is_none() => offset,
-                Some(_) | None => log.log_end,
+                Some(_) | None => log.log_end(),
             };
             request.subscriptions.push(Subscription {
-                topic_id: log.topic_id.0,
-                partition: log.index,
-                leader_epoch: log.leader_epoch.0,
+                topic_id: log.topic_id().0,
+                partition: log.index(),
+                leader_epoch: log.leader_epoch().0,
                 fetch_offset,
                 last_epoch,
-                position: Ack { stream, durable_end: log.durable_end, log_start: log.log_start },
+                position: Ack { stream, durable_end: log.durable_end(), log_start: log.log_start() },
             });
         }
     }
@@ -463,7 +463,9 @@ impl Session {
             // Progress made before the leader accepts the subscription is reported with its first update.
             let Some(stream) = following.stream.filter(|it| it.leader_partition != NOT_ACCEPTED) else { continue };
 
-            let PartitionLog { durable_end, log_start, .. } = *cx.logs.partition(id);
+            let log = cx.logs.partition(id);
+            let durable_end = log.durable_end();
+            let log_start = log.log_start();
             if following.acknowledged != (durable_end, log_start) {
                 following.acknowledged = (durable_end, log_start);
                 request.acks.push(Ack { stream, durable_end, log_start });
@@ -497,7 +499,7 @@ impl Session {
         }
 
         let log = cx.logs.partition(id);
-        assert!(!log.is_truncating, "a replica stops following before its log is truncated");
+        assert!(!log.is_truncating(), "a replica stops following before its log is truncated");
         let committed = high_watermark(log);
 
         let action = match kind {
@@ -519,7 +521,7 @@ impl Session {
                     // Log once, and retry at the slowest rate.
                     if following.failures != Following::APPEND_FAILED {
                         let log = cx.logs.partition(id);
-                        cx.log(LogLevel::Error, format!("cannot replicate {}-{}: {error}", log.topic, log.index));
+                        cx.log(LogLevel::Error, format!("cannot replicate {}-{}: {error}", log.topic(), log.index()));
                     }
                     following.failures = Following::APPEND_FAILED;
                     self.to_cancel.push(stream);
@@ -531,7 +533,7 @@ impl Session {
             }
             UpdateKind::Reset(offset) => {
                 cx.actions.push(Action::Mark(Mark::LogReset));
-                cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic, log.index));
+                cx.log(LogLevel::Info, format!("fetching {}-{} again from offset {offset}", log.topic(), log.index()));
                 table.set_resume_offset(id, None);
                 StreamAction::after_truncation_request(cx.logs.reset(id, offset, cx.actions))
             }
@@ -570,7 +572,7 @@ fn advance_high_watermark(
     previous: Offset,
 ) {
     // A new leader's high watermark may be below one that its predecessor sent.
-    let known = cx.logs.partition(id).replicated_end;
+    let known = cx.logs.partition(id).replicated_end();
     cx.logs.set_replicated_end(id, known.max(leader_high_watermark));
 
     let current = high_watermark(cx.logs.partition(id));
@@ -588,11 +590,11 @@ fn truncate_diverged(
     let log = cx.logs.partition(id);
     let end = end_of_epoch(log, epoch).map_or(leader_end, |own| own.end.min(leader_end));
     cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));
-    cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic, log.index, log.log_end));
+    cx.log(LogLevel::Info, format!("truncating {}-{} from {} to {end}", log.topic(), log.index(), log.log_end()));
 
     // An epoch whose records were all deleted can be removed only by starting over.
     let log = cx.logs.partition(id);
-    if end < log.log_end && !invalidates_compaction(cx, log, end) {
+    if end < log.log_end() && !invalidates_compaction(cx, log, end) {
         match cx.logs.truncate(id, end, cx.actions) {
             Err(TruncateError::BelowLogStart) => {}
             result => return result,
@@ -605,14 +607,14 @@ fn truncate_diverged(
 ///
 /// Compaction may have dropped earlier records in favor of those. The leader still has them, so the log is fetched again.
 fn invalidates_compaction(cx: &ReplicaContext<'_>, log: &PartitionLog, end: Offset) -> bool {
-    let compacted_end = log.compaction.compacted_end;
-    if compacted_end <= log.log_start || end >= compacted_end.max(high_watermark(log)) {
+    let compacted_end = log.compaction().compacted_end;
+    if compacted_end <= log.log_start() || end >= compacted_end.max(high_watermark(log)) {
         return false;
     }
 
     // The compacted end is only an upper bound. A replica that can be elected diverges above the committed records.
     let node = BrokerId(cx.config.node_id);
-    let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+    let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
     !assignment.is_some_and(|it| it.isr.contains(&node) || it.elr.contains(&node))
 }
 
@@ -642,12 +644,12 @@ fn append(
         let log = cx.logs.partition(id);
         let size = batch.size();
         let base = Offset(batch.base_offset());
-        if base < log.log_end && log.epochs.latest().is_none() {
+        if base < log.log_end() && log.epochs().latest().is_none() {
             return Err(Rejected::StartsEarlier(base));
         }
 
         // An oversized batch is rejected, so it must not wait for capacity.
-        let is_storable = size <= log.config.stored_batch_bytes_max() && cx.logs.can_hold(size);
+        let is_storable = size <= log.config().stored_batch_bytes_max() && cx.logs.can_hold(size);
         if is_storable && !cx.logs.has_capacity(size) {
             return Ok(false);
         }
@@ -661,7 +663,7 @@ fn append(
         };
         appended.map_err(Rejected::Invalid)?;
 
-        if cx.logs.partition(id).topic == TRANSACTION_STATE_TOPIC {
+        if cx.logs.partition(id).topic() == TRANSACTION_STATE_TOPIC {
             following.transactions.apply(&batch);
         }
         shared.bytes_in += size as u64;
@@ -677,7 +679,7 @@ fn append(
 fn advance_log_start(cx: &mut ReplicaContext<'_>, id: PartitionId, following: &Following) {
     let log = cx.logs.partition(id);
     let target = following.leader_log_start.min(high_watermark(log));
-    if target > log.log_start && log.log_start_pending.is_none() {
+    if target > log.log_start() && !log.is_log_start_pending() {
         cx.logs.try_begin_log_start(id, target);
     }
 }

@@ -194,13 +194,13 @@ impl FollowerSessions {
         let log = cx.logs.partition(id);
         let now = cx.now.monotonic;
         for follower in &mut leader.followers {
-            follower.handle_append(now, log.log_end);
+            follower.handle_append(now, log.log_end());
 
             let Some(stream) = follower.stream.as_mut().filter(|stream| !stream.is_scheduled) else { continue };
             let session = self.sessions.get_mut(&stream.session).expect("streams end with their session");
-            if stream.next < log.log_end {
+            if stream.next < log.log_end() {
                 session.schedule(stream);
-            } else if !stream.is_deferred && stream.sent != (high_watermark(log), log.log_start) {
+            } else if !stream.is_deferred && stream.sent != (high_watermark(log), log.log_start()) {
                 stream.is_deferred = true;
                 session.offset_updates.push(stream.id, now + OFFSET_UPDATE_DELAY);
             }
@@ -317,13 +317,13 @@ impl Session {
         let log = cx.logs.partition(partition);
 
         // One of the two brokers has stale metadata.
-        if log.leader_epoch.0 != subscription.leader_epoch {
+        if log.leader_epoch().0 != subscription.leader_epoch {
             return Err(UpdateKind::Retry);
         }
         let leader = table.leader_mut(partition).ok_or(UpdateKind::Retry)?;
         let follower = leader.follower(self.follower).ok_or(UpdateKind::Retry)?;
         follower.handle_subscription(cx.now.monotonic, log, cx.image, broker_epoch, subscription)?;
-        assert!(subscription.fetch_offset <= log.log_end, "an accepted follower is not ahead of its leader");
+        assert!(subscription.fetch_offset <= log.log_end(), "an accepted follower is not ahead of its leader");
 
         let id = StreamId { leader_partition: partition.0, ..subscription.position.stream };
         follower.session = Some(self.connection);
@@ -418,20 +418,20 @@ impl Session {
         let zero_copy = self.may_splice && stream.has_sent;
 
         // Throttles apply only to records, and never to a follower that the high watermark waits for (KIP-73).
-        let may_throttle = follower.state == SyncState::OutOfSync && from < log.log_end;
+        let may_throttle = follower.state == SyncState::OutOfSync && from < log.log_end();
         let mut max_bytes = READ_BYTES.min(self.credit as usize);
         let mut is_leader_throttled = false;
         let mut is_follower_throttled = false;
         if may_throttle
             && let Some(rate) = cx.config.replication.leader_throttle
-            && log.config.leader_throttled.contains(log.index, cx.config.node_id)
+            && log.config().leader_throttled.contains(log.index(), cx.config.node_id)
         {
             is_leader_throttled = true;
             max_bytes = max_bytes.min(leader_throttle.available(now, cx.per_shard(rate)));
         }
         if may_throttle
             && let Some(rate) = self.throttle_rate
-            && log.config.follower_throttled.contains(log.index, self.follower.0)
+            && log.config().follower_throttled.contains(log.index(), self.follower.0)
         {
             is_follower_throttled = true;
             max_bytes = max_bytes.min(self.throttle.available(now, rate));
@@ -452,7 +452,7 @@ impl Session {
         self.charge(leader_throttle, transfer, max_bytes as i64);
         let request = ReadRequest {
             from,
-            end: log.log_end,
+            end: log.log_end(),
             max_bytes,
             min_one_batch: true,
             zero_copy,
@@ -500,13 +500,13 @@ impl Session {
         if let Some(next) = next {
             stream.next = next;
             stream.has_sent = true;
-            if next < log.log_end {
+            if next < log.log_end() {
                 self.schedule(stream);
             }
         }
 
         let high_watermark = high_watermark(log);
-        let log_start = log.log_start;
+        let log_start = log.log_start();
         if bytes > 0 || stream.sent != (high_watermark, log_start) {
             stream.sent = (high_watermark, log_start);
             let is_throttled = transfer.is_follower_throttled;

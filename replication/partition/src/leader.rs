@@ -117,9 +117,9 @@ impl Leader {
     /// Starts a leadership. It has no followers until the first [`Self::update`].
     pub(crate) fn new(log: &PartitionLog) -> Self {
         Self {
-            since: log.leader_epoch,
-            start_offset: log.log_end,
-            epoch: log.leader_epoch,
+            since: log.leader_epoch(),
+            start_offset: log.log_end(),
+            epoch: log.leader_epoch(),
             partition_epoch: PartitionEpoch(-1),
             has_min_isr: false,
             spare_followers: 0,
@@ -157,7 +157,7 @@ impl Leader {
             let is_next_epoch = self.epoch.0.checked_add(1) == Some(assignment.leader_epoch.0);
             for follower in &mut self.followers {
                 let hold = if is_next_epoch { follower.hold } else { None };
-                *follower = Follower { hold, ..Follower::new(follower.broker, log.log_end, now) };
+                *follower = Follower { hold, ..Follower::new(follower.broker, log.log_end(), now) };
             }
         }
         self.epoch = assignment.leader_epoch;
@@ -177,7 +177,7 @@ impl Leader {
         self.followers.retain(|follower| assignment.replicas.contains(&follower.broker));
         for &broker in assignment.replicas.iter().filter(|broker| Some(**broker) != assignment.leader) {
             if self.follower(broker).is_none() {
-                self.followers.push(Follower::new(broker, log.log_end, now));
+                self.followers.push(Follower::new(broker, log.log_end(), now));
             }
         }
 
@@ -271,7 +271,7 @@ impl Leader {
     pub(crate) fn update_joining(&mut self, log: &PartitionLog, image: &MetadataImage, low_disk_brokers: &[BrokerId]) {
         for follower in &mut self.followers {
             if matches!(follower.state, SyncState::OutOfSync | SyncState::Joining) {
-                let has_caught_up = follower.is_close || follower.durable_end >= log.log_end;
+                let has_caught_up = follower.is_close || follower.durable_end >= log.log_end();
                 let is_wanted = !self.has_min_isr || !low_disk_brokers.contains(&follower.broker);
                 let may_join = has_caught_up && is_wanted && follower.eligible_epoch(image).is_some();
                 follower.state = if may_join { SyncState::Joining } else { SyncState::OutOfSync };
@@ -290,7 +290,7 @@ impl Leader {
         let mut add = Vec::new();
         for follower in self.followers.iter_mut().filter(|follower| follower.state == SyncState::Joining) {
             if follower.durable_end >= committed
-                && follower.log_start >= log.log_start
+                && follower.log_start >= log.log_start()
                 && let Some(epoch) = follower.eligible_epoch(image)
             {
                 follower.state = SyncState::Proposed;
@@ -330,9 +330,9 @@ impl Leader {
         }
         assert!(self.proposal.is_none(), "one proposal is pending at a time");
 
-        let partition = PartitionIndex(log.index);
+        let partition = PartitionIndex(log.index());
         let partition_epoch = self.partition_epoch;
-        self.proposal = Some(IsrChange { topic_id: log.topic_id, partition, partition_epoch, add, remove });
+        self.proposal = Some(IsrChange { topic_id: log.topic_id(), partition, partition_epoch, add, remove });
         self.assert_isr();
         true
     }
@@ -399,9 +399,9 @@ impl Follower {
         let is_held = self.hold.is_some_and(|hold| hold.offset <= offset);
         if subscription.last_epoch.is_none() {
             // An empty log misses nothing, unless it copies a segment whose tombstones are about to disappear.
-            return if log.compaction.is_expiring { Err(UpdateKind::Retry) } else { Ok(()) };
+            return if log.compaction().is_expiring { Err(UpdateKind::Retry) } else { Ok(()) };
         }
-        if is_held || offset >= log.compaction.compacted_end {
+        if is_held || offset >= log.compaction().compacted_end {
             return Ok(());
         }
 
@@ -409,7 +409,7 @@ impl Follower {
         // compacted, and a replica that can be elected has them all. It must never discard them.
         let may_be_elected = self.is_eligible || matches!(self.state, SyncState::Proposed | SyncState::InSync);
         if !may_be_elected || offset < high_watermark(log) {
-            return Err(UpdateKind::Reset(log.log_start));
+            return Err(UpdateKind::Reset(log.log_start()));
         }
 
         // A registration that this broker has not applied yet may report lost records.
@@ -467,15 +467,15 @@ impl Follower {
 /// The update that tells the follower how to repair its log.
 fn check_prefix(log: &PartitionLog, subscription: &Subscription) -> Result<(), UpdateKind> {
     let offset = subscription.fetch_offset;
-    let reset = Err(UpdateKind::Reset(log.log_start));
+    let reset = Err(UpdateKind::Reset(log.log_start()));
     let Some(last_epoch) = subscription.last_epoch.map(LeaderEpoch) else {
         // An empty log cannot diverge, but must continue at an offset that the leader has.
-        return if (log.log_start..=log.log_end).contains(&offset) { Ok(()) } else { reset };
+        return if (log.log_start()..=log.log_end()).contains(&offset) { Ok(()) } else { reset };
     };
 
     // The logs cannot be compared where the leader has deleted its records.
-    let is_comparable = log.epochs.starts().first().is_some_and(|first| first.epoch <= last_epoch);
-    if offset < log.log_start || !is_comparable {
+    let is_comparable = log.epochs().starts().first().is_some_and(|first| first.epoch <= last_epoch);
+    if offset < log.log_start() || !is_comparable {
         return reset;
     }
 

@@ -107,13 +107,13 @@ fn request_transfer(cx: &ReplicaContext<'_>, table: &mut ReplicaTable, id: Parti
     let mut candidates: Vec<_> = candidates.collect();
     let most_recent = candidates.iter().map(|follower| follower.durable_end).max()?;
     candidates.retain(|follower| follower.durable_end == most_recent);
-    let successor = candidates[log.index as usize % candidates.len()].broker;
+    let successor = candidates[log.index() as usize % candidates.len()].broker;
 
     table.leader_mut(id)?.next_transfer_at = cx.now.monotonic + TRANSFER_RETRY;
     Some(LeaderTransfer {
-        topic_id: log.topic_id,
-        partition: PartitionIndex(log.index),
-        leader_epoch: log.leader_epoch,
+        topic_id: log.topic_id(),
+        partition: PartitionIndex(log.index()),
+        leader_epoch: log.leader_epoch(),
         successor,
     })
 }

@@ -51,7 +51,7 @@ pub struct EpochEnd {
 /// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
 #[inline]
 pub fn high_watermark(log: &PartitionLog) -> Offset {
-    log.durable_end.min(log.replicated_end)
+    log.durable_end().min(log.replicated_end())
 }
 
 /// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
@@ -64,7 +64,7 @@ pub fn last_stable_offset(log: &PartitionLog) -> Offset {
 ///
 /// As in Kafka, the current leader epoch counts even before it has records.
 pub(crate) fn end_of_epoch(log: &PartitionLog, epoch: LeaderEpoch) -> Option<EpochEnd> {
-    let (epoch, end) = log.epochs.end_of(epoch, log.leader_epoch, log.log_end)?;
+    let (epoch, end) = log.epochs().end_of(epoch, log.leader_epoch(), log.log_end())?;
     Some(EpochEnd { epoch, end })
 }
 
@@ -73,11 +73,11 @@ pub(crate) fn end_of_epoch(log: &PartitionLog, epoch: LeaderEpoch) -> Option<Epo
 /// The reader's log ends at `fetch_offset`, with a record of `last_epoch`. Only epochs with records count here.
 #[inline]
 pub(crate) fn find_divergence(log: &PartitionLog, last_epoch: LeaderEpoch, fetch_offset: Offset) -> Option<EpochEnd> {
-    let starts = log.epochs.starts();
+    let starts = log.epochs().starts();
     let next = starts.partition_point(|start| start.epoch <= last_epoch);
 
     // Take the largest epoch not above the reader's. If there is none, the reader's epoch ends where the first starts.
     let epoch = if next == 0 { last_epoch } else { starts[next - 1].epoch };
-    let end = starts.get(next).map_or(log.log_end, |start| start.start_offset);
+    let end = starts.get(next).map_or(log.log_end(), |start| start.start_offset);
     if epoch == last_epoch && fetch_offset <= end { None } else { Some(EpochEnd { epoch, end }) }
 }

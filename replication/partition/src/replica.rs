@@ -35,14 +35,14 @@ impl Role {
             Self::Leader(leader) => {
                 // A second leader state would forget the pending proposal, which the controller may still apply.
                 assert!(!matches!(self, Self::Leader(_)), "a leader keeps its state until it loses the leadership");
-                assert_eq!(leader.since, log.leader_epoch, "a leadership starts in the current epoch");
-                assert_eq!(leader.start_offset, log.log_end, "a leadership starts at the log end");
+                assert_eq!(leader.since, log.leader_epoch(), "a leadership starts in the current epoch");
+                assert_eq!(leader.start_offset, log.log_end(), "a leadership starts at the log end");
             }
             Self::Follower(following) => {
                 assert!(following.stream.is_none(), "a follower subscribes anew to each leader");
             }
         }
-        assert!(!log.is_truncating, "a replica is offline while its log is truncated");
+        assert!(!log.is_truncating(), "a replica is offline while its log is truncated");
     }
 }
 
@@ -122,11 +122,11 @@ impl ReplicaTable {
 
     /// Adds an offline replica for a log, unless it has one.
     pub(crate) fn insert(&mut self, log: &PartitionLog) {
-        let at = log.id.0 as usize;
+        let at = log.id().0 as usize;
         if at >= self.replicas.len() {
             self.replicas.resize_with(at + 1, || None);
         }
-        let replica = Replica { topic_id: log.topic_id, index: log.index, role: Role::Offline, resume_at: None };
+        let replica = Replica { topic_id: log.topic_id(), index: log.index(), role: Role::Offline, resume_at: None };
         self.replicas[at].get_or_insert(replica);
     }
 
@@ -172,7 +172,7 @@ impl ReplicaTable {
 
         // The limits that a leader derived from its followers end with the role.
         let log = logs.partition(id);
-        logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+        logs.set_replicated_end(id, high_watermark(log).max(log.log_start()));
         logs.set_retained_from(id, None);
         logs.set_refuses_new_producers(id, false);
     }
@@ -220,7 +220,7 @@ impl ReplicaTable {
         let log = cx.logs.partition(id);
         leader.assert_high_watermark(log, previous);
         let has_proposal = leader.propose_expansion(log, cx.image);
-        if log.config.cleanup_policy.compact {
+        if log.config().cleanup_policy.compact {
             cx.logs.set_retained_from(id, leader.retained_from());
         }
         if has_proposal {

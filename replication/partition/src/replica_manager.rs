@@ -80,7 +80,7 @@ impl Replicas {
     /// Creates the replicas of recovered logs. In a cluster, each high watermark resumes from its checkpointed hint.
     pub fn new(cx: &mut ReplicaContext<'_>) -> Self {
         let mut replicas = Self { check_at: cx.config.cluster.is_some().then_some(Instant::ZERO), ..Self::default() };
-        for id in cx.logs.iter().map(|log| log.id).collect::<Vec<_>>() {
+        for id in cx.logs.iter().map(|log| log.id()).collect::<Vec<_>>() {
             replicas.insert(cx.logs, id);
         }
         replicas.reconcile_all(cx);
@@ -142,7 +142,7 @@ impl Replicas {
 
     /// Returns whether a new leader's high watermark may still be below that of its predecessor (KIP-207).
     pub(crate) fn is_high_watermark_stale(&self, log: &PartitionLog) -> bool {
-        self.table.leader(log.id).is_none_or(|leader| high_watermark(log) < leader.start_offset)
+        self.table.leader(log.id()).is_none_or(|leader| high_watermark(log) < leader.start_offset)
     }
 
     /// Returns whether a write of this leader is committed.
@@ -157,10 +157,10 @@ impl Replicas {
 
     /// Returns the lowest log start offset of the replicas that may be elected, or `None` unless this replica leads.
     pub(crate) fn low_watermark(&self, log: &PartitionLog) -> Option<Offset> {
-        let leader = self.table.leader(log.id)?;
+        let leader = self.table.leader(log.id())?;
         let eligible = leader.followers.iter().filter(|follower| follower.is_eligible);
         let followers = leader.awaited().chain(eligible).map(|follower| follower.log_start);
-        followers.chain([log.log_start]).min()
+        followers.chain([log.log_start()]).min()
     }
 
     /// Returns the most up-to-date in-sync follower in `rack` that has `offset`, unless the leader is there (KIP-392).
@@ -206,7 +206,7 @@ impl Replicas {
         while let Some((id, broker)) = self.unsent_checks.pop() {
             let log = logs.partition(id);
             let call = Call::CheckReplica { broker: broker.0 };
-            calls.send(CallOwner::Repair(id, broker), log.topic_id, log.index, call);
+            calls.send(CallOwner::Repair(id, broker), log.topic_id(), log.index(), call);
         }
     }
 
@@ -216,7 +216,7 @@ impl Replicas {
     /// `NOT_LEADER_OR_FOLLOWER` if this replica cannot be the source of a repair, or the codes that the call describes.
     pub fn check_replica(&self, cx: &mut ReplicaContext<'_>, id: PartitionId) -> Result<(), ErrorCode> {
         let log = cx.logs.partition(id);
-        let assignment = cx.image.partition(log.topic_id, PartitionIndex(log.index));
+        let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
         let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&BrokerId(cx.config.node_id)));
         let may_be_emptied = self.corrupt.get(&id).is_some_and(|repair| repair.source.is_some());
         if !is_in_sync || may_be_emptied || !self.is_online(id) {
@@ -244,7 +244,7 @@ impl Replicas {
         }
 
         let log = cx.logs.partition(id);
-        let name = format!("{}-{}", log.topic, log.index);
+        let name = format!("{}-{}", log.topic(), log.index());
         if code.is_none() {
             repair.source = Some(broker);
             self.resubmit_at = Some(Instant::ZERO);
@@ -320,7 +320,7 @@ impl Replicas {
         let previous_epoch = cx.logs.leader_epoch(id);
         let is_obsolete = self.discard_if_obsolete(cx, id, partition);
         cx.logs.set_leader_epoch(id, partition.leader_epoch.max(previous_epoch));
-        if is_obsolete || cx.logs.partition(id).is_truncating || cx.broker_epoch.is_none() {
+        if is_obsolete || cx.logs.partition(id).is_truncating() || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
         }
 
@@ -372,9 +372,9 @@ impl Replicas {
         let log = cx.logs.partition(id);
         let is_assigned = partition.replicas.contains(&node);
         let assigned_at = partition.assigned_at(node);
-        let is_obsolete = !is_assigned || assigned_at > log.assigned_at;
+        let is_obsolete = !is_assigned || assigned_at > log.assigned_at();
 
-        if is_obsolete && !log.is_truncating && !cx.logs.is_stopping() {
+        if is_obsolete && !log.is_truncating() && !cx.logs.is_stopping() {
             self.table.set_resume_offset(id, None);
             let started = if is_assigned {
                 cx.logs.assign_replica(id, assigned_at, cx.actions)
@@ -569,12 +569,12 @@ impl Replicas {
         let log = cx.logs.partition(id);
         match result {
             Ok(_) => {
-                cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start));
+                cx.logs.set_replicated_end(id, high_watermark(log).max(log.log_start()));
                 self.reconcile_key(cx, topic_id, index);
             }
             // It stays offline until the controller resets it or the next lag check.
             Err(error) => {
-                cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic));
+                cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic()));
                 if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled) {
                     self.report_corruption(id);
                 }
@@ -599,16 +599,19 @@ impl Replicas {
                 if leader.propose_shrink(now, log, lag_max) {
                     let removed = leader.proposal.iter().flat_map(|change| &change.remove);
                     let lagging: Vec<_> = removed.map(|broker| broker.0).collect();
-                    let topic = &log.topic;
+                    let topic = log.topic();
                     cx.actions.push(Action::Mark(Mark::LaggingFollowerRemoved));
-                    cx.log(LogLevel::Info, format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index));
+                    cx.log(
+                        LogLevel::Info,
+                        format!("removing {lagging:?} from the ISR of {topic}-{}: lag", log.index()),
+                    );
                     self.table.unsent_proposals.insert(id);
                 }
                 self.table.advance(cx, id);
             } else if !self.is_online(id) {
                 // A truncation may have failed.
-                self.reconcile_key(cx, log.topic_id, log.index);
-            } else if self.table.following(id).is_some_and(|it| it.leader_log_start > log.log_start) {
+                self.reconcile_key(cx, log.topic_id(), log.index());
+            } else if self.table.following(id).is_some_and(|it| it.leader_log_start > log.log_start()) {
                 // A full journal may have kept the log start offset from following the leader's.
                 self.fetchers.handle_change(cx, &mut self.table, id);
             }
@@ -661,11 +664,11 @@ impl Replicas {
                 return false;
             }
             let log = cx.logs.partition(*id);
-            let topic_id = log.topic_id;
-            let partition = PartitionIndex(log.index);
+            let topic_id = log.topic_id();
+            let partition = PartitionIndex(log.index());
 
             // The repair ends once the replica has been replaced, or if there is no other replica.
-            let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at);
+            let assigned_at = *repair.assigned_at.get_or_insert(log.assigned_at());
             let Some(state) = cx.image.partition(topic_id, partition) else { return false };
             if assigned_at != state.assigned_at(broker_id) || state.replicas.len() == 1 {
                 return false;

@@ -18,7 +18,7 @@ pub fn transaction_partition(image: &MetadataImage, transactional_id: &str) -> O
 
 /// Returns whether a batch holds only records of the transaction coordinator that end transactions.
 pub(crate) fn ends_transactions(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
-    if log.topic != TRANSACTION_STATE_TOPIC {
+    if log.topic() != TRANSACTION_STATE_TOPIC {
         return false;
     }
     batch.records(batch.payload()).all(|record| {

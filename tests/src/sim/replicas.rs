@@ -118,7 +118,7 @@ impl ReplicaChecker {
         }
         for log in shard.logs().iter() {
             if let Err(message) = self.inspect_log(now_us, node, incarnation, log, history) {
-                history.fail(format!("{}-{} on node {node}: {message}", log.topic, log.index));
+                history.fail(format!("{}-{} on node {node}: {message}", log.topic(), log.index()));
             }
         }
     }
@@ -179,8 +179,11 @@ impl ReplicaChecker {
         log: &PartitionLog,
         history: &mut History,
     ) -> Result<(), String> {
-        let Some(partition) = self.partitions.get_mut(&(log.topic_id, log.index)) else { return Ok(()) };
-        let PartitionLog { assigned_at, log_start, durable_end, log_end, .. } = *log;
+        let Some(partition) = self.partitions.get_mut(&(log.topic_id(), log.index())) else { return Ok(()) };
+        let assigned_at = log.assigned_at();
+        let log_start = log.log_start();
+        let durable_end = log.durable_end();
+        let log_end = log.log_end();
         let high_watermark = Shard::high_watermark(log);
         let replica = Replica { assigned_at, log_start, high_watermark, durable_end, log_end };
         let before = partition.replicas.insert(node, replica);
@@ -188,24 +191,25 @@ impl ReplicaChecker {
             return Ok(());
         }
         trace::record_at(Level::Replicas, now_us, || {
-            let (topic, index, epoch) = (&log.topic, log.index, log.epochs.latest().map_or(-1, |epoch| epoch.0));
+            let (topic, index, epoch) = (log.topic(), log.index(), log.epochs().latest().map_or(-1, |epoch| epoch.0));
             format!(
                 "node {node}: {topic}-{index}: start {log_start}, high watermark {high_watermark}, durable \
                  {durable_end}, end {log_end}, last epoch {epoch}, assigned at {assigned_at}"
             )
         });
-        partition.level = log.config.durability;
+        partition.level = log.config().durability;
         let before = before.filter(|before| before.assigned_at == assigned_at);
         partition.check_appended(node, incarnation, log, before.map_or(Offset::MIN, |before| before.log_end))?;
         partition.log_start = partition.log_start.max(log_start);
-        let Some(assignment) = history.metadata.partition(log.topic_id, PartitionIndex(log.index)) else {
+        let Some(assignment) = history.metadata.partition(log.topic_id(), PartitionIndex(log.index())) else {
             return Ok(());
         };
         if !partition.is_lossy {
             partition.check_committed(log, before.map_or(log_start, |before| before.high_watermark.max(log_start)))?;
-            let checked = partition.check_candidates(assignment, Offset(history.deleted_below(&log.topic, log.index)));
-            checked.map_err(|message| format!("{message}; {}", describe(&log.topic, assignment)))?;
-            history.set_committed(&log.topic, log.index, partition.committed.len() as i64);
+            let checked =
+                partition.check_candidates(assignment, Offset(history.deleted_below(log.topic(), log.index())));
+            checked.map_err(|message| format!("{message}; {}", describe(log.topic(), assignment)))?;
+            history.set_committed(log.topic(), log.index(), partition.committed.len() as i64);
         }
         Ok(())
     }
@@ -288,8 +292,8 @@ impl Partition {
         log: &PartitionLog,
         from: Offset,
     ) -> Result<(), String> {
-        let is_compacted = log.config.cleanup_policy.compact;
-        for batch in log.tail.batches().iter().rev().take_while(|batch| batch.base_offset >= from) {
+        let is_compacted = log.config().cleanup_policy.compact;
+        for batch in log.tail().batches().iter().rev().take_while(|batch| batch.base_offset >= from) {
             let (epoch, offset) = (batch.leader_epoch, batch.base_offset);
             let known = self.batches.insert((epoch, offset), batch.crc);
             if known.is_some_and(|crc| crc != batch.crc) && !is_compacted {
@@ -320,19 +324,19 @@ impl Partition {
         };
 
         let mut contiguous_from = from;
-        if log.config.cleanup_policy.compact || log.config.is_migrating {
+        if log.config().cleanup_policy.compact || log.config().is_migrating {
             // A follower cannot know the epochs of removed records, so only batches count up to the last gap.
-            for batch in log.tail.batches().iter().rev().take_while(|batch| batch.last_offset >= from) {
+            for batch in log.tail().batches().iter().rev().take_while(|batch| batch.last_offset >= from) {
                 for offset in batch.base_offset.max(from).0..end.min(batch.last_offset + 1).0 {
                     compare(Offset(offset), batch.leader_epoch)?;
                 }
             }
-            let sparse = log.segments.iter().rfind(|segment| segment.has_gaps || segment.cleaned > 0);
+            let sparse = log.segments().iter().rfind(|segment| segment.has_gaps || segment.cleaned > 0);
             contiguous_from = sparse.map_or(from, |segment| segment.next_offset.max(from));
         }
 
         (contiguous_from.0..end.0).map(Offset).try_for_each(|offset| {
-            compare(offset, log.epochs.epoch_at(offset).ok_or(format!("offset {offset} has no leader epoch"))?)
+            compare(offset, log.epochs().epoch_at(offset).ok_or(format!("offset {offset} has no leader epoch"))?)
         })
     }
 

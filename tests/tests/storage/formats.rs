@@ -207,7 +207,7 @@ fn verify(disk: FaultDisk) {
 fn recovered_producer_id(broker: &Broker) -> i64 {
     let logs = broker.node.shard().logs();
     let producers: Vec<i64> =
-        logs.partition(logs.find(PLAIN.0, 0).unwrap()).producers.iter().map(|(id, _)| id).collect();
+        logs.partition(logs.find(PLAIN.0, 0).unwrap()).producers().iter().map(|(id, _)| id).collect();
     assert_eq!(producers.len(), 1);
     producers[0]
 }

@@ -54,7 +54,7 @@ impl Recovery<'_> {
 /// Copies leader epochs from `image`, which must have the topics that the logs were created from.
 pub(super) fn apply_leader_epochs(image: &MetadataImage, logs: &mut [(ShardTopology, LogStore)]) {
     for (_, logs) in logs {
-        let all: Vec<_> = logs.iter().map(|p| (p.id, p.topic_id, PartitionIndex(p.index))).collect();
+        let all: Vec<_> = logs.iter().map(|p| (p.id(), p.topic_id(), PartitionIndex(p.index()))).collect();
         for (id, topic, index) in all {
             let topic = image.topic_by_id(topic).expect("logs were created from the image");
             let partition = topic.partition(index).expect("logs were created from the image");
@@ -68,10 +68,10 @@ pub(super) fn apply_leader_epochs(image: &MetadataImage, logs: &mut [(ShardTopol
 /// its last record.
 fn lost_epochs(image: &MetadataImage, node: BrokerId, logs: &[(ShardTopology, LogStore)], margin: i64) -> i64 {
     let lost = |p: &PartitionLog| {
-        p.epochs.latest().map_or(0, |latest| i64::from(latest.0) + margin - i64::from(p.leader_epoch.0))
+        p.epochs().latest().map_or(0, |latest| i64::from(latest.0) + margin - i64::from(p.leader_epoch().0))
     };
     let is_led = |p: &&PartitionLog| {
-        image.partition(p.topic_id, PartitionIndex(p.index)).is_some_and(|it| it.leader == Some(node))
+        image.partition(p.topic_id(), PartitionIndex(p.index())).is_some_and(|it| it.leader == Some(node))
     };
     logs.iter().flat_map(|(_, logs)| logs.iter()).filter(is_led).map(lost).max().unwrap_or(0).max(0)
 }

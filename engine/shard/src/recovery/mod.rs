@@ -434,7 +434,7 @@ impl Recovery<'_> {
             }
         }
 
-        let all: Vec<_> = logs.iter().map(|p| p.id).collect();
+        let all: Vec<_> = logs.iter().map(|p| p.id()).collect();
         for id in &all {
             unclaimed.locate(self, logs.partition_mut(*id))?;
             shard.replay.restore(logs.partition_mut(*id), self)?;
@@ -466,8 +466,9 @@ impl Recovery<'_> {
     /// Finishes interrupted segment replacements and removes obsolete producer snapshots.
     fn remove_orphaned_files(&mut self, shards: &mut [(ShardTopology, LogStore)]) -> Result<(), StartError> {
         for (_, logs) in shards {
-            for p in
-                logs.iter().filter(|p| p.has_dir && (p.config.cleanup_policy.compact || p.compaction.cleanings > 0))
+            for p in logs
+                .iter()
+                .filter(|p| p.has_dir() && (p.config().cleanup_policy.compact || p.compaction().cleanings > 0))
             {
                 let entries = self.disk.list(&p.dir()).map_err(start_error)?;
                 let steps = replacement::recovery_steps(p, entries.iter().map(|entry| entry.name.as_str()));

@@ -16,7 +16,6 @@ use corelog_base::types::Offset;
 use corelog_metadata::MetadataImage;
 use corelog_storage::ab_file::read_file;
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::log::tail::ChunkPool;
 use corelog_storage::paths::{DELETED_SUFFIX, TOPICS};
 use corelog_storage::{FlushPoint, paths};
 use corelog_wire::ids::TopicId;
@@ -51,9 +50,9 @@ impl UnclaimedDirs {
     ///
     /// The name may also exist elsewhere, left by a deleted topic or, without records, by a dropped replica.
     pub(super) fn locate(&self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<(), StartError> {
-        let path = |log_dir| paths::in_log_dir(log_dir, paths::partition_dir(&p.topic, p.index));
+        let path = |log_dir| paths::in_log_dir(log_dir, paths::partition_dir(p.topic(), p.index()));
         let candidates: Vec<u8> = (0..recovery.log_dirs).filter(|dir| self.paths.contains(&path(*dir))).collect();
-        if candidates.iter().all(|log_dir| *log_dir == p.log_dir) {
+        if candidates.iter().all(|log_dir| *log_dir == p.log_dir()) {
             return Ok(());
         }
 
@@ -61,21 +60,21 @@ impl UnclaimedDirs {
         let mut best = None;
         for log_dir in candidates {
             let id = read_topic_id(recovery.disk, &path(log_dir), &mut recovery.ids)?;
-            if id.is_none_or(|id| id == p.topic_id) {
+            if id.is_none_or(|id| id == p.topic_id()) {
                 let rank = (id.is_some(), has_records(recovery.disk, &path(log_dir))?);
                 best = best.max(Some((rank, log_dir)));
             }
         }
 
         if let Some((_, log_dir)) = best {
-            p.log_dir = log_dir;
+            p.set_log_dir(log_dir);
         }
         Ok(())
     }
 
     /// Counts missing directories, for the error message about the first one.
     pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a PartitionLog>) {
-        let is_missing = |p: &&PartitionLog| p.has_dir && !self.paths.contains(&p.dir());
+        let is_missing = |p: &&PartitionLog| p.has_dir() && !self.paths.contains(&p.dir());
         self.missing = partitions.filter(is_missing).count();
     }
 
@@ -86,19 +85,19 @@ impl UnclaimedDirs {
     pub(super) fn claim(&mut self, recovery: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<bool, StartError> {
         let path = p.dir();
         let exists = self.paths.remove(&path);
-        if p.has_dir {
+        if p.has_dir() {
             // A symlink is not listed as a directory.
             let exists = exists || !list(recovery.disk, &path)?.is_empty();
             if exists && has_active_segment(recovery, p, &path)? {
                 return Ok(false);
             }
 
-            p.has_partial_dir = exists;
-            let log_start_moved = skip_lost_segments(recovery, p, &path, self.missing)?;
+            p.mark_dir_lost(exists);
+            let log_start_moved = skip_lost_segments(recovery, p, &path, exists, self.missing)?;
             if log_start_moved && exists {
                 // Preserve the intact earlier segments for the operator.
                 self.quarantine(recovery, path)?;
-                p.has_partial_dir = false;
+                p.mark_dir_lost(false);
             }
             return Ok(log_start_moved);
         }
@@ -107,15 +106,15 @@ impl UnclaimedDirs {
             return Ok(false);
         }
 
-        if read_topic_id(recovery.disk, &path, &mut recovery.ids)? != Some(p.topic_id) {
+        if read_topic_id(recovery.disk, &path, &mut recovery.ids)? != Some(p.topic_id()) {
             self.discard(recovery, path, p.deleted_dir())?;
-        } else if p.log_end == Offset(0) && has_records(recovery.disk, &path)? {
+        } else if p.log_end() == Offset(0) && has_records(recovery.disk, &path)? {
             // An accepted loss took the record of how much of these segments is valid.
             self.quarantine(recovery, path)?;
         } else {
             // The previous process may have died before syncing it.
             self.needs_sync = true;
-            p.has_dir = true;
+            p.mark_dir_found();
             recovery.report.events.insert(RecoveryEvent::UnknownDir);
         }
         Ok(false)
@@ -188,15 +187,15 @@ impl UnclaimedDirs {
 /// Checks that the segment that write-back will append to exists and reaches the flushed position. Its absence would be
 /// fatal later, and appending to a shorter one, such as an older copy, would leave a hole.
 fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
-    if p.flushed.position == 0 || written_end(p) <= p.log_start {
+    if p.flushed().position == 0 || written_end(p) <= p.log_start() {
         return Ok(true);
     }
 
     let file = recovery.ids.file();
-    let path = paths::file(dir, p.flushed.segment, "log");
+    let path = paths::file(dir, p.flushed().segment, "log");
     let open = Step::Open { file, path: path.clone(), mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(recovery.disk, [open, Step::Close { file }]) {
-        Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= p.flushed.position),
+        Ok(_) => Ok(recovery.disk.file_len(&path).map_err(start_error)? >= p.flushed().position),
         Err(error) if error.errno == ENOENT => Ok(false),
         Err(error) => Err(start_error(error)),
     }
@@ -204,9 +203,9 @@ fn has_active_segment(recovery: &mut Recovery<'_>, p: &PartitionLog, dir: &str) 
 
 /// Returns the end offset of the last segment that has data on disk.
 fn written_end(p: &PartitionLog) -> Offset {
-    match p.flushed.position {
-        0 => p.flushed.segment,
-        _ => p.segments[p.segment_of(p.flushed.segment)].next_offset,
+    match p.flushed().position {
+        0 => p.flushed().segment,
+        _ => p.segments()[p.segment_of(p.flushed().segment)].next_offset,
     }
 }
 
@@ -216,17 +215,17 @@ fn skip_lost_segments(
     recovery: &mut Recovery<'_>,
     p: &mut PartitionLog,
     path: &str,
+    dir_exists: bool,
     missing: usize,
 ) -> Result<bool, StartError> {
-    p.has_dir = false;
     let lost_end = written_end(p);
-    if p.flushed == FlushPoint::begin(p.segments[0].base_offset) || lost_end <= p.log_start {
+    if p.flushed() == FlushPoint::begin(p.segments()[0].base_offset) || lost_end <= p.log_start() {
         // The contents can be rebuilt from the journal, or were already deleted.
         return Ok(false);
     }
 
-    let missing_path = if p.has_partial_dir { paths::file(path, p.flushed.segment, "log") } else { String::from(path) };
-    let state = if p.has_partial_dir && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
+    let missing_path = if dir_exists { paths::file(path, p.flushed().segment, "log") } else { String::from(path) };
+    let state = if dir_exists && recovery.disk.file_len(&missing_path).map_err(start_error)? > 0 {
         "truncated or older than the checkpoint"
     } else {
         "missing"
@@ -240,8 +239,7 @@ fn skip_lost_segments(
 
     recovery.accept_replica_loss(Scope::Log(p), format!("{line}{hint}"))?;
     recovery.report.warn(format!("{path} now starts at offset {lost_end}"));
-    p.advance_log_start(lost_end, recovery.options.now.wall_ms, &mut ChunkPool::default());
-    p.high_watermark_hint = p.high_watermark_hint.max(p.log_start);
+    p.skip_lost_segments(lost_end, recovery.options.now.wall_ms);
     Ok(true)
 }
 
@@ -273,7 +271,7 @@ mod tests {
         host.create_topic("new", partitions, &[]);
         host.produce("new", partitions, &batch(&["a"]));
         host.restart();
-        assert!(host.logs().iter().all(|p| p.has_dir));
+        assert!(host.logs().iter().all(|p| p.has_dir()));
         host.synced_segment_files()
     }
 

@@ -94,7 +94,7 @@ impl Recovery<'_> {
                 for index in shard.replay.local_partitions(topic, shard.topology, node).iter().map(|p| p.index.0) {
                     let name = String::from(topic.name());
                     let mut p = PartitionLog::new(PartitionId(0), topic.id(), name, index, block, topic_config.clone());
-                    p.log_dir = log_dirs.place(topic.id(), index);
+                    p.set_log_dir(log_dirs.place(topic.id(), index));
                     unclaimed.locate(self, &mut p)?;
                     shard.replay.restore(&mut p, self)?;
                     unclaimed.claim(self, &mut p)?;

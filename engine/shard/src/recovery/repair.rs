@@ -79,7 +79,7 @@ impl RepairPolicy {
         let Some(sole) = &self.sole_replicas else { return false };
         match scope {
             Scope::Partitions(partitions) => !partitions.iter().any(|key| sole.contains(key)),
-            Scope::Log(log) => !sole.contains(&(log.topic_id, log.index)),
+            Scope::Log(log) => !sole.contains(&(log.topic_id(), log.index())),
             Scope::Shard(topology) => !sole.iter().any(|(topic, index)| topology.owns(*topic, *index)),
         }
     }
@@ -129,7 +129,7 @@ impl Recovery<'_> {
     fn record_loss(&mut self, scope: Option<Scope<'_>>) -> Result<(), StartError> {
         match scope {
             Some(Scope::Partitions(partitions)) => self.repair.lost.extend(partitions),
-            Some(Scope::Log(log)) => self.repair.lost.extend([(log.topic_id, log.index)]),
+            Some(Scope::Log(log)) => self.repair.lost.extend([(log.topic_id(), log.index())]),
             Some(Scope::Shard(_)) | None => self.repair.is_loss_unbounded = true,
         }
 

@@ -153,7 +153,7 @@ impl Replay {
         partition: &mut PartitionLog,
         recovery: &mut Recovery<'_>,
     ) -> Result<(), StartError> {
-        let key = (partition.topic_id, partition.index);
+        let key = (partition.topic_id(), partition.index());
         if let Some(checkpointed) = self.checkpointed.remove(&key) {
             checkpointed.restore(partition);
         }
@@ -167,25 +167,21 @@ impl Replay {
         }
 
         for (number, payload) in self.replacements.remove(&key).unwrap_or_default() {
-            if number > partition.compaction.cleanings {
+            if number > partition.compaction().cleanings {
                 recovery.report.events.insert(RecoveryEvent::Replacement);
                 replay_replacement(partition, &payload, recovery)?;
             }
         }
 
-        let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start);
-        if log_start > partition.log_start {
+        let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start());
+        if log_start > partition.log_start() {
             recovery.report.events.insert(RecoveryEvent::LogStart);
         }
 
         let records = self.records.remove(&key).unwrap_or_default();
         replay_records(partition, records, log_start, recovery)?;
 
-        partition.truncate_lost_batch();
-        partition.durable_end = partition.log_end;
-        partition.log_start = log_start.min(partition.log_end);
-        partition.high_watermark_hint = partition.high_watermark_hint.clamp(partition.log_start, partition.log_end);
-        partition.epochs.drop_before(partition.log_start);
+        partition.finish_replay(log_start);
         Ok(())
     }
 }
@@ -198,20 +194,20 @@ fn replay_records(
     recovery: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
     let wall_ms = recovery.options.now.wall_ms;
-    partition.appended_ms = wall_ms;
+    partition.begin_replay(wall_ms);
 
     for (base_offset, entry) in records {
-        if base_offset < partition.log_end {
+        if base_offset < partition.log_end() {
             continue;
         }
 
         if entry.header.kind == EntryKind::SparseRecords {
             // The leader's compaction explains a gap before this batch.
             let segment = entry.header.segment_base_offset.min(base_offset);
-            if segment > partition.log_end {
+            if segment > partition.log_end() {
                 partition.roll_at(segment, wall_ms);
             }
-        } else if base_offset > partition.log_end {
+        } else if base_offset > partition.log_end() {
             if log_start < base_offset {
                 handle_gap(partition, base_offset, recovery)?;
             }
@@ -219,8 +215,8 @@ fn replay_records(
         }
 
         if let Err(error) = replay_batch(partition, &entry, wall_ms) {
-            let topic = &partition.topic;
-            let index = partition.index;
+            let topic = partition.topic();
+            let index = partition.index();
             let message = format!("{topic}-{index} offset {base_offset}: invalid batch in the journal: {error}");
             // A lost truncate entry leaves the batches that it discarded.
             if !recovery.repair.is_replicated(Scope::Log(partition)) {
@@ -243,7 +239,7 @@ fn replay_records(
 fn finish_truncation(partition: &PartitionLog, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
     let entries = recovery.disk.list(&partition.dir()).map_err(start_error)?;
     // After metadata loss, the directory may belong to a lost topic with the same name.
-    if entries.is_empty() || recovery.is_metadata_lost && !partition.has_dir {
+    if entries.is_empty() || recovery.is_metadata_lost && !partition.has_dir() {
         return Ok(());
     }
     let steps = truncation::files::recovery_steps(partition, &entries, &mut recovery.ids);
@@ -258,12 +254,13 @@ fn replay_replacement(
 ) -> Result<(), StartError> {
     let replaced = Replacement::decode(payload).and_then(|replacement| partition.replace_segments(&replacement));
     let Err(error) = replaced else { return Ok(()) };
-    recovery.accept_replica_loss(Scope::Log(partition), format!("{}-{}: {error}", partition.topic, partition.index))
+    recovery.accept_replica_loss(Scope::Log(partition), format!("{}-{}: {error}", partition.topic(), partition.index()))
 }
 
 /// Handles missing acknowledged records before `base_offset`.
 fn handle_gap(partition: &PartitionLog, base_offset: Offset, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
-    let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
+    let lost =
+        format!("{}-{}: offsets {} to {}", partition.topic(), partition.index(), partition.log_end(), base_offset - 1);
     recovery.accept_replica_loss(
         Scope::Log(partition),
         format!("acknowledged records are lost (missing from the journal): {lost}"),
@@ -281,7 +278,7 @@ fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) 
         return Err(InvalidBatch::OffsetMismatch);
     }
 
-    if header.leader_epoch < partition.epochs.latest().unwrap_or(LeaderEpoch(0)) {
+    if header.leader_epoch < partition.epochs().latest().unwrap_or(LeaderEpoch(0)) {
         return Err(InvalidBatch::EpochRegression);
     }
 

@@ -30,7 +30,7 @@ fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
     };
     let config = host.config().clone();
     let (parts, _) = recover(host.disk(), config, &options).unwrap();
-    let log_end = parts.logs[0].1.iter().next().unwrap().log_end;
+    let log_end = parts.logs[0].1.iter().next().unwrap().log_end();
     (log_end.0, epoch(parts.metadata.image()) - epoch_before)
 }
 

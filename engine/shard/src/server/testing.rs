@@ -34,6 +34,9 @@ use super::KafkaServer;
 use crate::recovery::{StartOptions, run_chain, start};
 use crate::shard::{Event, Shard};
 
+/// A shard's store, and the id of one of its logs.
+pub(crate) type StoredLog<'a> = (&'a mut LogStore, PartitionId);
+
 pub(crate) const NODE_ID: i32 = 1;
 pub(crate) const CLUSTER_ID: &str = "BwcHBwcHBwcHBwcHBwcHBw";
 
@@ -221,6 +224,13 @@ impl TestBroker {
 
     pub(crate) fn logs_of(&mut self, shard: u16) -> &mut LogStore {
         self.shards[usize::from(shard)].parts().1
+    }
+
+    /// Returns a partition's log, for tests that bypass the partition interface.
+    pub(crate) fn stored_log(&mut self, shard: u16, topic: TopicId, index: i32) -> StoredLog<'_> {
+        let logs = self.logs_of(shard);
+        let id = logs.find(topic, index).expect("the shard has the partition");
+        (logs, id)
     }
 
     pub(crate) fn metadata(&mut self) -> &mut Metadata {

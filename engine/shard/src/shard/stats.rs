@@ -174,33 +174,33 @@ impl Shard {
 
     /// Adds a replica to the totals of its topic and of the shard.
     fn add_to_totals(&self, log: &PartitionLog, metrics: &mut MetricsSnapshot) {
-        if metrics.topics.last().is_none_or(|topic| topic.id != log.topic_id) {
-            let name = log.topic.clone();
+        if metrics.topics.last().is_none_or(|topic| topic.id != log.topic_id()) {
+            let name = String::from(log.topic());
             metrics.topics.push(TopicStats {
-                id: log.topic_id,
+                id: log.topic_id(),
                 name,
                 partitions: 0,
                 counts: PartitionCounts::default(),
             });
         }
         let topic = metrics.topics.last_mut().expect("topic was pushed above");
-        topic.partitions += u64::from(self.replicas.is_leader(log.id));
-        topic.counts.add(&log.counts);
+        topic.partitions += u64::from(self.replicas.is_leader(log.id()));
+        topic.counts.add(log.counts());
 
-        metrics.total.add(&log.counts);
+        metrics.total.add(log.counts());
         metrics.partition_count += 1;
-        metrics.replication.producer_ids += log.producers.len() as u64;
+        metrics.replication.producer_ids += log.producers().len() as u64;
     }
 
     /// Adds the metrics that depend on a replica's assignment, and lists it unless `listed_max` of its role are listed.
     fn add_replica_stats(&self, log: &PartitionLog, listed_max: usize, metrics: &mut MetricsSnapshot) {
         let image = self.metadata.image();
-        let Some(topic) = image.topic_by_id(log.topic_id) else { return };
-        let Some(state) = topic.partition(PartitionIndex(log.index)) else { return };
-        let is_leader = self.replicas.is_leader(log.id);
+        let Some(topic) = image.topic_by_id(log.topic_id()) else { return };
+        let Some(state) = topic.partition(PartitionIndex(log.index())) else { return };
+        let is_leader = self.replicas.is_leader(log.id());
 
         let late_ms = i64::from(self.config.transactions.timeout_ms_max) + LATE_TRANSACTION_MARGIN_MS;
-        let written_ms = log.producers.oldest_transaction_timestamp_ms();
+        let written_ms = log.producers().oldest_transaction_timestamp_ms();
         let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at_ms - late_ms);
         metrics.replication.late_transactions += u64::from(is_leader && is_late);
         metrics.replication.reassigning += u64::from(is_leader && state.is_reassigning());
@@ -213,14 +213,14 @@ impl Shard {
         metrics.listed_leaders += usize::from(is_leader);
         metrics.partitions.push(PartitionStats {
             topic: metrics.topics.len() - 1,
-            index: log.index,
+            index: log.index(),
             bytes: log.size_bytes(),
-            segments: log.segments.len() as u64,
-            log_start_offset: log.log_start,
-            log_end_offset: log.log_end,
+            segments: log.segments().len() as u64,
+            log_start_offset: log.log_start(),
+            log_end_offset: log.log_end(),
             high_watermark: high_watermark(log),
             last_stable_offset: last_stable_offset(log),
-            open_transactions: u32::try_from(log.producers.open_transactions()).unwrap_or(u32::MAX),
+            open_transactions: u32::try_from(log.producers().open_transactions()).unwrap_or(u32::MAX),
             is_leader,
             is_in_sync: state.isr.contains(&self.node),
             is_preferred: state.replicas.first() == Some(&self.node),

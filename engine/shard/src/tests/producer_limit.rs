@@ -49,8 +49,8 @@ impl Fixture {
     fn copy(&mut self, producer: i64, timestamp: i64) -> Result<(), FollowerAppendError> {
         let mut bytes = batch(producer, 0, timestamp);
         let log = self.host.logs().partition(self.log);
-        bytes[..8].copy_from_slice(&log.log_end.0.to_be_bytes());
-        bytes[12..16].copy_from_slice(&log.leader_epoch.0.to_be_bytes());
+        bytes[..8].copy_from_slice(&log.log_end().0.to_be_bytes());
+        bytes[12..16].copy_from_slice(&log.leader_epoch().0.to_be_bytes());
 
         let now = Now { monotonic: self.host.now.monotonic, wall_ms: timestamp };
         let (batch, _) = RecordBatch::split_from(&bytes).unwrap();
@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     fn known(&mut self) -> Vec<i64> {
-        self.host.logs().partition(self.log).producers.iter().map(|(id, _)| id).collect()
+        self.host.logs().partition(self.log).producers().iter().map(|(id, _)| id).collect()
     }
 }
 

@@ -179,8 +179,8 @@ impl Fixture {
     /// Returns the number of records that the coordinators have written.
     fn state_records(&mut self, shards: u16) -> i64 {
         let of_shard = |shard| {
-            let logs = self.host.logs_of(shard).iter().filter(|log| log.topic == TRANSACTION_STATE_TOPIC);
-            logs.map(|log| log.log_end.0).sum::<i64>()
+            let logs = self.host.logs_of(shard).iter().filter(|log| log.topic() == TRANSACTION_STATE_TOPIC);
+            logs.map(|log| log.log_end().0).sum::<i64>()
         };
         (0..shards).map(of_shard).sum()
     }
@@ -227,7 +227,7 @@ impl Fixture {
     /// Returns the number of markers in `t-0`, which shard 0 must own.
     fn markers(&mut self) -> i64 {
         let log = self.host.partition(self.topic, 0);
-        let Offset(end) = self.host.logs().partition(log).log_end;
+        let Offset(end) = self.host.logs().partition(log).log_end();
         end
     }
 

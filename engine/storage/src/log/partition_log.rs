@@ -34,73 +34,73 @@ pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct PartitionLog {
     /// Shard-local id.
-    pub id: PartitionId,
+    pub(crate) id: PartitionId,
     /// Topic id.
-    pub topic_id: TopicId,
+    pub(crate) topic_id: TopicId,
     /// Topic name.
-    pub topic: String,
+    pub(crate) topic: String,
     /// Partition index within the topic.
-    pub index: i32,
+    pub(crate) index: i32,
     /// The topic's configuration.
-    pub config: TopicConfig,
+    pub(crate) config: TopicConfig,
     /// The epoch in which this node leads it.
-    pub leader_epoch: LeaderEpoch,
+    pub(crate) leader_epoch: LeaderEpoch,
     /// Log start offset. Earlier records are deleted or awaiting deletion.
-    pub log_start: Offset,
+    pub(crate) log_start: Offset,
     /// Offset of the next record.
-    pub log_end: Offset,
+    pub(crate) log_end: Offset,
     /// Wall-clock time of the last append, or of recovery if there was none.
-    pub appended_ms: i64,
+    pub(crate) appended_ms: i64,
     /// Every batch below this offset has reached its durability level.
-    pub durable_end: Offset,
+    pub(crate) durable_end: Offset,
     /// The journal position at which the durable end reaches the current log end.
-    pub durable_at: AckPoint,
+    pub(crate) durable_at: AckPoint,
     /// All segments, oldest first; never empty.
-    pub segments: VecDeque<Segment>,
+    pub(crate) segments: VecDeque<Segment>,
     /// Progress of write-back.
-    pub flushed: FlushPoint,
+    pub(crate) flushed: FlushPoint,
     /// Recently appended batches.
-    pub tail: Tail,
+    pub(crate) tail: Tail,
     /// Leader epochs with records.
-    pub epochs: LeaderEpochs,
+    pub(crate) epochs: LeaderEpochs,
     /// Idempotent producers at the log end.
-    pub producers: ProducerState,
+    pub(crate) producers: ProducerState,
     /// Idempotent producers at the flushed offset.
-    pub flushed_producers: ProducerState,
+    pub(crate) flushed_producers: ProducerState,
     /// Recent markers, for the last stable offset.
-    pub unstable_markers: UnstableMarkers,
+    pub(crate) unstable_markers: UnstableMarkers,
     /// The number of the log directory that holds the partition directory.
-    pub log_dir: u8,
+    pub(crate) log_dir: u8,
     /// Whether the partition directory exists durably.
-    pub has_dir: bool,
+    pub(crate) has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
-    pub has_partial_dir: bool,
+    pub(crate) has_partial_dir: bool,
     /// Whether a background job has locked the directory.
-    pub busy: bool,
+    pub(crate) busy: bool,
     /// Whether a truncation, reset, assignment or drop is running.
-    pub is_truncating: bool,
+    pub(crate) is_truncating: bool,
     /// The replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
-    pub assigned_at: u64,
+    pub(crate) assigned_at: u64,
     /// Set by the replica layer: the offset below which the other in-sync replicas have every record.
-    pub replicated_end: Offset,
+    pub(crate) replicated_end: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
-    pub is_replicated: bool,
+    pub(crate) is_replicated: bool,
     /// A lower bound on the high watermark, saved with each checkpoint.
-    pub high_watermark_hint: Offset,
+    pub(crate) high_watermark_hint: Offset,
     /// The newest journal file ordinal under which write-back tracks this partition.
-    pub tracked_ordinal: u64,
+    pub(crate) tracked_ordinal: u64,
     /// Whether the tail cache counts it among the partitions with unflushed batches.
     pub(crate) is_counted_dirty: bool,
     /// Whether a follower has no room for new idempotent producers.
     pub(crate) refuses_new_producers: bool,
     /// Records appended since the last fsync-level batch, for `flush.messages`.
-    pub unflushed_records: u64,
+    pub(crate) unflushed_records: u64,
     /// Compaction progress.
-    pub compaction: CompactionState,
+    pub(crate) compaction: CompactionState,
     /// The newest journaled log start offset that is not yet durable.
-    pub log_start_pending: Option<(Offset, AckPoint)>,
+    pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// Traffic counters.
-    pub counts: PartitionCounts,
+    pub(crate) counts: PartitionCounts,
 }
 
 /// Metadata of a validated batch to append.
@@ -148,6 +148,153 @@ pub struct WriteBackPlan {
     pub seal: Option<u64>,
     /// The flush point once the write is durable.
     pub after: FlushPoint,
+}
+
+/// Read access for other crates, which change a running log only through [`crate::LogStore`].
+impl PartitionLog {
+    /// Returns the shard-local id.
+    #[inline]
+    pub fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    /// Returns the topic id.
+    #[inline]
+    pub fn topic_id(&self) -> TopicId {
+        self.topic_id
+    }
+
+    /// Returns the topic name.
+    #[inline]
+    pub fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// Returns the partition index within the topic.
+    #[inline]
+    pub fn index(&self) -> i32 {
+        self.index
+    }
+
+    /// Returns the topic's configuration.
+    #[inline]
+    pub fn config(&self) -> &TopicConfig {
+        &self.config
+    }
+
+    /// Returns the replica's identity: the metadata offset that assigned it, or 0 if it was created with its partition.
+    #[inline]
+    pub fn assigned_at(&self) -> u64 {
+        self.assigned_at
+    }
+
+    /// Returns the partition's current leader epoch, with which a leader stamps its appends.
+    #[inline]
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.leader_epoch
+    }
+
+    /// Returns the log start offset.
+    #[inline]
+    pub fn log_start(&self) -> Offset {
+        self.log_start
+    }
+
+    /// Returns whether a higher log start offset is journaled, but not yet durable.
+    #[inline]
+    pub fn is_log_start_pending(&self) -> bool {
+        self.log_start_pending.is_some()
+    }
+
+    /// Returns the offset of the next record.
+    #[inline]
+    pub fn log_end(&self) -> Offset {
+        self.log_end
+    }
+
+    /// Returns the offset below which every batch has reached its durability level.
+    #[inline]
+    pub fn durable_end(&self) -> Offset {
+        self.durable_end
+    }
+
+    /// Returns the journal position at which the durable end reaches the current log end.
+    #[inline]
+    pub fn durable_at(&self) -> AckPoint {
+        self.durable_at
+    }
+
+    /// Returns the offset below which the other in-sync replicas have every record, as set by the replica layer.
+    #[inline]
+    pub fn replicated_end(&self) -> Offset {
+        self.replicated_end
+    }
+
+    /// Returns the lower bound on the high watermark that the next checkpoint saves.
+    #[inline]
+    pub fn high_watermark_hint(&self) -> Offset {
+        self.high_watermark_hint
+    }
+
+    /// Returns whether a truncation, reset, assignment or drop is running.
+    #[inline]
+    pub fn is_truncating(&self) -> bool {
+        self.is_truncating
+    }
+
+    /// Returns all segments, oldest first. There is at least one.
+    #[inline]
+    pub fn segments(&self) -> &VecDeque<Segment> {
+        &self.segments
+    }
+
+    /// Returns the progress of write-back.
+    #[inline]
+    pub fn flushed(&self) -> FlushPoint {
+        self.flushed
+    }
+
+    /// Returns the batches that are in memory.
+    #[inline]
+    pub fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// Returns the leader epochs that have records.
+    #[inline]
+    pub fn epochs(&self) -> &LeaderEpochs {
+        &self.epochs
+    }
+
+    /// Returns the idempotent producers at the log end.
+    #[inline]
+    pub fn producers(&self) -> &ProducerState {
+        &self.producers
+    }
+
+    /// Returns the progress of compaction.
+    #[inline]
+    pub fn compaction(&self) -> &CompactionState {
+        &self.compaction
+    }
+
+    /// Returns the traffic counters.
+    #[inline]
+    pub fn counts(&self) -> &PartitionCounts {
+        &self.counts
+    }
+
+    /// Returns the number of the log directory that holds the partition directory.
+    #[inline]
+    pub fn log_dir(&self) -> u8 {
+        self.log_dir
+    }
+
+    /// Returns whether the partition directory exists durably.
+    #[inline]
+    pub fn has_dir(&self) -> bool {
+        self.has_dir
+    }
 }
 
 impl PartitionLog {
@@ -282,7 +429,7 @@ impl PartitionLog {
     }
 
     /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
-    pub fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
+    pub(crate) fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
             return false;
@@ -389,7 +536,7 @@ impl PartitionLog {
     }
 
     /// After accepted data loss, discards the flushed prefix of a lost batch by rolling or restarting its segment.
-    pub fn truncate_lost_batch(&mut self) {
+    pub(crate) fn truncate_lost_batch(&mut self) {
         let active = self.active();
         if active.base_offset != self.flushed.segment || active.len >= self.flushed.position {
             return;
@@ -404,7 +551,7 @@ impl PartitionLog {
 
     /// Counts `records` and returns their durability level: the topic's, or fsync if `flush.messages` or `flush.ms`
     /// requires it.
-    pub fn next_durability(&mut self, records: u64) -> Durability {
+    pub(crate) fn next_durability(&mut self, records: u64) -> Durability {
         let config = &self.config;
         self.unflushed_records = self.unflushed_records.saturating_add(records);
         if config.durability == Durability::Fsync
@@ -497,7 +644,7 @@ impl PartitionLog {
 
     /// Reads whole cached batches from offset `from` up to `bound`, within `max_bytes` (except the first batch if
     /// `min_one_batch`). Returns the data and its length, or `None` on a cache miss.
-    pub fn read_tail(
+    pub(crate) fn read_tail(
         &self,
         from: Offset,
         bound: Offset,
@@ -570,13 +717,13 @@ impl PartitionLog {
     }
 
     /// Returns the ordinal of the oldest journal file holding an unflushed batch.
-    pub fn oldest_needed_ordinal(&self) -> Option<u64> {
+    pub(crate) fn oldest_needed_ordinal(&self) -> Option<u64> {
         self.unflushed().map(|b| b.ordinal).min()
     }
 
     /// Returns whether a pass that releases the journal files before `ordinal` must handle an unflushed batch. That
     /// includes any batch above `whole_batch_max` bytes, which stays in memory until its last block is written.
-    pub fn is_needed_below(&self, ordinal: u64, whole_batch_max: usize) -> bool {
+    pub(crate) fn is_needed_below(&self, ordinal: u64, whole_batch_max: usize) -> bool {
         self.unflushed().any(|b| b.ordinal < ordinal || b.size as usize > whole_batch_max)
     }
 
@@ -653,13 +800,13 @@ impl PartitionLog {
     }
 
     /// Removes the producers that match `is_removed`, except those with an open transaction.
-    pub fn remove_producers(&mut self, is_removed: impl Fn(&Producer) -> bool) {
+    pub(crate) fn remove_producers(&mut self, is_removed: impl Fn(&Producer) -> bool) {
         self.producers.remove(is_removed);
         self.flushed_producers.retain_known(&self.producers);
     }
 
     /// Returns whether the partition directory may exist.
-    pub fn may_have_files(&self) -> bool {
+    pub(crate) fn may_have_files(&self) -> bool {
         self.has_dir || self.has_partial_dir
     }
 
@@ -670,7 +817,7 @@ impl PartitionLog {
 
     /// Returns a segment's largest timestamp. Without record timestamps, the creation time of the next segment or the
     /// time of the last append stands in for the file modification time that Kafka uses.
-    pub fn newest_ms(&self, index: usize) -> i64 {
+    pub(crate) fn newest_ms(&self, index: usize) -> i64 {
         let segment = &self.segments[index];
         if segment.max_timestamp_ms >= 0 {
             return segment.max_timestamp_ms;
@@ -680,7 +827,7 @@ impl PartitionLog {
 
     /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
     /// and may equal the log end.
-    pub fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
+    pub(crate) fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
         if !self.config.cleanup_policy.delete || self.config.is_migrating {
             return None;
         }
@@ -741,6 +888,64 @@ pub struct JournalPlacement {
     pub leader_epoch: LeaderEpoch,
     /// The time at which its producer wrote it.
     pub last_write: LastWrite,
+}
+
+/// Steps of recovery, which rebuilds a log before the store runs.
+impl PartitionLog {
+    /// Places the partition directory in the log directory with this number.
+    pub fn set_log_dir(&mut self, log_dir: u8) {
+        self.log_dir = log_dir;
+    }
+
+    /// Records that the partition directory exists although no checkpoint has it. The caller must sync it.
+    pub fn mark_dir_found(&mut self) {
+        self.has_dir = true;
+    }
+
+    /// Records that write-back must create the partition directory again. With `has_remains`, its path exists.
+    pub fn mark_dir_lost(&mut self, has_remains: bool) {
+        self.has_dir = false;
+        self.has_partial_dir = has_remains;
+    }
+
+    /// Starts the replay of the journal. The time of the last append is unknown, so `now_ms` takes its place.
+    pub fn begin_replay(&mut self, now_ms: i64) {
+        self.appended_ms = now_ms;
+    }
+
+    /// Ends the replay: all batches are durable, and the log starts at `log_start` unless it ends earlier.
+    pub fn finish_replay(&mut self, log_start: Offset) {
+        self.truncate_lost_batch();
+        self.durable_end = self.log_end;
+        self.log_start = log_start.min(self.log_end);
+        self.high_watermark_hint = self.high_watermark_hint.clamp(self.log_start, self.log_end);
+        self.epochs.drop_before(self.log_start);
+    }
+
+    /// Moves the log start offset to `lost_end`, because the segment files below it are lost.
+    pub fn skip_lost_segments(&mut self, lost_end: Offset, now_ms: i64) {
+        self.advance_log_start(lost_end, now_ms, &mut ChunkPool::default());
+        self.high_watermark_hint = self.high_watermark_hint.max(self.log_start);
+    }
+}
+
+/// For tests that take the place of the store or of the replica layer.
+#[doc(hidden)]
+impl PartitionLog {
+    /// Sets the leader epoch.
+    pub fn set_leader_epoch(&mut self, leader_epoch: LeaderEpoch) {
+        self.leader_epoch = leader_epoch;
+    }
+
+    /// Sets [`Self::replicated_end`], without an event or a new high watermark hint.
+    pub fn set_replicated_end(&mut self, offset: Offset) {
+        self.replicated_end = offset;
+    }
+
+    /// Returns the progress of compaction, for modification.
+    pub fn compaction_mut(&mut self) -> &mut CompactionState {
+        &mut self.compaction
+    }
 }
 
 #[cfg(test)]
@@ -811,5 +1016,55 @@ mod tests {
         let plan = p.plan_write_back(u64::MAX, 4_096).expect("a segment is complete");
         p.written_back(plan.after);
         assert!(p.flushed_producers.iter().map(|(id, _)| id).eq([8]));
+    }
+
+    fn append_bytes(p: &mut PartitionLog, size: u32) {
+        let new = NewBatch {
+            size,
+            last_offset_delta: 0,
+            max_timestamp_ms: 5,
+            max_timestamp_delta: 0,
+            crc: 0,
+            producer: None,
+        };
+        let placement = JournalPlacement {
+            ordinal: 1,
+            sequence: 0,
+            level: Durability::Memory,
+            leader_epoch: LeaderEpoch(0),
+            last_write: LastWrite::Unknown,
+        };
+        p.append(&new, placement, &[&alloc::vec![7; size as usize]], 0, &mut ChunkPool::default());
+    }
+
+    /// Builds a partition flushed up to `position`, inside a batch that starts at `offset_position`.
+    fn flushed_within_a_batch(offset: i64, offset_position: u64, position: u64) -> PartitionLog {
+        let mut p = partition();
+        p.flushed = FlushPoint { offset: Offset(offset), offset_position, position, ..FlushPoint::begin(Offset(0)) };
+        p.log_end = Offset(offset);
+        let segment = p.segments.back_mut().unwrap();
+        segment.len = offset_position;
+        segment.next_offset = Offset(offset);
+        p
+    }
+
+    #[test]
+    fn truncates_remainder_of_lost_batch() {
+        let mut p = flushed_within_a_batch(3, 3_000, 8_192);
+        p.truncate_lost_batch();
+        append_bytes(&mut p, 100);
+        let plan = p.plan_write_back(u64::MAX, 4_096).expect("the segment is sealed");
+        assert_eq!((plan.segment, plan.seal, plan.from, plan.to), (Offset(0), Some(3_000), 8_192, 8_192));
+        p.written_back(plan.after);
+        assert_eq!((p.active().base_offset, p.flushed), (Offset(3), FlushPoint::begin(Offset(3))));
+
+        let mut first = flushed_within_a_batch(0, 0, 8_192);
+        first.truncate_lost_batch();
+        assert_eq!(first.flushed, FlushPoint::begin(Offset(0)), "its segment is written from the beginning");
+
+        let mut whole = flushed_within_a_batch(3, 3_000, 8_192);
+        append_bytes(&mut whole, 6_000);
+        whole.truncate_lost_batch();
+        assert_eq!((whole.segments.len(), whole.flushed.position), (1, 8_192), "nothing is lost");
     }
 }

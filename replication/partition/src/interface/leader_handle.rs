@@ -167,7 +167,7 @@ impl<'a> LeaderHandle<'a> {
     #[inline]
     pub fn commit_point(&self) -> CommitPoint {
         let log = self.logs.partition(self.id);
-        CommitPoint { partition: self.id, epoch: log.leader_epoch, end: log.log_end }
+        CommitPoint { partition: self.id, epoch: log.leader_epoch(), end: log.log_end() }
     }
 
     /// Like [`Self::commit_point`], but `None` in a standalone broker, where a durable write is committed and no other

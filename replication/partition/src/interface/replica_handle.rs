@@ -31,36 +31,36 @@ impl<'a> ReplicaHandle<'a> {
     /// Returns the shard-local id.
     #[inline]
     pub fn id(self) -> PartitionId {
-        self.log.id
+        self.log.id()
     }
 
     /// Returns the topic's name.
     #[inline]
     pub fn topic(self) -> &'a str {
-        &self.log.topic
+        self.log.topic()
     }
 
     /// Returns the topic's id.
     #[inline]
     pub fn topic_id(self) -> TopicId {
-        self.log.topic_id
+        self.log.topic_id()
     }
 
     /// Returns the partition's index within its topic.
     #[inline]
     pub fn index(self) -> i32 {
-        self.log.index
+        self.log.index()
     }
 
     /// Returns the topic's effective configuration.
     #[inline]
     pub fn config(self) -> &'a TopicConfig {
-        &self.log.config
+        self.log.config()
     }
 
     /// Returns the number of the log directory that holds the replica.
     pub fn log_dir(self) -> u8 {
-        self.log.log_dir
+        self.log.log_dir()
     }
 
     /// Returns the size of the log in bytes.
@@ -75,7 +75,7 @@ impl ReplicaHandle<'_> {
     #[inline]
     pub fn offsets(self) -> Offsets {
         let log = self.log;
-        Offsets { log_start: log.log_start, high_watermark: offsets::high_watermark(log), log_end: log.log_end }
+        Offsets { log_start: log.log_start(), high_watermark: offsets::high_watermark(log), log_end: log.log_end() }
     }
 
     /// Returns the offset below which every transaction has ended and its marker is committed (KIP-98).
@@ -92,12 +92,12 @@ impl ReplicaHandle<'_> {
 
     /// Returns the offset below which this replica's records are durable. They need not be committed.
     pub fn durable_end(self) -> Offset {
-        self.log.durable_end
+        self.log.durable_end()
     }
 
     /// Returns the journal position at which everything now in the log is durable.
     pub fn durable_at(self) -> AckPoint {
-        self.log.durable_at
+        self.log.durable_at()
     }
 
     /// Returns whether the high watermark may be below one that an earlier leader reported (KIP-207). That is the case on
@@ -132,7 +132,7 @@ impl ReplicaHandle<'_> {
         rack: &str,
         offset: Offset,
     ) -> Option<BrokerId> {
-        self.replicas.preferred_read_replica(image, node, self.log.id, rack, offset)
+        self.replicas.preferred_read_replica(image, node, self.log.id(), rack, offset)
     }
 }
 
@@ -141,7 +141,7 @@ impl ReplicaHandle<'_> {
     /// Returns the partition's current leader epoch.
     #[inline]
     pub fn leader_epoch(self) -> LeaderEpoch {
-        self.log.leader_epoch
+        self.log.leader_epoch()
     }
 
     /// Validates the leader epoch that a client knows; -1 skips the check (KIP-320).
@@ -150,9 +150,9 @@ impl ReplicaHandle<'_> {
     /// `FENCED_LEADER_EPOCH` if the client's metadata is stale, and `UNKNOWN_LEADER_EPOCH` if this broker's is.
     #[inline]
     pub fn check_leader_epoch(self, client_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
-        if client_epoch == LeaderEpoch(-1) || client_epoch == self.log.leader_epoch {
+        if client_epoch == LeaderEpoch(-1) || client_epoch == self.log.leader_epoch() {
             Ok(())
-        } else if client_epoch < self.log.leader_epoch {
+        } else if client_epoch < self.log.leader_epoch() {
             Err(ErrorCode::FENCED_LEADER_EPOCH)
         } else {
             Err(ErrorCode::UNKNOWN_LEADER_EPOCH)
@@ -161,15 +161,15 @@ impl ReplicaHandle<'_> {
 
     /// Returns the leader epoch of the record at `offset`, or the one that the next record gets.
     pub fn epoch_at(self, offset: Offset) -> Option<LeaderEpoch> {
-        match self.log.epochs.epoch_at(offset) {
-            None if offset == self.log.log_end => Some(self.log.leader_epoch),
+        match self.log.epochs().epoch_at(offset) {
+            None if offset == self.log.log_end() => Some(self.log.leader_epoch()),
             found => found,
         }
     }
 
     /// Returns the leader epoch of the last batch.
     pub fn last_batch_epoch(self) -> Option<LeaderEpoch> {
-        self.log.epochs.latest()
+        self.log.epochs().latest()
     }
 
     /// Returns the end of the largest epoch at or below `epoch`, or `None` if `epoch` is undefined or in the future
@@ -190,18 +190,18 @@ impl ReplicaHandle<'_> {
 impl<'a> ReplicaHandle<'a> {
     /// Iterates over the producers with their ids.
     pub fn producers(self) -> impl Iterator<Item = (i64, &'a Producer)> {
-        self.log.producers.iter()
+        self.log.producers().iter()
     }
 
     /// Returns the number of producers.
     pub fn producer_count(self) -> usize {
-        self.log.producers.len()
+        self.log.producers().len()
     }
 
     /// Returns the state of a producer, if it is known.
     #[inline]
     pub fn producer(self, producer_id: i64) -> Option<&'a Producer> {
-        self.log.producers.get(producer_id)
+        self.log.producers().get(producer_id)
     }
 
     /// Returns the producer's epoch, if it is known.

@@ -10,7 +10,10 @@ use alloc::vec;
 use corelog_base::config::TopicConfig;
 use corelog_metadata::ids::{DirectoryId, Incarnation};
 use corelog_metadata::{BrokerEndpoint, MetadataRecord, PreviousShutdown};
-use corelog_storage::PartitionId;
+use corelog_storage::log::partition_log::{JournalPlacement, NewBatch};
+use corelog_storage::log::producer_state::LastWrite;
+use corelog_storage::log::tail::ChunkPool;
+use corelog_storage::{Durability, JournalWatermarks, PartitionId};
 use corelog_wire::ids::TopicId;
 use proptest::prelude::*;
 
@@ -93,10 +96,30 @@ fn registration(broker_id: BrokerId, incarnation: u64) -> MetadataRecord {
     }
 }
 
+/// Appends a batch of one record, which is durable once journal commit 1 is.
+fn append_record(log: &mut PartitionLog) {
+    let batch = NewBatch {
+        size: 1,
+        last_offset_delta: 0,
+        max_timestamp_ms: -1,
+        max_timestamp_delta: 0,
+        crc: 0,
+        producer: None,
+    };
+    let placement = JournalPlacement {
+        ordinal: 1,
+        sequence: 1,
+        level: Durability::Fsync,
+        leader_epoch: log.leader_epoch(),
+        last_write: LastWrite::Unknown,
+    };
+    log.append(&batch, placement, &[&[0]], 0, &mut ChunkPool::default());
+}
+
 impl Model {
     fn new(min_isr: usize) -> Self {
         let mut log = PartitionLog::new(PartitionId(0), TOPIC, "t".into(), 0, 4_096, TopicConfig::default());
-        log.replicated_end = Offset(0);
+        log.set_replicated_end(Offset(0));
         let mut model = Self {
             now: Instant::ZERO,
             leader: Leader::new(&log),
@@ -148,9 +171,9 @@ impl Model {
         Subscription {
             topic_id: TOPIC.0,
             partition: 0,
-            leader_epoch: self.log.leader_epoch.0,
+            leader_epoch: self.log.leader_epoch().0,
             fetch_offset: end,
-            last_epoch: self.log.epochs.epoch_at(end - 1).map(|epoch| epoch.0),
+            last_epoch: self.log.epochs().epoch_at(end - 1).map(|epoch| epoch.0),
             position: Ack { stream, durable_end: end, log_start: Offset(0) },
         }
     }
@@ -169,7 +192,7 @@ impl Model {
             is_deferred: false,
             has_sent: false,
         });
-        state.handle_ack(self.now, &subscription.position, self.log.log_end);
+        state.handle_ack(self.now, &subscription.position, self.log.log_end());
         Ok(())
     }
 
@@ -185,14 +208,14 @@ impl Model {
         // As in `ReplicaTable::advance`.
         let previous = high_watermark(&self.log);
         self.leader.update_joining(&self.log, &self.known, &[]);
-        self.log.replicated_end = self.leader.replicated_end(&self.log);
+        self.log.set_replicated_end(self.leader.replicated_end(&self.log));
         self.leader.assert_high_watermark(&self.log, previous);
         if self.leader.propose_expansion(&self.log, &self.known) {
             self.proposals.extend(self.leader.proposal.clone());
         }
 
         let current = high_watermark(&self.log);
-        assert!((committed..=self.log.durable_end).contains(&current));
+        assert!((committed..=self.log.durable_end()).contains(&current));
         let assignment = self.assignment();
         for follower in 0..FOLLOWERS {
             let is_candidate = assignment.isr.contains(&id(follower)) || assignment.elr.contains(&id(follower));
@@ -204,17 +227,18 @@ impl Model {
         let now = self.now;
         match step {
             Step::Append => {
-                self.log.epochs.append(self.log.leader_epoch, self.log.log_end);
-                self.log.log_end = self.log.log_end + 1;
+                append_record(&mut self.log);
                 for follower in &mut self.leader.followers {
-                    follower.handle_append(now, self.log.log_end);
+                    follower.handle_append(now, self.log.log_end());
                 }
             }
-            Step::Sync => self.log.durable_end = self.log.log_end,
+            Step::Sync => {
+                self.log.advance_durable_end(JournalWatermarks { written: 1, durable: 1 });
+            }
             Step::Subscribe(follower) => self.subscribe(follower).unwrap(),
             Step::Copy(follower, records) => {
                 let Some(stream) = self.follower(follower).stream.as_ref().map(|stream| stream.id) else { return };
-                let log_end = self.log.log_end;
+                let log_end = self.log.log_end();
                 let durable_end = log_end.min(self.stored[follower] + records);
                 self.stored[follower] = durable_end;
                 self.follower(follower).handle_ack(now, &Ack { stream, durable_end, log_start: Offset(0) }, log_end);
@@ -236,7 +260,7 @@ impl Model {
                 self.known = image;
                 let topic = self.known.topic_by_id(TOPIC).unwrap();
                 let assignment = &topic.partitions()[0];
-                self.log.leader_epoch = assignment.leader_epoch;
+                self.log.set_leader_epoch(assignment.leader_epoch);
                 self.leader.update(now, &self.log, assignment, self.known.min_isr(topic, assignment));
             }
             Step::Remove(follower) => {
@@ -307,22 +331,22 @@ proptest! {
 
         model.settle(FOLLOWERS);
         prop_assert_eq!(model.assignment().isr.len(), FOLLOWERS + 1);
-        prop_assert_eq!(high_watermark(&model.log), model.log.log_end);
+        prop_assert_eq!(high_watermark(&model.log), model.log.log_end());
 
         // Two followers stop copying. They leave the ISR, and commits continue only if the minimum allows it.
-        let committed = model.log.log_end;
+        let committed = model.log.log_end();
         model.settle(1);
         prop_assert_eq!(model.assignment().isr.len(), 2);
-        prop_assert_eq!(high_watermark(&model.log), if min_isr <= 2 { model.log.log_end } else { committed });
+        prop_assert_eq!(high_watermark(&model.log), if min_isr <= 2 { model.log.log_end() } else { committed });
     }
 }
 
 #[test]
 fn follower_below_the_compacted_end_starts_over() {
     let mut model = Model::with_absent_follower();
-    model.log.compaction.compacted_end = Offset(5);
+    model.log.compaction_mut().compacted_end = Offset(5);
     assert_eq!(model.subscribe(2), Err(UpdateKind::Reset(Offset(0))));
-    model.log.compaction.compacted_end = Offset(4);
+    model.log.compaction_mut().compacted_end = Offset(4);
     assert_eq!(model.subscribe(2), Ok(()));
 }
 
@@ -330,7 +354,7 @@ fn follower_below_the_compacted_end_starts_over() {
 fn copy_continues_below_the_compacted_end_while_it_is_held() {
     let mut model = Model::with_absent_follower();
     assert_eq!(model.leader.retained_from(), Some(Offset(8)));
-    model.log.compaction.compacted_end = Offset(8);
+    model.log.compaction_mut().compacted_end = Offset(8);
     model.stored[2] = Offset(0);
     model.run(Step::Subscribe(2));
     assert_eq!(model.leader.retained_from(), Some(Offset(0)));
@@ -366,9 +390,9 @@ fn delayed_subscription_does_not_restore_a_hold() {
 fn empty_follower_waits_for_a_journaled_removal_of_tombstones() {
     let mut model = Model::with_absent_follower();
     model.stored[2] = Offset(0);
-    model.log.compaction.is_expiring = true;
+    model.log.compaction_mut().is_expiring = true;
     assert_eq!(model.subscribe(2), Err(UpdateKind::Retry));
-    model.log.compaction.is_expiring = false;
+    model.log.compaction_mut().is_expiring = false;
     assert_eq!(model.subscribe(2), Ok(()));
 }
 
@@ -376,7 +400,7 @@ fn empty_follower_waits_for_a_journaled_removal_of_tombstones() {
 fn in_sync_follower_keeps_its_log_if_the_compacted_end_is_too_high() {
     let mut model = Model::with_absent_follower();
     model.run(Step::Append);
-    model.log.compaction.compacted_end = model.log.log_end;
+    model.log.compaction_mut().compacted_end = model.log.log_end();
     model.follower(0).hold = None;
     assert_eq!(model.subscribe(0), Ok(()));
 

@@ -46,7 +46,7 @@ fn core_of(shard: ShardId) -> usize {
 
 /// Returns whether a log belongs to the transactional workload and has a compacted segment.
 fn is_compacted_with_transactions(log: &&PartitionLog) -> bool {
-    log.topic.starts_with("txn-") && log.segments.iter().any(|segment| segment.cleaned > 0)
+    log.topic().starts_with("txn-") && log.segments().iter().any(|segment| segment.cleaned > 0)
 }
 
 impl World {
@@ -461,8 +461,8 @@ impl World {
                 continue;
             }
             for partition in logs.iter() {
-                let (log_start, high_watermark) = (partition.log_start.0, partition.durable_end.0);
-                self.history.observe_offsets(&partition.topic, partition.index, log_start, high_watermark);
+                let (log_start, high_watermark) = (partition.log_start().0, partition.durable_end().0);
+                self.history.observe_offsets(partition.topic(), partition.index(), log_start, high_watermark);
             }
             for group in shard.groups() {
                 for offset in group.offsets() {

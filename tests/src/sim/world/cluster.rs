@@ -151,10 +151,10 @@ impl World {
         let dir = &paths::partition_dir(TARGET_TOPIC, 0);
         let (node, topic) = (&self.nodes[id.0 as usize], self.history.metadata.topic_by_name(TARGET_TOPIC)?);
         let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
-        let log = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0))?;
+        let log = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0))?;
         let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
-        let live = log.segments.iter().filter(|it| is_scrubbed && it.next_offset > log.log_start);
-        let sealed = live.filter(|it| it.base_offset < log.flushed.segment && it.len > 0);
+        let live = log.segments().iter().filter(|it| is_scrubbed && it.next_offset > log.log_start());
+        let sealed = live.filter(|it| it.base_offset < log.flushed().segment && it.len > 0);
         let mut paths = sealed.map(|it| paths::file(dir, it.base_offset, "log"));
         let path = paths.find(|path| self.is_corrupt(id, path))?;
         Some(format!("{path} of node {id} is still corrupt"))
@@ -170,10 +170,10 @@ impl World {
         self.nodes.iter().zip(0..).find_map(|(node, id)| {
             let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
             let stray = logs.find(|log| {
-                let assignment = self.history.metadata.partition(log.topic_id, PartitionIndex(log.index));
+                let assignment = self.history.metadata.partition(log.topic_id(), PartitionIndex(log.index()));
                 assignment.is_none_or(|it| !it.replicas.contains(&BrokerId(id)))
             })?;
-            Some(format!("node {id} still has {}-{}", stray.topic, stray.index))
+            Some(format!("node {id} still has {}-{}", stray.topic(), stray.index()))
         })
     }
 
@@ -321,9 +321,9 @@ impl World {
         let replicated = self.checker.replicated(topic.id(), &topic.partitions()[0]);
         let machine = &mut self.nodes[node];
         let mut logs = machine.process.iter().flat_map(|it| it.shards()).flat_map(|shard| shard.logs().iter());
-        let Some(log) = logs.find(|log| (log.topic_id, log.index) == (topic.id(), 0)) else { return };
+        let Some(log) = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0)) else { return };
         let sealed =
-            log.segments.iter().filter(|it| it.next_offset <= replicated && it.base_offset < log.flushed.segment);
+            log.segments().iter().filter(|it| it.next_offset <= replicated && it.base_offset < log.flushed().segment);
         let dir = paths::partition_dir(TARGET_TOPIC, 0);
         let mut sealed: Vec<_> =
             sealed.filter(|it| it.len > 0).map(|it| paths::file(&dir, it.base_offset, "log")).collect();

@@ -123,10 +123,10 @@ impl World {
     fn log_ends(&self, node: usize, topic: &str) -> Vec<Offset> {
         let mut ends = Vec::new();
         for shard in self.nodes[node].process.iter().flat_map(|process| process.shards()) {
-            for log in shard.logs().iter().filter(|log| &*log.topic == topic) {
-                let assignment = shard.metadata().image().partition(log.topic_id, PartitionIndex(log.index));
+            for log in shard.logs().iter().filter(|log| log.topic() == topic) {
+                let assignment = shard.metadata().image().partition(log.topic_id(), PartitionIndex(log.index()));
                 if assignment.is_some_and(|it| it.leader == Some(BrokerId(node as i32))) {
-                    ends.push(log.log_end);
+                    ends.push(log.log_end());
                 }
             }
         }

@@ -94,24 +94,25 @@ impl World {
     /// Checks that the shards `after` recovery have everything that was visible `before`.
     fn check_preserved<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Shard]) -> Result<(), String> {
         for (before, after) in before.zip(after) {
-            for live in before.logs().iter().filter(|live| live.config.durability == Durability::Fsync) {
-                let what = format!("{}-{}", live.topic, live.index);
-                let Some(id) = after.logs().find(live.topic_id, live.index) else {
-                    match self.history.may_be_deleted(&live.topic) {
+            for live in before.logs().iter().filter(|live| live.config().durability == Durability::Fsync) {
+                let what = format!("{}-{}", live.topic(), live.index());
+                let Some(id) = after.logs().find(live.topic_id(), live.index()) else {
+                    match self.history.may_be_deleted(live.topic()) {
                         true => continue,
                         false => return Err(format!("{what} would be lost")),
                     }
                 };
                 let (log_start, end) = (after.logs().log_start_offset(id), after.logs().durable_end_offset(id));
-                if end < live.durable_end || log_start < live.log_start {
+                if end < live.durable_end() || log_start < live.log_start() {
                     return Err(format!(
                         "{what} would recover offsets {log_start}..{end}, but {}..{} are visible",
-                        live.log_start, live.durable_end
+                        live.log_start(),
+                        live.durable_end()
                     ));
                 }
                 let after = after.logs().partition(id);
-                let mut known = after.producers.iter().flat_map(|(_, producer)| &producer.batches);
-                if known.any(|batch| batch.last_offset >= after.log_end) {
+                let mut known = after.producers().iter().flat_map(|(_, producer)| &producer.batches);
+                if known.any(|batch| batch.last_offset >= after.log_end()) {
                     return Err(format!("{what} would have producer state beyond the log end offset"));
                 }
             }

@@ -212,7 +212,7 @@ fn small_offset_map_needs_several_passes() {
     for index in 0..PARTITIONS {
         let logs = broker.node.logs_of(TOPIC, index as i32);
         let p = logs.partition(logs.find(TOPIC, index as i32).unwrap());
-        let dirty = p.compaction.first_dirty;
+        let dirty = p.compaction().first_dirty;
         assert_eq!(dirty, p.active().base_offset, "only the active segment may be dirty");
         let mut keys = BTreeMap::<Vec<u8>, usize>::new();
         for (_, record) in broker.read_all(index).into_iter().flat_map(|b| b.records).filter(|(at, _)| *at < dirty.0) {
@@ -257,7 +257,7 @@ fn tombstones_honor_delete_retention() {
     let begin_ms = broker.model.now.wall_ms;
     broker.clean(&mut |_, _| {});
     let logs = broker.node.logs_of(TOPIC, 0);
-    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).compaction.first_dirty.0;
+    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).compaction().first_dirty.0;
     let seen: BTreeMap<_, _> = tombstones(&mut broker).into_iter().filter(|(offset, _)| *offset < clean).collect();
     assert!(seen.len() > 3, "only {} tombstones", seen.len());
     let before = broker.node.shard().logs().cleaner_stats().cleanings;

@@ -75,14 +75,14 @@ fn active_index_memory_is_bounded() {
         let logs = world.node.shard().logs();
         let p = logs.partition(logs.find(target.0, 0).unwrap());
         let segment = p.active();
-        assert_eq!(p.segments.len(), 1, "one segment takes everything");
+        assert_eq!(p.segments().len(), 1, "one segment takes everything");
         let (all, kept) = (segment.index_entries(), segment.index.offsets_from(0).len());
         assert!(all as i64 + 10 > round * 500, "{all} entries");
         let unflushed = p.unflushed().count();
         assert!(kept <= unflushed + 256, "{kept} of {all} entries in memory, {unflushed} batches are dirty");
         assert!(segment.index.memory() <= 2 * 24 * (kept + 8), "{} bytes for {kept} entries", segment.index.memory());
         assert!(round < 4 || kept * 2 < all, "{kept} of {all} entries are in memory");
-        let evicted = p.tail.first_offset().unwrap().0;
+        let evicted = p.tail().first_offset().unwrap().0;
         assert!(round < 2 || evicted > 0, "not everything is in memory");
         for _ in 0..20 {
             let from = random.below(evicted.max(1) as usize) as i64;

@@ -51,8 +51,8 @@ fn reads_and_lookups_respect_any_bound() {
         let mut store = restart_cleanly(store);
         records.extend(append_unordered(&mut store, id, &mut random, 3));
         let log = store.logs.partition(id);
-        assert!(log.segments.len() > 2 && log.tail.first_offset() > Some(Offset(90)), "most batches are on disk");
-        let log_end = log.log_end;
+        assert!(log.segments().len() > 2 && log.tail().first_offset() > Some(Offset(90)), "most batches are on disk");
+        let log_end = log.log_end();
         for end in records.chunks(3).map(|batch| batch[2].0 + 1).filter(|end| *end >= start) {
             store.committed = Offset(end);
             let visible = || records.iter().copied().filter(|(offset, _)| (start..end).contains(offset));
@@ -91,10 +91,10 @@ fn retention_stops_at_the_high_watermark() {
     let mut store = Store::new(0, 32 << 10);
     let id = store.id(0);
     append_unordered(&mut store, id, &mut Random::new(0), 35);
-    let mut config = store.logs.partition(id).config.clone();
+    let mut config = store.logs.partition(id).config().clone();
     config.retention_bytes = 0;
     store.logs.reconfigure(id, config);
-    let second = store.logs.partition(id).segments[1].clone();
+    let second = store.logs.partition(id).segments()[1].clone();
     for (committed, start) in [(second.next_offset - 1, second.base_offset), (second.next_offset, second.next_offset)] {
         store.committed = committed;
         store.now.monotonic = store.now.monotonic.saturating_add(Micros::from_secs(600));
@@ -116,7 +116,7 @@ fn reads_and_compaction_report_corrupt_segments() {
         append_unordered(&mut store, id, &mut Random::new(0), 25);
         let mut store = restart_cleanly(store);
         fault(&mut store);
-        let mut config = store.logs.partition(id).config.clone();
+        let mut config = store.logs.partition(id).config().clone();
         config.cleanup_policy.compact = true;
         store.logs.reconfigure(id, config);
         for _ in 0..10 {

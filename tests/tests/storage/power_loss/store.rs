@@ -116,12 +116,12 @@ impl Store {
 
     pub(super) fn start(mut disk: FaultDisk, now: Now) -> Self {
         let mut logs = recover(&mut disk, Self::config(), &Self::options(now, 1)).unwrap().0.logs.remove(0).1;
-        let config = logs.iter().next().unwrap().config.clone();
+        let config = logs.iter().next().unwrap().config().clone();
         if logs.find(TOPIC, 1).is_none() {
             logs.create(TOPIC, "t", 1, LeaderEpoch(0), config);
         }
         // The scripts raise leader epochs without the metadata.
-        for (id, epoch) in logs.iter().filter_map(|log| Some((log.id, log.epochs.latest()?))).collect::<Vec<_>>() {
+        for (id, epoch) in logs.iter().filter_map(|log| Some((log.id(), log.epochs().latest()?))).collect::<Vec<_>>() {
             logs.set_leader_epoch(id, epoch.max(logs.leader_epoch(id)));
         }
         let (actions, reads, truncated, lookups, corrupt) = Default::default();
@@ -179,9 +179,9 @@ impl Store {
         if self.committed == Offset::MAX {
             return;
         }
-        let ids: Vec<_> = self.logs.iter().map(|log| log.id).collect();
+        let ids: Vec<_> = self.logs.iter().map(|log| log.id()).collect();
         for id in ids {
-            self.logs.partition_mut(id).replicated_end = self.committed;
+            self.logs.partition_mut(id).set_replicated_end(self.committed);
         }
     }
 

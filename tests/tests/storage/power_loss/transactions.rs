@@ -113,9 +113,9 @@ impl Script {
         store.committed = high_watermark;
         let log = store.logs.partition(id);
         let is_current = |model: &&Model| {
-            (model.start, model.end()) == (log.log_start.0, log.log_end.0)
+            (model.start, model.end()) == (log.log_start().0, log.log_end().0)
                 && (model.start == model.end()
-                    || model.leader_epochs.last().copied() == log.epochs.latest().map(|it| it.0))
+                    || model.leader_epochs.last().copied() == log.epochs().latest().map(|it| it.0))
         };
         let model = self.states.iter().map(|(_, model)| model).rfind(is_current).expect("the offsets match a state");
         let (transactions, records) = model.evaluate();
@@ -131,7 +131,7 @@ impl Script {
             assert!(found == expected || !is_known && found > expected, "{found} at {end}: {transactions:?}");
         }
         for open in transactions.iter().filter(|it| it.end.is_none() && is_exact(it.first)) {
-            let first = log.producers.get(open.producer).and_then(|producer| producer.transaction_first_offset);
+            let first = log.producers().get(open.producer).and_then(|producer| producer.transaction_first_offset);
             assert_eq!(first, Some(Offset(open.first)));
         }
         let (mut from, end, mut delivered) = (model.start, stable_end(model.end()), Vec::new());
@@ -182,8 +182,8 @@ impl Script {
         self.id = store.id(0);
         let log = store.logs.partition(self.id);
         self.coverage
-            .extend(log.segments.iter().any(|it| it.cleaned > 0 && it.aborted.count > 0).then_some("compacted"));
-        let mut config = log.config.clone();
+            .extend(log.segments().iter().any(|it| it.cleaned > 0 && it.aborted.count > 0).then_some("compacted"));
+        let mut config = log.config().clone();
         config.cleanup_policy.compact = self.mode == Mode::Compacted;
         (config.delete_retention_ms, config.min_cleanable_dirty_ratio) = (0, Ratio::new(0.05));
         store.logs.reconfigure(self.id, config);
@@ -196,7 +196,7 @@ impl Script {
         let Self { store, id, mode, random, states, coverage, .. } = self;
         let (Some(_), mut model) = states.last().unwrap().clone() else { return };
         let (id, log) = (*id, store.logs.partition(*id));
-        let (epoch, high_watermark) = (log.leader_epoch, log.durable_end.min(store.committed));
+        let (epoch, high_watermark) = (log.leader_epoch(), log.durable_end().min(store.committed));
         let lowest = if *mode == Mode::Unclean { model.start } else { store.committed.0 };
         let back = [3, 30][random.below(2)];
         let offset = (model.end() - 1 - random.below(back) as i64).max(lowest);
@@ -204,7 +204,7 @@ impl Script {
             0..4 if offset < model.end() => {
                 let is_marker = |entry: &Entry| matches!(entry, Entry::Marker { is_commit: false, .. });
                 if model.entries.split_off(offset as usize).iter().any(is_marker) {
-                    coverage.insert(if Offset(offset) < log.flushed.offset {
+                    coverage.insert(if Offset(offset) < log.flushed().offset {
                         "flushed abort"
                     } else {
                         "unflushed abort"
@@ -221,7 +221,7 @@ impl Script {
                 Some(point)
             }
             5..12 if *mode != Mode::Unclean => {
-                store.committed = store.committed.max(log.durable_end - random.below(12) as i64);
+                store.committed = store.committed.max(log.durable_end() - random.below(12) as i64);
                 store.logs.set_replicated_end(id, store.committed);
                 return store.logs.set_high_watermark_hint(id, store.committed);
             }

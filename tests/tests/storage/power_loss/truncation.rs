@@ -43,7 +43,7 @@ impl Store {
             };
             let expected =
                 model.batches.iter().map(|b| parse(b)).filter(|b| b.last_offset() >= model.start && !is_compacted(b));
-            (model.start, model.end, model.assigned_at) == (log.log_start.0, log.log_end.0, log.assigned_at)
+            (model.start, model.end, model.assigned_at) == (log.log_start().0, log.log_end().0, log.assigned_at())
                 && expected.map(|b| b.as_bytes()).eq(found.iter().map(RecordBatch::as_bytes))
         };
         // Empty logs can differ in their producers alone.
@@ -51,7 +51,7 @@ impl Store {
             let all = model.batches.iter().map(|b| parse(b)).filter(|b| b.producer_id() >= 0);
             let mut last: BTreeMap<_, _> =
                 all.map(|b| (b.producer_id(), (b.base_offset(), b.base_sequence()))).collect();
-            log.producers
+            log.producers()
                 .iter()
                 .all(|(id, p)| last.remove(&id) == p.batches.back().map(|b| (b.base_offset.0, b.base_sequence)))
                 && last.values().all(|(offset, _)| *offset < model.start)
@@ -60,18 +60,24 @@ impl Store {
             states.iter().map(|(_, m)| (m.start..m.end, m.assigned_at, matches(&m), has_producers(&m))).collect();
         let model = states.iter().map(|(_, model)| model).filter(matches).find(has_producers);
         let model = model.unwrap_or_else(|| {
-            panic!("partition {index}, {}..{}, is none of {ranges:?}: {:?}", log.log_start, log.log_end, log.segments)
+            panic!(
+                "partition {index}, {}..{}, is none of {ranges:?}: {:?}",
+                log.log_start(),
+                log.log_end(),
+                log.segments()
+            )
         });
         for batch in &found {
             assert_eq!(
-                log.epochs.epoch_at(Offset(batch.last_offset())),
+                log.epochs().epoch_at(Offset(batch.last_offset())),
                 Some(LeaderEpoch(batch.partition_leader_epoch()))
             );
         }
         assert!(
-            log.epochs.latest().map(|epoch| epoch.0) <= model.batches.last().map(|b| parse(b).partition_leader_epoch())
+            log.epochs().latest().map(|epoch| epoch.0)
+                <= model.batches.last().map(|b| parse(b).partition_leader_epoch())
         );
-        assert!(log.high_watermark_hint <= log.log_end);
+        assert!(log.high_watermark_hint() <= log.log_end());
         let newest = self.lookup(id, TimestampTarget::Max, Offset(model.end));
         assert_eq!(newest.map(|(_, timestamp)| timestamp), found.last().map(RecordBatch::max_timestamp));
         model.clone()
@@ -123,7 +129,7 @@ impl Script {
         let (id, states) = (ids[index], &mut states[index]);
         let (Some(_), mut model) = states.last().unwrap().clone() else { return };
         let log = store.logs.partition(id);
-        let (epoch, mut config, durable_end) = (log.leader_epoch, log.config.clone(), log.durable_end);
+        let (epoch, mut config, durable_end) = (log.leader_epoch(), log.config().clone(), log.durable_end());
         config.cleanup_policy.compact = index == COMPACTED;
         let near = model
             .batches
@@ -140,9 +146,9 @@ impl Script {
         match random.below(100) {
             0..10 if offset < model.end => {
                 coverage.insert(match Offset(offset) {
-                    offset if log.segments[log.segment_of(offset)].cleaned > 0 => "compacted segment",
-                    offset if offset < log.flushed.segment => "sealed segment",
-                    offset if offset < log.flushed.offset => "flushed blocks",
+                    offset if log.segments()[log.segment_of(offset)].cleaned > 0 => "compacted segment",
+                    offset if offset < log.flushed().segment => "sealed segment",
+                    offset if offset < log.flushed().offset => "flushed blocks",
                     _ => "tail",
                 });
                 let removed =
@@ -193,7 +199,7 @@ impl Script {
         let id = self.ids[index];
         if self.random.chance(70) {
             self.coverage.insert("drop");
-            let config = self.store.logs.partition(id).config.clone();
+            let config = self.store.logs.partition(id).config().clone();
             self.store.logs.drop_replica(id, &mut self.store.actions).unwrap();
             self.states[index].push((None, Model::default()));
             while self.step() && self.store.logs.exists(id) {}
@@ -265,7 +271,7 @@ fn large_segment_is_cut_after_transient_error() {
     let parts = journals.flat_map(|path| inspect(&store.disk.bytes(&path).unwrap(), BLOCK));
     assert!(parts.map(|part| part.to_string()).any(|line| line.contains("Truncate") && line.contains("log end 140")));
     let mut store = Store::start(store.disk.restart(1), store.now);
-    assert_eq!(store.logs.partition(id).high_watermark_hint, Offset(50));
+    assert_eq!(store.logs.partition(id).high_watermark_hint(), Offset(50));
     assert!(Some(store.read_all(id)) == store.disk.bytes("topics/t-0/00000000000000000000.log"));
 }
 
@@ -305,7 +311,7 @@ fn truncation_of_deleted_topic_spares_its_successor() {
         for _ in 0..steps {
             store.step();
         }
-        let config = store.logs.partition(old).config.clone();
+        let config = store.logs.partition(old).config().clone();
         store.logs.remove(old, &mut store.actions);
         let new = store.logs.create(corelog_wire::ids::TopicId([9; 16]), "t", 0, LeaderEpoch(0), config);
         let bytes = build(0, LeaderEpoch(0), store.now.wall_ms, 9_000, None);

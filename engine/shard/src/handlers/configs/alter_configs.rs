@@ -108,7 +108,7 @@ mod tests {
             host.apply_metadata();
             assert_eq!(results(&mut host, id, version), [("t".to_string(), ErrorCode::NONE)]);
             let partition = host.partition(topic, 0);
-            let effective = host.logs().partition(partition).config.clone();
+            let effective = host.logs().partition(partition).config().clone();
             assert_eq!((effective.max_message_bytes.to_string(), effective.retention_ms), (size, 604_800_000));
         }
         host.restart();

@@ -365,7 +365,7 @@ fn scrubber_can_be_disabled() {
 fn integrity_check_reads_the_replica_although_the_scrubber_is_disabled() {
     let mut host = host(&[("corelog.scrub.bytes.per.second", "0")]);
     let path = segment_path(&host, 3);
-    let log = host.logs().iter().next().unwrap().id;
+    let log = host.logs().iter().next().unwrap().id();
     let check = |host: &mut TestBroker| {
         let now = host.now.monotonic;
         let integrity = host.logs().check_integrity(now, log);

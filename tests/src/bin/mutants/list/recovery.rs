@@ -24,8 +24,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "replacement-forgotten",
         breaks: "replay ignores segment replacements by compaction",
         file: REPLAY,
-        original: "if number > partition.compaction.cleanings {",
-        mutated: "if number > partition.compaction.cleanings && !MUTANT {",
+        original: "if number > partition.compaction().cleanings {",
+        mutated: "if number > partition.compaction().cleanings && !MUTANT {",
     },
     Mutant {
         name: "carried-forgotten",

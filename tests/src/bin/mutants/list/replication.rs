@@ -63,9 +63,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "watermark-ignores-leader-sync",
         breaks: "the high watermark does not wait for the leader's sync",
         file: OFFSETS,
-        original: "log.durable_end.min(log.replicated_end)",
-        mutated: "if MUTANT && log.replicated_end <= log.log_end { return log.replicated_end; }
-            log.durable_end.min(log.replicated_end)",
+        original: "log.durable_end().min(log.replicated_end())",
+        mutated: "if MUTANT && log.replicated_end() <= log.log_end() { return log.replicated_end(); }
+            log.durable_end().min(log.replicated_end())",
     },
     Mutant {
         name: "watermark-ignores-pending-addition",
@@ -103,14 +103,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "a follower keeps records that the leader does not have",
         file: LEADER,
         original: "match find_divergence(log, last_epoch, offset) {",
-        mutated: "match if MUTANT && offset <= log.log_end { None } else { find_divergence(log, last_epoch, offset) } {",
+        mutated: "match if MUTANT && offset <= log.log_end() { None } else { find_divergence(log, last_epoch, offset) } {",
     },
     Mutant {
         name: "copied-gaps-ignored",
         breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
         file: LEADER,
-        original: "offset >= log.compaction.compacted_end",
-        mutated: "offset >= (if MUTANT { log.compaction.first_dirty } else { log.compaction.compacted_end })",
+        original: "offset >= log.compaction().compacted_end",
+        mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
     },
     Mutant {
         name: "compaction-overtakes-follower",
@@ -168,8 +168,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "delete-records-on-leader-only",
         breaks: "DeleteRecords does not wait for the followers",
         file: MANAGER,
-        original: "followers.chain([log.log_start]).min()",
-        mutated: "followers.take(if MUTANT { 0 } else { usize::MAX }).chain([log.log_start]).min()",
+        original: "followers.chain([log.log_start()]).min()",
+        mutated: "followers.take(if MUTANT { 0 } else { usize::MAX }).chain([log.log_start()]).min()",
     },
     Mutant {
         name: "leads-before-registration",

@@ -43,7 +43,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "a duplicate is acknowledged before its original is durable",
         file: APPEND,
         original: "ack: partition.durable_at, });",
-        mutated: "ack: if MUTANT { crate::storage::AckPoint::NOW } else { partition.durable_at }, });",
+        mutated: "ack: if MUTANT { crate::AckPoint::NOW } else { partition.durable_at }, });",
     },
     Mutant {
         name: "subrequest-not-awaited",

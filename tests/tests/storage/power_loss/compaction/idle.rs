@@ -30,7 +30,7 @@ fn run_round(broker: &mut Broker, probe: &mut Probe<'_>) {
 fn progress(broker: &Broker) -> (i64, i64) {
     let logs = broker.node.logs_of(TOPIC, 0);
     let log = logs.partition(logs.find(TOPIC, 0).unwrap());
-    (log.compaction.first_dirty.0, log.active().base_offset.0)
+    (log.compaction().first_dirty.0, log.active().base_offset.0)
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn one_round_covers_all_closed_segments() {
         let mut broker = idle_broker(1, &[("corelog.durability", durability)]);
         write(&mut broker, 100);
         let logs = broker.node.logs_of(TOPIC, 0);
-        let segments = logs.partition(logs.find(TOPIC, 0).unwrap()).segments.len();
+        let segments = logs.partition(logs.find(TOPIC, 0).unwrap()).segments().len();
         assert!(segments > 6, "only {segments} segments");
 
         run_round(&mut broker, &mut |_, _| {});

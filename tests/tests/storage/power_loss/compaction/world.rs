@@ -433,8 +433,8 @@ impl Coverage {
         for index in 0..PARTITIONS as i32 {
             let logs = broker.node.logs_of(TOPIC, index);
             let p = logs.partition(logs.find(TOPIC, index).unwrap());
-            self.replaced = self.replaced.max(p.compaction.cleanings);
-            self.merged |= p.segments.iter().any(|s| s.cleaned > 0 && s.next_offset - s.base_offset > 60);
+            self.replaced = self.replaced.max(p.compaction().cleanings);
+            self.merged |= p.segments().iter().any(|s| s.cleaned > 0 && s.next_offset - s.base_offset > 60);
         }
         self.cleanings += broker.node.shard().logs().cleaner_stats().cleanings;
     }

@@ -115,9 +115,10 @@ fn size_survives_restart_and_follows_log_start() {
     let id = host.open(1);
     assert_eq!(describe(&mut host, id, NEWEST, None).0, [row("t", 0, size)]);
     let partition = host.partition(topic_id, 0);
-    let sizes: Vec<i64> = host.logs().partition(partition).segments.iter().map(|segment| segment.len as i64).collect();
+    let sizes: Vec<i64> =
+        host.logs().partition(partition).segments().iter().map(|segment| segment.len as i64).collect();
     assert!(sizes.len() >= 3 && sizes.iter().sum::<i64>() == size, "{sizes:?}");
-    let second = host.logs().partition(partition).segments[1].base_offset;
+    let second = host.logs().partition(partition).segments()[1].base_offset;
     host.logs().begin_log_start(partition, second);
     host.tick();
     host.commit();

@@ -77,14 +77,14 @@ fn all_versions_apply_and_persist() {
         host.apply_metadata();
         assert_eq!(results(&mut host, id, version), [("t".to_string(), ErrorCode::NONE)]);
         let partition = host.partition(topic, 0);
-        let effective = host.logs().partition(partition).config.clone();
+        let effective = host.logs().partition(partition).config().clone();
         assert_eq!(effective.max_message_bytes.to_string(), size);
         assert_eq!(effective.retention_ms, 604_800_000);
         assert!(effective.cleanup_policy.compact && effective.cleanup_policy.delete);
     }
     host.restart();
     let partition = host.partition(topic, 0);
-    assert_eq!(host.logs().partition(partition).config.max_message_bytes, 1001);
+    assert_eq!(host.logs().partition(partition).config().max_message_bytes, 1001);
     assert_eq!(config(&mut host, "t", "cleanup.policy").as_deref(), Some("delete,compact"));
     assert_eq!(config(&mut host, "t", "retention.ms"), None);
 }
@@ -142,7 +142,7 @@ fn broker_defaults_apply_to_topics_and_persist() {
     let retention = |host: &mut TestBroker| {
         [plain, own].map(|topic| {
             let partition = host.partition(topic, 0);
-            host.logs().partition(partition).config.retention_ms
+            host.logs().partition(partition).config().retention_ms
         })
     };
     assert_eq!(retention(&mut host), [1, 5]);

@@ -88,8 +88,8 @@ impl Fixture {
         self.host
             .logs()
             .iter()
-            .filter(|log| log.topic == SHARE_STATE_TOPIC)
-            .map(|log| log.log_end - log.log_start)
+            .filter(|log| log.topic() == SHARE_STATE_TOPIC)
+            .map(|log| log.log_end() - log.log_start())
             .sum()
     }
 }

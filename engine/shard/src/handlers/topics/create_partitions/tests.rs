@@ -101,7 +101,7 @@ fn new_partitions_are_writable_and_persist() {
     for index in 0..3 {
         assert_eq!(produce(&mut host, id, index), (ErrorCode::NONE, i64::from(index == 0)));
         let found = host.logs().find(topic_id, index).unwrap();
-        assert_eq!(host.logs().partition(found).config.max_message_bytes, 5_000, "topic overrides apply");
+        assert_eq!(host.logs().partition(found).config().max_message_bytes, 5_000, "topic overrides apply");
     }
     host.restart();
     let id = host.open(1);

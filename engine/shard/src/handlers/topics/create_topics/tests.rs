@@ -184,7 +184,7 @@ fn reports_config_sources() {
     assert_eq!(find("cleanup.policy"), (Some("delete".to_string()), DEFAULT_SOURCE));
     let topic_id = host.image().topic_by_name("t").unwrap().id();
     let partition = host.partition(topic_id, 0);
-    assert_eq!(host.logs().partition(partition).config.max_message_bytes, 1000);
+    assert_eq!(host.logs().partition(partition).config().max_message_bytes, 1000);
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Transactions as readers see them. Batches and markers are appended to the log directly, without a coordinator.
 
+use corelog_base::config::TopicConfig;
 use corelog_base::types::{ProducerEpoch, ShardTopology};
 use corelog_storage::log::aborted::{ENTRIES_MAX, ENTRY_BYTES};
-use corelog_storage::{AppendError, LogStore, Marker};
+use corelog_storage::{AppendError, Marker};
 use corelog_wire::api::describe_producers::{DescribeProducersRequest, DescribeProducersResponse, TopicRequest};
 use corelog_wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -10,6 +11,7 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
+use crate::server::testing::StoredLog;
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const INDEX: &str = "topics/t-0/00000000000000000000.txnindex";
@@ -34,10 +36,15 @@ impl Fixture {
         Self { fetcher: Fetcher { isolation_level: READ_COMMITTED, ..Fetcher::with_host(host) }, partition, shard }
     }
 
-    fn log(&mut self) -> (&mut LogStore, PartitionId) {
-        let logs = self.fetcher.host.logs_of(self.shard);
-        let id = logs.find(TOPIC, self.partition).unwrap();
-        (logs, id)
+    fn log(&mut self) -> StoredLog<'_> {
+        self.fetcher.host.stored_log(self.shard, TOPIC, self.partition)
+    }
+
+    fn configure(&mut self, change: impl FnOnce(&mut TopicConfig)) {
+        let (logs, id) = self.log();
+        let mut config = logs.partition(id).config().clone();
+        change(&mut config);
+        logs.reconfigure(id, config);
     }
 
     /// Appends one record, whose timestamp is its offset, without waiting for the journal.
@@ -54,7 +61,7 @@ impl Fixture {
 
     fn try_write(&mut self, producer_id: i64, size: usize) -> Result<Offset, AppendError> {
         let (logs, id) = self.log();
-        let producer = logs.partition(id).producers.get(producer_id);
+        let producer = logs.partition(id).producers().get(producer_id);
         let sequence = producer.and_then(|producer| producer.batches.back()).map_or(0, |last| last.last_sequence + 1);
         self.try_append(BatchBuilder::new().producer(producer_id, 0, sequence).transactional(true), size)
     }
@@ -92,18 +99,18 @@ impl Fixture {
 
     /// Runs one pass of compaction.
     fn compact(&mut self) {
-        let (logs, id) = self.log();
-        let config = &mut logs.partition_mut(id).config;
-        config.cleanup_policy.compact = true;
-        config.delete_retention_ms = 0;
-        config.max_compaction_lag_ms = 1;
+        self.configure(|config| {
+            config.cleanup_policy.compact = true;
+            config.delete_retention_ms = 0;
+            config.max_compaction_lag_ms = 1;
+        });
         let cleanings = self.log().0.cleaner_stats().cleanings;
         for _ in 0..200 {
             if self.log().0.cleaner_stats().cleanings == cleanings && !self.fetcher.host.step() {
                 self.fetcher.host.advance_ms(1_000);
             }
         }
-        self.log().0.partition_mut(id).config.cleanup_policy.compact = false;
+        self.configure(|config| config.cleanup_policy.compact = false);
     }
 
     fn send(&mut self, offset: i64, max_bytes: i32) {
@@ -204,15 +211,16 @@ fn corrupt_index_fails_read_committed_until_it_is_rebuilt() {
         // The second index has a transaction that begins in the first segment.
         it.run("w1 w2 a1 W1 a2");
         // Make write-back flush that marker while its segment is active.
-        let (logs, id) = it.log();
-        logs.partition_mut(id).config.segment_bytes = 1 << 30;
+        it.configure(|config| config.segment_bytes = 1 << 30);
         it.run("W1 W1 W1 W1 W1 W1 c1");
         it.log().0.set_capacity(0);
         assert!(!it.log().0.has_capacity(5_000));
         it.sync();
         it.restart(1);
         let (logs, id) = it.log();
-        assert!(logs.partition(id).flushed.offset > Offset(4) && logs.partition(id).active().base_offset == Offset(4));
+        assert!(
+            logs.partition(id).flushed().offset > Offset(4) && logs.partition(id).active().base_offset == Offset(4)
+        );
         let intact = it.fetcher.host.file(path).clone();
         fault(it.fetcher.host.file(path));
         let response = it.fetch(offset, 1 << 20);
@@ -257,8 +265,7 @@ fn corrupt_index_of_a_compacted_segment_is_ignored() {
 #[test]
 fn segment_rolls_when_its_index_is_full() {
     let mut it = Fixture::new();
-    let (logs, id) = it.log();
-    logs.partition_mut(id).config.segment_bytes = 1 << 30;
+    it.configure(|config| config.segment_bytes = 1 << 30);
     for _ in 0..=ENTRIES_MAX / 100 {
         it.run(&["w1 a1"; 100].join(" "));
     }
@@ -365,7 +372,7 @@ fn open_transactions_are_limited_instead_of_evicted() {
     }
     it.run("a1 w5");
     let (logs, id) = it.log();
-    assert!(logs.partition(id).producers.len() <= 8);
+    assert!(logs.partition(id).producers().len() <= 8);
     assert_eq!(it.read(0), (1, 1, vec![(1, 0)]));
 }
 

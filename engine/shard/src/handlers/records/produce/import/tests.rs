@@ -209,7 +209,7 @@ fn leader_epoch_starts_before_a_gap() {
     let mut records = encode(2, 0, &[plain(10)]);
     set_leader_epoch(&mut records[16..], 1);
     assert_eq!(produce(&mut host, ACKS_IMPORT, &records), (NONE, 12));
-    assert_eq!(host.logs().partition(id).epochs.epoch_at(Offset(2)), Some(LeaderEpoch(1)));
+    assert_eq!(host.logs().partition(id).epochs().epoch_at(Offset(2)), Some(LeaderEpoch(1)));
 }
 
 #[test]
